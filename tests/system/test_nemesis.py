@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
@@ -273,12 +274,31 @@ def test_other_release(site: Site) -> None:
     wait_until(lambda: version() not in ("", "0.1.0"), "this version serves", PATIENCE_S)
 
 
+def consensus_of(site: Site, node: int) -> dict[str, Any]:
+    """What the node's consensus process says of itself. A busy machine may have to be asked several times."""
+    found: dict[str, Any] = {}
+
+    def answers() -> bool:
+        found.update((site.glance(node) or {}).get("consensus") or {})
+        return bool(found)
+
+    wait_until(answers, f"node{node} tells its status", PATIENCE_S)
+    return found
+
+
 def test_left_behind(site: Site) -> None:
-    with hit(site, "left-behind", next(node for node in range(MEMBERS) if node != site.leader())):
-        [node] = [node for node in range(MEMBERS) if not site.is_running(node)]
+    """The node stays down until the logs are cut. One that returns sooner catches up without a snapshot."""
+    node = (site.leader() + 1) % MEMBERS
+    others = site.members - {node}
+    site.kill(node)
+    lacking = 1 + max(consensus_of(site, other)["last_index"] for other in others)
 
-    def received() -> int:
-        seen = site.glance(node)
-        return int(seen["consensus"]["counters"]["snapshots_received_total"]) if seen and seen["consensus"] else 0
+    def is_dropped() -> bool:
+        return all(consensus_of(site, other)["log_base_index"] >= lacking for other in others)
 
-    wait_until(lambda: received() > 0, "the node is brought a snapshot", PATIENCE_S)
+    def is_brought() -> bool:
+        return consensus_of(site, node)["counters"]["snapshots_received_total"] > 0
+
+    with hit(site, "left-behind", node):
+        wait_until(is_dropped, "the others have dropped what the node lacks", PATIENCE_S)
+    wait_until(is_brought, "the node is brought a snapshot", PATIENCE_S)

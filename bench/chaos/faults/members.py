@@ -73,17 +73,20 @@ def _restart_with(scene: Scene, node: int, program: Path) -> None:
 
 @fault(FOLLOWER, lasts_s=(1.0, 4.0))
 def left_behind(scene: Scene) -> Iterator[str]:
-    """Stops a member until the others have dropped the log entries that it lacks, so that it needs a snapshot."""
+    """Stops a member, and writes more than the logs retain. The others drop the entries that it lacks at their next
+    flush and cut, about a second later. From then on it needs a snapshot.
+    """
     site = scene.vaultdb
     for node in scene.nodes:
         site.kill(node)
+    leader = site.leader_now()
+    asked = scene.others[0] if leader is None else leader
     written = 0
-    if (leader := site.leader_now()) is not None:
-        headers = {"Content-Type": "application/octet-stream"}
+    headers = {"Content-Type": "application/octet-stream"}
+    for number in range(_BALLAST_KEYS):
+        path, body = f"/key/nemesis/{number}", scene.rng.randbytes(_BALLAST_BYTES // 2).hex().encode()
         with contextlib.suppress(Unavailable, Unknown):
-            for number in range(_BALLAST_KEYS):
-                path, body = f"/key/nemesis/{number}", scene.rng.randbytes(_BALLAST_BYTES // 2).hex().encode()
-                written += site.request(leader, "PUT", path, body, headers, timeout_s=_ANSWER_S).status == 200
+            written += site.request(asked, "PUT", path, body, headers, timeout_s=_ANSWER_S).status == 200
     yield f"is down while {written * _BALLAST_BYTES // KIB} KiB are written"
     for node in scene.nodes:
         site.revive(node)
