@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from vaultdb.kv import retention
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import Changes, Event, Position
 from vaultdb.kv.retention import Rule
+from vaultdb.storage import upkeep
 from vaultdb.storage.engine import Engine
 from vaultdb.storage.key_history import KeyHistory
 from vaultdb.storage.layout import KEPT, PAST_END, kept_from, kept_key, parse_kept_key
@@ -73,13 +75,14 @@ class Node:
     def rule(self, *rules: Rule) -> int:
         return self.write({limits.RETENTION_KEY: retention.packed(rules)})
 
-    def rest(self) -> None:
+    def rest(self, after_slice: Callable[[], None] = lambda: None) -> None:
         """Let the upkeep do all that there is, a whole pass included."""
         for _ in range(2):
             self.now_ns += PASS_INTERVAL_NS
             for _ in range(1_000):
                 self.now_ns = max(self.now_ns, self.upkeep.next_ns)
                 self.upkeep.advance(self.now_ns)
+                after_slice()
                 if self.upkeep._work is None:
                     break
             else:
@@ -214,6 +217,48 @@ def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
     assert node.rows() == {b"b/1": [quiet - 1], b"b/2": [last], b"c": [quiet]}
     assert node.upkeep.statistics()["removed_total"] >= 41
     node.check()
+
+
+@pytest.mark.parametrize("slice_rows", [1, 2, 3, 7])
+@pytest.mark.parametrize(
+    "limit", [{"count": 2}, {"age_ms": 5 * MINUTE_MS}, {"age_ms": 5 * MINUTE_MS, "count": 4}], ids=str
+)
+def test_the_past_is_right_in_the_middle_of_a_pass(
+    node: Node, monkeypatch: pytest.MonkeyPatch, limit: dict[str, int], slice_rows: int
+) -> None:
+    """Questions come between two slices, and so do crashes. An old row must not show through where later ones went."""
+    monkeypatch.setattr(upkeep, "_SLICE_ROWS", slice_rows)
+    node.rule(Rule(b"", **limit))
+    node.rest()
+    for minute in range(20):
+        node.clock_ms += MINUTE_MS
+        value = b"%d" % minute
+        node.write({b"a": value}, {b"ab": value if minute < 9 else None} if minute < 10 else {b"c": value})
+    node.rest(node.check)
+    kept = node.rows()
+    assert len(kept[b"a"]) <= 7
+    assert (b"ab" in kept) == ("age_ms" not in limit)
+
+
+@pytest.mark.parametrize("limit", [{"count": 10}, {"age_ms": 10_000}], ids=str)
+def test_removal_keeps_up_with_writes_that_leave_it_no_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: dict[str, int]
+) -> None:
+    """Ten changes of 200 keys are to be kept. No pass is ever due by the clock, and each slice seems to take long."""
+    monkeypatch.setattr(upkeep, "_SLICE_ROWS", 50)
+    monkeypatch.setattr(upkeep, "_GROWTH_ROWS_MIN", 100)
+    node = Node(tmp_path)
+    node.rule(Rule(b"", **limit))
+    node.rest()
+    node.upkeep = Upkeep(node.engine, lambda: True, itertools.count(step=NS_PER_S).__next__)
+    most = 0
+    for _ in range(100):
+        node.clock_ms += 1_000
+        node.write({b"%03d" % number: b"value" for number in range(200)})
+        node.upkeep.advance(0)
+        most = max(most, node.engine.retention.extent.rows)
+    node.close()
+    assert most < 2.5 * 2_000
 
 
 def test_without_a_rule_nothing_is_left(node: Node) -> None:

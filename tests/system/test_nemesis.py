@@ -297,7 +297,7 @@ def test_left_behind(site: Site) -> None:
         return all(consensus_of(site, other)["log_base_index"] >= lacking for other in others)
 
     def is_brought() -> bool:
-        return consensus_of(site, node)["counters"]["snapshots_received_total"] > 0
+        return bool(consensus_of(site, node)["counters"]["snapshots_received_total"])
 
     with hit(site, "left-behind", node):
         wait_until(is_dropped, "the others have dropped what the node lacks", PATIENCE_S)

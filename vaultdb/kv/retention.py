@@ -7,10 +7,11 @@ prefixes that a key begins with, the longest decides.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from vaultdb.errors import CorruptData
+from vaultdb.kv.commands import end_of_prefix
 
 
 @dataclass(frozen=True, order=True)
@@ -39,3 +40,10 @@ def parsed(value: bytes | None) -> list[Rule]:
 def longest(prefixes: Iterable[bytes], key: bytes) -> bytes | None:
     """The longest prefix that `key` begins with."""
     return max((prefix for prefix in prefixes if key.startswith(prefix)), key=len, default=None)
+
+
+def ranges(prefixes: Collection[bytes]) -> Iterator[tuple[bytes, bytes, bytes | None]]:
+    """All keys in ranges, each with the longest of these prefixes that its keys begin with."""
+    edges = sorted({b"", *prefixes, *map(end_of_prefix, prefixes)})
+    for start, end in zip(edges, [*edges[1:], b""], strict=True):
+        yield start, end, longest(prefixes, start)

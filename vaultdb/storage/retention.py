@@ -74,6 +74,8 @@ class Retention:
         self._pack = packer()
         extent, complete = db.rows((KEPT_KEY, COMPLETE_KEY))
         self.extent = Extent() if extent is None else Extent(*KEPT_EXTENT.unpack(extent))
+        self.added_total = 0
+        """The rows that writes have added since the database was opened."""
         self._use(Rules(retention.parsed(rules), {} if complete is None else unpack(complete)))
         self._next_moment_ms = self._moment(REVISION_MAX)[1] + _MOMENT_INTERVAL_MS
 
@@ -130,6 +132,7 @@ class Retention:
 
     def done(self, step: Step) -> None:
         """`step` is written."""
+        self.added_total += step.extent.rows - self.extent.rows
         self.extent = step.extent
         self._next_moment_ms = step.next_moment_ms
         if step.rules.rules is not self.rules:
