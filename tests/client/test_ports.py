@@ -23,7 +23,7 @@ from vaultdb.client.requests import Answer, Found, Get, Member, Members, Name, P
 from vaultdb.client.steps import run, run_async
 from vaultdb.client.wires import wire_of
 from vaultdb.clock import NS_PER_S
-from vaultdb.errors import Busy, Compacted, Unknown
+from vaultdb.errors import BadRequest, Busy, Compacted, Unknown
 from vaultdb.tokens import NO_LOGIN
 
 OVER_HTTP = b"over HTTP"
@@ -164,6 +164,16 @@ def test_a_watch_waits_for_no_native_port() -> None:
     assert next(ports.ask(node, watch, None, 30)).port is node.http  # type: ignore[union-attr]
     node.native.opened()
     assert next(ports.ask(node, watch, None, 30)).port is node.native  # type: ignore[union-attr]
+
+
+def test_a_watch_goes_over_http_to_a_node_that_does_not_know_authors() -> None:
+    node = Node("host", 1, 0)
+    node.native = Port(node, 2, "c1")
+    node.native.opened()
+    steps = Ports(lambda: 0).ask(node, Watch(Range("")), None, 30)
+    next(steps)
+    assert steps.throw(BadRequest("'AUTHORS' is no option")).port is node.http  # type: ignore[union-attr]
+    assert not node.native.rests(lambda: 0), "other requests still go to the native port"
 
 
 def test_native_ports_are_those_that_the_cluster_tells() -> None:

@@ -49,7 +49,8 @@ class AsyncNatively(AsyncConnections):
 def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
     """From the first call on, and as if connections to them stood."""
     nodes = client._calls.core.nodes
-    members = BlockingConnections().ask(nodes.all[0].http, WhoServes(), None, PATIENCE_S).told
+    asking = BlockingConnections(login=client._calls.core.ports._login)
+    members = asking.ask(nodes.all[0].http, WhoServes(), None, PATIENCE_S).told
     assert isinstance(members, Members)
     nodes.learn(members)
     for node in nodes.all:

@@ -78,7 +78,7 @@ _REPLIES = (
     ),
     *(b"*5\r\n:7\r\n$1\r\nc\r\n$1\r\na\r\n$1\r\n1\r\n:3\r\n", b"*4\r\n:7\r\n:1\r\n:7\r\n*2\r\n$1\r\n1\r\n:3\r\n"),
     b'-ERR no such key\t{"code": "not_found", "outcome": "rejected", "retry_after_s": 1}\r\n',
-    b">7\r\n$12\r\nvault.change\r\n$1\r\nw\r\n:7\r\n:6\r\n:1000\r\n$1\r\na\r\n_\r\n",
+    b">9\r\n$12\r\nvault.change\r\n$1\r\nw\r\n:7\r\n:6\r\n:1000\r\n$3\r\nann\r\n_\r\n$1\r\na\r\n_\r\n",
     b">4\r\n$14\r\nvault.progress\r\n$1\r\nw\r\n:7\r\n:6\r\n",
     b">5\r\n$9\r\nvault.end\r\n$1\r\nw\r\n$9\r\ncompacted\r\n$3\r\nold\r\n:7\r\n",
 )

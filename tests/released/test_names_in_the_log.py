@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from bench.cluster import ROOT, Reply
+from tests.client.transports import know_no_ports, know_ports
 from tests.processes import wait_until
 from tests.released.releases import NAMES, RELEASES
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
-from vaultdb import tokens
+from vaultdb import Client, tokens
 
 pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("release", RELEASES, ids=NAMES)]
 
@@ -102,4 +104,10 @@ def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(r
         for node in range(cluster.nodes):
             (change,) = cluster.request(node, "GET", f"/history?key={LIMITS}ada").json["changes"]
             assert change["by"] == "ada"
+        for choose_ports in (know_ports, know_no_ports):
+            with Client(f"{cluster.host}:{cluster.base_port}", token=ROOT_TOKEN) as client:
+                choose_ports(client)
+                with client.watch(key="ada/held", from_revision=change["revision"]) as events:
+                    told = [(event.by, event.cause) for event in islice(events, 2)]
+                assert told == [("ada", None), ("ada", "lease_revoked")]
         cluster.digests()

@@ -16,6 +16,7 @@ from vaultdb.api.resp.messages import Messages
 from vaultdb.api.resp.protocol import Connections
 from vaultdb.api.watches.stream import CHUNK_BYTES
 from vaultdb.clock import monotonic_ns
+from vaultdb.kv.store import LEASE_REVOKED, TTL_OVER
 
 _MORE = object()
 
@@ -221,4 +222,28 @@ async def test_a_slow_reader_may_have_the_latest_only(world: World) -> None:
     await until(lambda: client.changes()[-1:] and client.changes()[-1][0] == 500)
     assert len(client.changes()) < 100
     assert client.changes()[-1][1].get(b"k1") == b"499"
+    await end(client)
+
+
+@in_world
+async def test_authors_are_told_to_those_who_ask(world: World) -> None:
+    """Both watches are of the same range, and must not share their texts."""
+    for by in ("ann", TTL_OVER, [LEASE_REVOKED, "bob"]):
+        world.memory.events[world.memory.write((b"a", None))].append(by)
+    world.write((b"a", b"1"))
+    client = Reader(world)
+    await client.ask("VAULT.WATCH", "with", "FROM", 1, "AUTHORS")
+    await client.ask("VAULT.WATCH", "without", "FROM", 1)
+
+    def told(id_: bytes) -> list[list[Any]]:
+        return [push[5:] for push in client.pushes if push[:2] == [b"vault.change", id_]]
+
+    await until(lambda: len(told(b"with")) == len(told(b"without")) == 4)
+    assert told(b"with") == [
+        [b"ann", None, b"a", None],
+        [None, b"ttl_over", b"a", None],
+        [b"bob", b"lease_revoked", b"a", None],
+        [None, None, b"a", b"1"],
+    ]
+    assert told(b"without") == [row[2:] for row in told(b"with")]
     await end(client)

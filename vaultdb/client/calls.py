@@ -207,7 +207,10 @@ class Calls(Generic[V]):
     def event(self, told: Told) -> Event[V]:
         changes = {key: None if value is None else self.decode(key, value) for key, value in told.changes}
         deleted = frozenset(key for key, value in told.changes if value is None)
-        return Event(told.revision, changes, deleted, told.time_ms)
+        event = Event(told.revision, changes, deleted, told.time_ms)
+        if told.by or told.cause:
+            event.by, event.cause = told.by, told.cause
+        return event
 
     def _level(self, read: Read | None) -> Level:
         """Raises BadRequest."""

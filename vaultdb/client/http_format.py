@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from vaultdb import limits
-from vaultdb.client.refusals import compacted, refusal
+from vaultdb.client.refusals import compacted, refusal, unbatch
 from vaultdb.client.requests import (
     Answer,
     Batch,
@@ -208,9 +208,8 @@ def answer_of(request: Request, response: Response, host: str = "this address") 
     except VaultError as error:
         if str(error) == _NO_ROUTE:
             error.args = (f"the node at {host} runs an earlier release, which does not know this request",)
-        elif isinstance(request, Put | Delete | Increment) and "operation" in error.about:
-            error.args = (str(error).removeprefix(f"{error.about['operation']}: "),)  # its caller knows of no batch
-            error.about = {name: told for name, told in error.about.items() if name != "operation"}
+        elif isinstance(request, Put | Delete | Increment):
+            unbatch(error)
         raise
     except _MALFORMED:
         raise _stranger(response, host, is_read=isinstance(request, ReadRequest)) from None
@@ -366,4 +365,5 @@ class Events:
         if kind == b"dropped":
             raise Unavailable(f"the node has ended the watch: {document['reason']}")
         changes = [(row["key"], None if row.get("deleted") else _value(row)) for row in document.get("changes", ())]
-        return Told(document["revision"], document["previous"], changes, document.get("time_ms", 0))
+        author = document.get("by"), document.get("cause")
+        return Told(document["revision"], document["previous"], changes, document.get("time_ms", 0), *author)

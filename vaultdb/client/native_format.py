@@ -12,7 +12,7 @@ from typing import Any
 
 import hiredis
 
-from vaultdb.client.refusals import compacted, refusal
+from vaultdb.client.refusals import compacted, refusal, unbatch
 from vaultdb.client.requests import (
     Answer,
     Batch,
@@ -91,7 +91,8 @@ def _page(request: Page) -> Words:
 
 def _watch(request: Watch) -> Words:
     begin = () if request.from_revision is None else ("FROM", request.from_revision)
-    return "VAULT.WATCH", WATCH, *_range(request.range), *begin, *(("CONFLATE",) if request.conflate else ())
+    conflate = ("CONFLATE",) if request.conflate else ()
+    return "VAULT.WATCH", WATCH, *_range(request.range), *begin, *conflate, "AUTHORS"
 
 
 def _operation(one: Operation) -> Words:
@@ -116,7 +117,14 @@ def _options(**told: Any) -> Iterator[Any]:
 
 def _alone(one: Operation) -> Words:
     word, *rest = _operation(one)
-    return f"VAULT.{word}", *rest
+    return ("VAULT.BATCH", word, *rest) if _goes_as_batch(one) else (f"VAULT.{word}", *rest)
+
+
+def _goes_as_batch(request: Request) -> bool:
+    """Over HTTP every single write is a batch of one. For "if there is no such key", a node makes another command of a
+    batch than of a single write, and would not know the write again if it is repeated at the other port.
+    """
+    return isinstance(request, Put | Delete) and request.if_revision == 0
 
 
 def _compare(one: Comparison) -> Words:
@@ -169,12 +177,22 @@ _WORDS: dict[type, Callable[[Any], Words]] = {
 
 def answer_of(request: Request, reply: Any) -> Answer:
     """The answer in a reply. Raises the VaultError that the node answered with."""
-    if isinstance(reply, VaultError):
-        raise reply
     try:
+        if _goes_as_batch(request):
+            return _only_one(request, reply)  # type: ignore[arg-type]
+        if isinstance(reply, VaultError):
+            raise reply
         return _ANSWERS[type(request)](request, reply)
     except (LookupError, TypeError, ValueError, AttributeError) as error:
         raise Unknown(f"the node's answer is not understood: {error!r}") from error
+
+
+def _only_one(operation: Operation, reply: Any) -> Answer:
+    told = reply if isinstance(reply, VaultError) else reply[1]
+    if isinstance(told, VaultError):
+        unbatch(told)
+        raise told
+    return Answer(_result(operation, told), reply[0])
 
 
 def _values_of(request: GetMany, reply: Sequence[Any]) -> Answer:
@@ -288,10 +306,10 @@ class Events:
 def _told(push: Sequence[Any]) -> Iterator[Told]:
     kind = push[0]
     if kind == b"vault.change":
-        _, _, revision, previous, time_ms, *parts = push
+        _, _, revision, previous, time_ms, by, cause, *parts = push
         pairs = iter(parts)
         changes = [(key.decode(errors="replace"), value) for key, value in zip(pairs, pairs, strict=True)]
-        yield Told(revision, previous, changes, time_ms)
+        yield Told(revision, previous, changes, time_ms, by and by.decode(), cause and cause.decode())
     elif kind == b"vault.progress":
         yield Told(push[2], push[3], ())
     elif kind == b"vault.end":

@@ -12,7 +12,7 @@ from vaultdb.client.native_format import NATIVE
 from vaultdb.client.nodes import Node, Port
 from vaultdb.client.requests import Answer, Name, Page, Past, Request, Watch, WhoServes
 from vaultdb.client.steps import Ask, Steps
-from vaultdb.errors import Unauthorized, Unavailable
+from vaultdb.errors import BadRequest, Unauthorized, Unavailable
 from vaultdb.tokens import NO_LOGIN, Login
 
 CONNECTING_S = 5.0
@@ -55,6 +55,9 @@ class Ports:
                 return answer
             except NotConnected:
                 pass
+            except BadRequest:
+                if type(request) is not Watch:  # older nodes do not know AUTHORS; over HTTP, there is no need to ask
+                    raise
             except (Unavailable, Unauthorized) as error:
                 if must_be_native(request) or (error.is_answer and not isinstance(error, Unauthorized)):
                     raise

@@ -44,6 +44,13 @@ def refusal(sentence: str, document: Mapping[str, Any], retry_after_s: int | Non
     return error
 
 
+def unbatch(error: VaultError) -> None:
+    """Make the error of an operation that was sent as a batch of one its own: the caller knows of no batch."""
+    if "operation" in error.about:
+        error.args = (str(error).removeprefix(f"{error.about['operation']}: "),)
+        error.about = {name: told for name, told in error.about.items() if name != "operation"}
+
+
 def compacted(oldest_revision: int, reason: str) -> Compacted:
     """The end of a watch whose next changes are no longer kept."""
     error = Compacted(f"revisions from {oldest_revision} on are kept: {reason}")

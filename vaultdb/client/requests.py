@@ -287,6 +287,8 @@ class Told(NamedTuple):
     has been sent.
     """
     time_ms: int = 0
+    by: str | None = None
+    cause: str | None = None
 
 
 BatchResults = Sequence[Result | VaultError]

@@ -29,11 +29,7 @@ class Snapshot(NamedTuple, Generic[V]):
     values: Mapping[str, V]
 
 
-class Event(NamedTuple, Generic[V]):
-    """All changes that one revision made in a range. With `conflate`, the changes of several revisions up to
-    this one.
-    """
-
+class _Event(NamedTuple, Generic[V]):
     revision: int
     changes: Mapping[str, V | None]
     """The new value of each key that changed; None where it was deleted."""
@@ -41,6 +37,18 @@ class Event(NamedTuple, Generic[V]):
     """The keys that were deleted. This distinguishes them from keys whose value is a JSON null."""
     time_ms: int = 0
     """Log time, which can only be compared with that of other events."""
+
+
+class Event(_Event[V]):
+    """All changes that one revision made in a range. With `conflate`, the changes of several revisions up to
+    this one.
+
+    It is a tuple of `revision`, `changes`, `deleted` and `time_ms`, which programs may unpack. `by` and `cause` are no
+    part of the tuple. They are as in Version, and None for several revisions.
+    """
+
+    by: str | None = None
+    cause: str | None = None
 
 
 class Version(NamedTuple, Generic[V]):

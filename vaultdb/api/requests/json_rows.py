@@ -29,15 +29,19 @@ def member(name: str, content: bytes) -> str:
 _CAUSES = {TTL_OVER: "ttl_over", LEASE_ENDED: "lease_ended", LEASE_REVOKED: "lease_revoked"}
 
 
+def author_of(by: By | None) -> tuple[str | None, str | None]:
+    """The token that made a revision and, if keys went without a command that names them, why."""
+    cause, name = by if isinstance(by, list) else (by, None) if isinstance(by, int) else (None, by)
+    return name, None if cause is None else _CAUSES[cause]
+
+
 def made(by: By | None) -> str:
-    """Who made a revision and, if keys went without a command that names them, why: `,"by":"…","cause":"…"`, or what is
-    known of that.
-    """
+    """The same as `,"by":"…","cause":"…"`, or what is known of that."""
     if by is None:
         return ""
-    cause, name = by if isinstance(by, list) else (by, None) if isinstance(by, int) else (None, by)
+    name, cause = author_of(by)
     told = "" if name is None else f',"by":{quoted(name)}'
-    return told if cause is None else f'{told},"cause":"{_CAUSES[cause]}"'
+    return told if cause is None else f'{told},"cause":"{cause}"'
 
 
 def rows(found: Iterable[Row]) -> list[str]:

@@ -5,13 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from vaultdb.api.node.node import Node
+from vaultdb.api.requests.json_rows import author_of
 from vaultdb.api.requests.range_requests import Range, WatchPlan
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.own import grammar
 from vaultdb.api.resp.own.failures import own_command
 from vaultdb.api.resp.own.grammar import RANGE, RANGE_USAGE, Words
-from vaultdb.api.resp.replies import Reply, null_of, pushed
+from vaultdb.api.resp.replies import Reply, encode, null_of, pushed
 from vaultdb.api.resp.session import Session
+from vaultdb.api.watches.channel import Serialise
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv.store import By
 
@@ -19,30 +21,40 @@ ID_BYTES_MAX = 64
 _PROTOCOL = 3
 _NULL = null_of(_PROTOCOL)
 _FROM = b"FROM"
-_WATCH: grammar.Options = {**RANGE, _FROM: grammar.revision, b"CONFLATE": None, b"KEYS": None}
+_WATCH: grammar.Options = {**RANGE, _FROM: grammar.revision, b"CONFLATE": None, b"KEYS": None, b"AUTHORS": None}
+
+
+def _rest(clock_ms: int, flat: list[bytes | None], keys_only: bool, _: By | None, author: bytes = b"") -> bytes:
+    parts = [b":%d\r\n%b" % (clock_ms, author)]
+    for place, part in enumerate(flat):
+        if part is None:
+            parts.append(_NULL)
+        elif keys_only and place % 2:
+            parts.append(b"$0\r\n\r\n")
+        else:
+            parts.append(b"$%d\r\n%b\r\n" % (len(part), part))
+    return b"".join(parts)
+
+
+def _rest_with_author(clock_ms: int, flat: list[bytes | None], keys_only: bool, by: By | None) -> bytes:
+    if by is None:
+        return _rest(clock_ms, flat, keys_only, by, _NULL + _NULL)
+    author = b"".join([encode(text and text.encode(), _PROTOCOL) for text in author_of(by)])
+    return _rest(clock_ms, flat, keys_only, by, author)
 
 
 class Pushes:
     """The form of one watch."""
 
-    def __init__(self, id_: bytes) -> None:
+    def __init__(self, id_: bytes, *, with_authors: bool) -> None:
         self._id = id_
+        self._fields = 7 if with_authors else 5
+        """Of a change, before its keys."""
+        self.change_rest: Serialise = _rest_with_author if with_authors else _rest
         self._change = b"$12\r\nvault.change\r\n$%d\r\n%b\r\n" % (len(id_), id_)
 
-    @staticmethod
-    def change_rest(clock_ms: int, flat: list[bytes | None], keys_only: bool, _: By | None) -> bytes:
-        parts = [b":%d\r\n" % clock_ms]
-        for place, part in enumerate(flat):
-            if part is None:
-                parts.append(_NULL)
-            elif keys_only and place % 2:
-                parts.append(b"$0\r\n\r\n")
-            else:
-                parts.append(b"$%d\r\n%b\r\n" % (len(part), part))
-        return b"".join(parts)
-
     def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes:  # noqa: ARG002
-        return b">%d\r\n%b:%d\r\n:%d\r\n" % (5 + parts, self._change, revision, previous)
+        return b">%d\r\n%b:%d\r\n:%d\r\n" % (self._fields + parts, self._change, revision, previous)
 
     def progress(self, revision: int, previous: int) -> bytes:
         return pushed([b"vault.progress", self._id, revision, previous], _PROTOCOL)
@@ -77,7 +89,7 @@ async def _watch(node: Node, session: Session, arguments: Arguments) -> Reply:
     plan = WatchPlan(
         grammar.range_of(given) or Range(), position, keys_only=b"KEYS" in given, conflate=b"CONFLATE" in given
     )
-    stream = await node.watch(plan, Pushes(id_))
+    stream = await node.watch(plan, Pushes(id_, with_authors=b"AUTHORS" in given))
     session.watchings.begin(id_, stream)
     return stream.position
 
@@ -87,7 +99,7 @@ async def _unwatch(_: Node, session: Session, arguments: Arguments) -> Reply:
 
 
 COMMANDS = (
-    own_command(f"watch id [{RANGE_USAGE}] [FROM revision] [CONFLATE] [KEYS]",
+    own_command(f"watch id [{RANGE_USAGE}] [FROM revision] [CONFLATE] [KEYS] [AUTHORS]",
         "Push every change of a range", ask=_watch),
     own_command("unwatch id", "End a watch", ask=_unwatch),
 )  # fmt: skip
