@@ -82,14 +82,17 @@ fuzz: $(VENV)/fuzz.stamp
 	$(BIN)/python -m tests.fuzzing $(if $(MINUTES),--minutes $(MINUTES)) $(if $(TARGET),--target $(TARGET))
 
 # YCSB's workloads beside etcd and Redis. FULL=1: all of them, and a million keys; COMPARE=<commit>: beside that version instead.
-# PAGE=docs/benchmarks.md puts the result there. COMPILED=1 measures the compiled build.
+# PAGE=docs/benchmarks.md puts the result there. COMPILED=1 measures the compiled build. ROWS=<pattern>: only the rows
+# that match. KEPT=1: under a rule of retention for all keys.
 PAGE ?=
 FULL ?=
 COMPARE ?=
 COMPILED ?=
+KEPT ?=
 bench: export BENCH_PROGRAM = $(if $(COMPILED),build/compiled)
 bench: $(VENV)/dev.stamp bench-tools $(if $(COMPILED),compiled)
-	$(BIN)/python -m bench.ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE))
+	$(BIN)/python -m bench.ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
+	  $(if $(ROWS),--rows "$(ROWS)") $(if $(KEPT),--kept)
 
 KILLS ?= 20
 READS ?= 0

@@ -94,6 +94,9 @@ class OverHttp:
     def write(self, keys: Sequence[str]) -> bytes:
         if len(keys) == 1:
             return _http("PUT", f"/key/{keys[0]}", value_of(keys[0]))
+        return self.post(keys)
+
+    def post(self, keys: Sequence[str]) -> bytes:
         return _http("POST", "/key", json.dumps({key: value_of(key) for key in keys}))
 
     def read_many(self, keys: Sequence[str]) -> bytes:
@@ -104,6 +107,13 @@ class OverHttp:
 
     def proof(self, key: str) -> bytes:
         return value_of(key).encode()
+
+
+class OverPost(OverHttp):
+    """Writes a single key as a JSON object, too."""
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        return self.post(keys)
 
 
 class OverRedis:

@@ -1,22 +1,26 @@
-"""Measures what rules of retention cost a storage process, and plays a day of which many changes are kept.
+"""Measures what rules of retention cost a storage process, and plays two days of which one is kept.
 
-    python -m bench.kept_changes [--revisions 2000000] [--keys 10000] [--dir DIRECTORY]
+    python -m bench.kept_changes [--revisions 10000000] [--keys 10000] [--dir DIRECTORY]
 
 First the processor time of a put without a rule, with a rule for other keys, and with one for all keys: in turn, so
-that a busy machine disturbs all of them alike. Then a day of log time with `--revisions` puts, of which a rule keeps
-the last six hours. Each line tells the rows kept, the memory of the process, and the time of a read at a random
-revision that is kept. All of these reads are checked.
+that a busy machine disturbs all of them alike. Then two days of log time with `--revisions` puts each, as fast as they
+go, of which a rule keeps the last day. Each line tells the rows kept, the memory of the process, and the time of a read
+at a random time that is kept. All of these reads are checked. Meanwhile the changes are followed as a watch does; at
+the end, the last day is replayed from what is kept, and must be what the watch has seen.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import random
 import shutil
 import statistics
 import tempfile
 import time
+from collections import Counter
 from pathlib import Path
+from zlib import crc32
 
 import psutil
 
@@ -35,13 +39,16 @@ from vaultdb.storage.store import CachedStore
 from vaultdb.storage.upkeep import Upkeep
 from vaultdb.supervision import calm_garbage_collector
 
-HOUR_MS = 3_600_000
+SECOND_MS = 1_000
+HOUR_MS = 3_600 * SECOND_MS
+DAY_MS = 24 * HOUR_MS
 ROUNDS = 5
 PUTS = 100_000
 VALUE = random.Random(1).randbytes(100)
 A_TURN = 100
-READS = 2_000
-REPORTS = 12
+READS = 500
+REPORTS = 10
+_WATCHED_TOGETHER = 5_000
 
 
 class Storage:
@@ -71,7 +78,7 @@ class Storage:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--revisions", type=int, default=2_000_000)
+    parser.add_argument("--revisions", type=int, default=10_000_000, help="of a day")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--dir", type=Path, default=None)
     arguments = parser.parse_args()
@@ -81,7 +88,7 @@ def main() -> None:
     try:
         measure_puts(directory)
         if arguments.revisions:
-            play_day(directory / "day", arguments.revisions, arguments.keys)
+            play_days(directory / "days", arguments.revisions, arguments.keys)
     finally:
         shutil.rmtree(directory)
 
@@ -109,46 +116,92 @@ def measure_puts(directory: Path) -> None:
         storage.close()
 
 
-def play_day(path: Path, revisions: int, keys_count: int) -> None:
-    storage = Storage(path, Rule(b"", age_ms=6 * HOUR_MS))
-    source = random.Random(2)
-    keys = [b"key/%06d" % number for number in range(keys_count)]
-    process = psutil.Process()
-    first = storage.machine.revision + 1
-    written: list[int] = []
-    """The key of each revision. Its value is the revision."""
-    for turn in range(revisions // A_TURN):
-        chosen = [source.randrange(keys_count) for _ in range(A_TURN)]
-        orders = [[commands.PUT, [keys[one], b"%d" % (first + len(written) + at)]] for at, one in enumerate(chosen)]
-        written += chosen
-        storage.apply(orders, 24 * HOUR_MS * turn // (revisions // A_TURN))
+class Days:
+    """Puts at an even pace. Each revision determines its key, its value and its time, so nothing is remembered."""
+
+    def __init__(self, storage: Storage, revisions_a_day: int, keys: int) -> None:
+        self._storage = storage
+        self._turn_ms = DAY_MS * A_TURN / revisions_a_day
+        self._keys = [b"key/%06d" % number for number in range(keys)]
+        self._first = self._unseen = storage.machine.revision + 1
+        self._random = random.Random(2)
+        self._watched: Counter[int] = Counter()
+        """By the hour, the sum of the checksums of the changes that the watch has seen."""
+
+    def play_turn(self) -> None:
+        storage = self._storage
+        revisions = range(storage.machine.revision + 1, storage.machine.revision + 1 + A_TURN)
+        orders = [[commands.PUT, [self._key(revision), _value(revision)]] for revision in revisions]
+        storage.apply(orders, self._time_ms(revisions[0]))
         storage.upkeep.advance(time.monotonic_ns())
-        if (turn + 1) % (revisions // A_TURN // REPORTS) == 0:
-            read_us = read(storage.engine, keys, written, first, source)
-            kept = storage.upkeep.statistics()
-            print(
-                f"{len(written):10,} revisions: {kept['rows']:10,} rows kept, {kept['removed_total']:10,} removed,"
-                f" {process.memory_info().rss // limits.MIB:5} MiB of memory, {read_us:6.1f} us a read"
-            )
+        if storage.machine.revision - self._unseen >= _WATCHED_TOGETHER:
+            self._watch()
+
+    def read_us(self) -> float:
+        """Reads keys at random times of the last day. Returns the processor time of one read."""
+        engine = self._storage.engine
+        now_ms = engine.position().clock_ms
+        begin_ms = max(self._time_ms(self._first + A_TURN) + SECOND_MS, now_ms - DAY_MS + SECOND_MS)
+        with contextlib.closing(engine.view_with_history()) as view:
+            history = KeyHistory(view)
+            started = time.thread_time()
+            for _ in range(READS):
+                at_ms = self._random.randint(begin_ms, now_ms)
+                revision = engine.retention.revision_at(at_ms)
+                assert at_ms - SECOND_MS - self._turn_ms <= self._time_ms(revision) <= at_ms
+                assert history.at(self._key(revision), revision) == [_value(revision), revision]
+        return (time.thread_time() - started) * 1e6 / READS
+
+    def replay(self) -> int:
+        """Compares the whole hours of the last day with what the watch has seen. Returns the number of changes."""
+        self._watch()
+        position = self._storage.engine.position()
+        first_hour = (position.clock_ms - DAY_MS) // HOUR_MS + 1
+        replayed: Counter[int] = Counter()
+        count = 0
+        with contextlib.closing(self._storage.engine.view_with_history()) as view:
+            history = KeyHistory(view)
+            for key in self._keys:
+                changes, _ = history.changes(key, position.revision, position.revision, 1 << 40)
+                for revision, clock_ms, value, _ in changes:
+                    if clock_ms // HOUR_MS >= first_hour:
+                        replayed[clock_ms // HOUR_MS] += hash((revision, clock_ms, key, value))
+                        count += 1
+        assert replayed == {hour: checksum for hour, checksum in self._watched.items() if hour >= first_hour}
+        return count
+
+    def _watch(self) -> None:
+        while self._unseen <= self._storage.machine.revision:
+            for revision, clock_ms, (key, value), *_ in self._storage.engine.history.read(self._unseen, limits.MIB):
+                self._watched[clock_ms // HOUR_MS] += hash((revision, clock_ms, key, value))
+                self._unseen = revision + 1
+
+    def _key(self, revision: int) -> bytes:
+        return self._keys[crc32(b"%d" % revision) % len(self._keys)]
+
+    def _time_ms(self, revision: int) -> int:
+        return 1 + int((revision - self._first) // A_TURN * self._turn_ms)
+
+
+def _value(revision: int) -> bytes:
+    return b"%d" % revision
+
+
+def play_days(path: Path, revisions_a_day: int, keys: int) -> None:
+    storage = Storage(path, Rule(b"", age_ms=DAY_MS))
+    days, process = Days(storage, revisions_a_day, keys), psutil.Process()
+    for _ in range(REPORTS):
+        for _ in range(2 * revisions_a_day // A_TURN // REPORTS):
+            days.play_turn()
+        kept = storage.upkeep.statistics()
+        print(
+            f"{storage.machine.revision:11,} revisions: {kept['rows']:11,} rows kept,"
+            f" {kept['removed_total']:11,} removed, {process.memory_info().rss // limits.MIB:4} MiB of memory,"
+            f" {days.read_us():6.0f} us a read",
+            flush=True,
+        )
+    print(f"the replay of {days.replay():,} changes is what the watch has seen")
     storage.close()
-
-
-def read(engine: Engine, keys: list[bytes], written: list[int], first: int, source: random.Random) -> float:
-    """Read keys at random revisions. Returns the processor time of one."""
-    view = engine.view_with_history()
-    history = KeyHistory(view)
-    since = history.since(b"", b"")
-    assert since is not None
-    asked = []
-    for _ in range(READS):
-        revision = source.randrange(max(since, first), first + len(written))
-        asked.append((keys[written[revision - first]], revision))
-    started = time.thread_time()
-    states = [history.at(*one) for one in asked]
-    taken = time.thread_time() - started
-    view.close()
-    assert states == [[b"%d" % revision, revision] for _, revision in asked]
-    return taken * 1e6 / READS
 
 
 if __name__ == "__main__":

@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from vaultdb.cli import workloads
+
+PUT, POST = "PUT", "POST /key"
+WORKLOADS = workloads.WORKLOADS | dict.fromkeys((PUT, POST), workloads.Workload({workloads.UPDATE: 1.0}))
+"""Those of YCSB, and updates alone, in VaultDB's two forms."""
+
 
 class Way(NamedTuple):
     """A way for users to reach the store."""
@@ -18,6 +24,8 @@ class Way(NamedTuple):
 
 
 HTTP = Way("HTTP, 64 connections", "http", 64)
+HTTP_FEW = Way("HTTP, 32 connections", "http", 32)
+HTTP_MANY = Way("HTTP, 128 connections", "http", 128)
 HTTP_LONE = Way("HTTP, one connection", "http", 1)
 REDIS = Way("Redis' protocol, 64 connections", "redis", 64)
 REDIS_PIPELINED = Way("Redis' protocol, 64 connections, 16 commands pipelined", "redis", 64, pipeline=16)
@@ -53,6 +61,13 @@ ROWS = (
 )
 ROWS_FULL = (
     *(Row(HTTP, name) for name in "DEF"),
+    Row(HTTP, PUT),
+    *(
+        Row(way, *what)
+        for way in (HTTP_FEW, HTTP_MANY)
+        for what in (["A"], ["B"], ["C"], ["C", "stale"], [PUT], [POST])
+    ),
+    Row(HTTP_LONE, PUT),
     *(Row(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(Row(CLIENT, name) for name in "DEF"),
 )

@@ -37,16 +37,21 @@ class System(NamedTuple):
 
 
 @contextmanager
-def vaultdb(program: Path = PROGRAM, name: str = "VaultDB", commit: str = "HEAD") -> Iterator[System]:
+def vaultdb(
+    program: Path = PROGRAM, name: str = "VaultDB", commit: str = "HEAD", *, is_kept: bool = False
+) -> Iterator[System]:
+    """`is_kept`: under a rule of retention for all keys."""
     shown = subprocess.run(["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True).stdout
     compiled = ", compiled" if any(program.glob("vaultdb/raft/*.so")) else ""
     with LocalCluster(NODES, program=program) as cluster:
+        if is_kept:
+            cluster.launch("retention", "set", "", "--all")
         ports = [cluster.ports(node) for node in range(NODES)]
         by_protocol = {"http": [one["http"] for one in ports], "redis": [one["native"] for one in ports]}
         pids = [pid for node in range(NODES) for pid in cluster.pids(node).values()]
         yield System(
             name,
-            f"{shown.strip() or 'without a commit'}{compiled}",
+            f"{shown.strip() or 'without a commit'}{compiled}{', all changes kept' if is_kept else ''}",
             by_protocol,
             {"http": OverHttp, "redis": OverRedis},
             pids,

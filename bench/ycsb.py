@@ -1,7 +1,7 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
 
     python -m bench.ycsb [--full] [--update docs/benchmarks.md]
-    python -m bench.ycsb --compare d98ede6 [--rounds 5]
+    python -m bench.ycsb --compare d98ede6 [--rounds 5] [--rows PUT] [--kept]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
 Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import os
 import platform
+import re
 import shutil
 import signal
 import statistics
@@ -28,12 +29,12 @@ from random import Random
 from bench import report
 from bench.budget import Work
 from bench.cluster import ROOT
-from bench.dialects import KEYS_TOGETHER, KINDS, Operation, OverHttp, key_of, requests, value_of
+from bench.dialects import KEYS_TOGETHER, KINDS, Operation, OverHttp, OverPost, key_of, requests, value_of
 from bench.player import Call, CallTape, Played, Request, RequestTape, Tape, compile_player
 from bench.report import Round
-from bench.rows import COLD, ROWS, ROWS_FULL, Row
+from bench.rows import COLD, POST, ROWS, ROWS_FULL, WORKLOADS, Row
 from bench.systems import System, etcd, redis, vaultdb
-from vaultdb.cli.workloads import INSERT, SCAN, SCANNED_MAX, WORKLOADS, chooser, kinds
+from vaultdb.cli.workloads import INSERT, SCAN, SCANNED_MAX, chooser, kinds
 from vaultdb.clock import NS_PER_MS, monotonic_ns
 
 KEYS, KEYS_FULL = 100_000, 1_000_000
@@ -123,7 +124,7 @@ class Bench:
                 return None  # redis-py has no scan of a range
             calls = [Call(KINDS.index(kind), kind, key, value_of(key), limit) for kind, key, limit in prepared]
             return CallTape(calls, way.connections, system.program)
-        dialect = system.dialects[way.protocol](row.level)
+        dialect = OverPost() if row.workload == POST and system.program else system.dialects[way.protocol](row.level)
         made = requests(prepared, dialect)
         return RequestTape(
             self._player, way.protocol, made,
@@ -173,9 +174,9 @@ def sync_p50_ms() -> float:
     return statistics.median(durations)
 
 
-def start(stack: ExitStack, directory: Path, other: str | None) -> list[System]:
+def start(stack: ExitStack, directory: Path, other: str | None, *, is_kept: bool = False) -> list[System]:
     """Starts VaultDB and the systems to compare, or another version of VaultDB. They end with the stack."""
-    begun = [vaultdb()]
+    begun = [vaultdb(is_kept=is_kept)]
     if other:
         begun.append(vaultdb(checkout(other, directory / "other"), other, other))
     else:
@@ -193,7 +194,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, help="of a round; default: 1.5, or 1 with --compare")
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
-    parser.add_argument("--full", action="store_true", help=f"D, E and F too, and {KEYS_FULL:,} keys")
+    parser.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
+    parser.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these of all rows, such as '32 .*: A'")
+    parser.add_argument("--kept", action="store_true", help="a rule of retention keeps every change of every key")
     parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of etcd and Redis")
     parser.add_argument("--update", type=Path, metavar="PAGE", help="put the result there, and the chart beside it")
     arguments = parser.parse_args()
@@ -203,12 +206,14 @@ def main() -> int:
     seconds = arguments.seconds or (1.0 if arguments.compare else 1.5)
     rounds = arguments.rounds or (5 if arguments.compare else 3)
     keys = KEYS_FULL if arguments.full else KEYS
+    rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
+    chosen = [row for row in rows if not arguments.rows or arguments.rows.search(f"{row.way.name}: {row}")]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb")))
-        systems = start(stack, directory, arguments.compare)
+        systems = start(stack, directory, arguments.compare, is_kept=arguments.kept)
         bench = Bench(compile_player(directory), systems, keys, seconds, rounds)
         loaded = bench.load()
-        found = run(bench, (*ROWS, *ROWS_FULL) if arguments.full else ROWS)
+        found = run(bench, chosen)
     told = conditions(systems, loaded, keys, seconds, rounds)
     names = [system.name for system in systems]
     if arguments.compare:

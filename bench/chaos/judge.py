@@ -27,7 +27,7 @@ _FAULTS_MIN = 0.05
 def violations(run: Run) -> list[Violation]:
     holdings = [one for record in run.records for one in record.holdings]
     tellings = [one for record in run.records for one in record.tellings]
-    return judge(run.operations, run.stories(), holdings, tellings=tellings)
+    return judge(run.operations, run.stories(), holdings, tellings=tellings, silent=run.silent_revisions)
 
 
 def judged(run: Run) -> Result:

@@ -39,6 +39,7 @@ OPERATIONS = (
     Operation(past.ReadThen.drawn, 4, ways=past.WAYS),
     Operation(past.ScanThen.drawn, 3, ways=past.WAYS),
     Operation(past.History.drawn, 3, ways=past.WAYS),
+    Operation(past.Diff.drawn, 2, ways=past.WAYS),
 )
 
 _CONSTANCY = 0.5

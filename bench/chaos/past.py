@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Any
 
 from bench.chaos.asking import AskHttp, AskNative, Told
 from bench.chaos.reads import Read, Scan
-from bench.chaos.requests import Hand, Level, OfKey
-from bench.checkers.history import Changes, State, Telling
-from vaultdb.client import AsyncClient
+from bench.chaos.requests import REGISTERS, Hand, Level, OfKey, Request
+from bench.checkers.history import Changes, Comparison, State, Telling
+from vaultdb.client import AsyncClient, Entry
 from vaultdb.errors import Rejected
 
 WAYS = ("http", "client", "threads")
 _FAR, _FAR_SHARE = 300, 0.8
 """So many revisions back on average, and how often. Otherwise it may be any revision."""
 _CHANGES = 3
+_NOT_KEPT = "not kept"
+"""No value of a register. The history of a run is complete, so to be told this is wrong."""
 _ANY = Level("stale")
 """The checkers let such a read see any state. Which one is right for it, its revision tells."""
 
@@ -108,3 +111,42 @@ class History(OfKey):
         rows = [(one.revision, one.value) for one in changes]
         times = {one.revision: one.time for one in changes if one.time is not None}
         return Told(Telling(self.key, rows[0][0] if rows else 0, rows, _CHANGES, times))
+
+
+@dataclass(frozen=True)
+class Diff(Request):
+    """Asks which registers differ between two revisions."""
+
+    earlier: int
+    later: int
+    is_read = True
+
+    @classmethod
+    def drawn(cls, hand: Hand) -> Diff:
+        return cls(*sorted((_earlier(hand), _earlier(hand))))
+
+    @property
+    def keys(self) -> frozenset[str]:
+        return frozenset(REGISTERS)
+
+    def step(self, _state: State) -> tuple[object, Changes]:
+        raise TypeError("it is about two states, and its Comparison is judged")
+
+    async def http(self, ask: AskHttp) -> Told:
+        def state(told: dict[str, Any] | None) -> tuple[str | None, int]:
+            return (None, 0) if told is None else (told.get("value", _NOT_KEPT), told.get("revision", 0))
+
+        reply = await ask("GET", f"/diff?prefix=register/&from_revision={self.earlier}&to_revision={self.later}")
+        rows = [(row["key"], state(row["before"]), state(row["after"])) for row in reply.json["keys"]]
+        return Told(Comparison(REGISTERS, self.earlier, self.later, rows))
+
+    async def native(self, ask: AskNative) -> Told:
+        raise NotImplementedError
+
+    async def program(self, client: AsyncClient[str]) -> Told:
+        def state(entry: Entry[str] | None) -> tuple[str | None, int]:
+            return (_NOT_KEPT, 0) if entry is None else (entry.value, entry.revision)
+
+        differences = await client.diff("register/", from_revision=self.earlier, to_revision=self.later)
+        rows = [(one.key, state(one.before), state(one.after)) for one in differences]
+        return Told(Comparison(REGISTERS, self.earlier, self.later, rows))

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from bench.chaos.asking import Told, Way
 from bench.chaos.requests import REFUSALS, Hand, Request
-from bench.checkers.history import Holding, Operation, Telling
+from bench.checkers.history import Comparison, Holding, Operation, Telling
 from bench.checkers.watches import Watching
 from vaultdb.clock import monotonic_ns
 from vaultdb.errors import Unknown, VaultError
@@ -30,7 +30,7 @@ class Record:
     examples: dict[str, str] = field(default_factory=dict)
     """Error code → the first message with it."""
     holdings: list[Holding] = field(default_factory=list)
-    tellings: list[Telling] = field(default_factory=list)
+    tellings: list[Telling | Comparison] = field(default_factory=list)
     watchings: list[Sequence[Watching]] = field(default_factory=list)
     """The connections of each watcher."""
 
@@ -62,7 +62,7 @@ class Record:
                 self.operations.append(operation)
             return
         self.fates[kind, DONE] += 1
-        if isinstance(outcome, Told) and isinstance(outcome.answer, Telling):
+        if isinstance(outcome, Told) and isinstance(outcome.answer, Telling | Comparison):
             self.tellings.append(outcome.answer)
             return
         self.operations.append(operation)

@@ -55,6 +55,8 @@ class Run:
     """No fault was injected after this time."""
     revision: int = 0
     """The final revision, the same on all members."""
+    silent_revisions: int = 0
+    """So many revisions at most have changed no key of a client."""
     records: list[Record] = field(default_factory=list)
     events: Sequence[Event] = ()
     wrong: list[str] = field(default_factory=list)
@@ -126,7 +128,7 @@ def run(
                 load.append(Clients(order))
                 owned.callback(load[-1].close)
         nemesis.run(seconds)
-        found.healing_ns = monotonic_ns()
+        found.healing_ns, found.silent_revisions = monotonic_ns(), site.rules_ordered
         _each(found, load, Clients.stop)
         try:
             nemesis.heal()

@@ -38,6 +38,8 @@ class Site(Nodes):
         super().__init__(settings=SETTINGS | (settings or {}))
         self.is_new = is_new
         self.operator = Operator(self)
+        self.rules_ordered = 0
+        """Each order about a rule of retention may have made a revision, which no watcher is told."""
 
     def start(self) -> None:
         """Founds the cluster. If that is done with the released version, the members are upgraded afterwards. No newer

@@ -30,11 +30,14 @@ class Authors:
                 coming[max(account.past.last, account.sights.before(operation.invoked_ns).revision)].append(operation)
         self._open = _Open(coming)
 
-    def find(self) -> None:
+    def find(self, silent: int) -> None:
+        """Up to `silent` revisions may have changed nothing that can be told."""
         account = self._account
         for revision in range(account.past.last + 1, max([0, *self._told, *self._claims]) + 1):
             self._open.begin(revision)
             changes = self._changes(revision)
+            if changes is None and silent:
+                changes, silent = {}, silent - 1
             if changes is None:
                 account.blame(f"nobody tells what revision {revision} changed: it takes a watcher of every key")
                 return

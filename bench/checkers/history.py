@@ -104,6 +104,18 @@ class Telling:
     """Revision → the time of day that the store recorded for it."""
 
 
+@dataclass(frozen=True)
+class Comparison:
+    """The keys that differ between two revisions, as a client was told them."""
+
+    keys: Sequence[str]
+    """All keys that may ever be in the range that was compared, in their order."""
+    earlier: int
+    later: int
+    differences: Sequence[tuple[str, tuple[str | None, int], tuple[str | None, int]]]
+    """Each key with its value and revision at both; None and 0 if it did not exist."""
+
+
 def binding(key: str) -> str:
     """Returns the row that names the lease of `key`. Watches do not report it."""
     return f"\0{key}"

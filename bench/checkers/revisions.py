@@ -24,10 +24,15 @@ from bench.checkers.watches import CHANGE, Frame
 
 
 def check(
-    operations: Sequence[Operation], frames: Sequence[Frame], initial: State | None = None, revision: int = 0
+    operations: Sequence[Operation],
+    frames: Sequence[Frame],
+    initial: State | None = None,
+    revision: int = 0,
+    silent: int = 0,
 ) -> Account:
     """Judges operations by their revisions. `frames` are what a watcher of every key was told, over all its
-    connections. `initial` is the state at `revision`, with which the history begins.
+    connections. `initial` is the state at `revision`, with which the history begins. Up to `silent` revisions may
+    have changed only the store's own keys.
     """
     asked = (Sight(one.returned_ns, _seen(one), one) for one in operations if one.returned_ns is not None)
     told = (Sight(frame.at_ns, frame.revision, None) for frame in frames if frame.kind == CHANGE and frame.at_ns)
@@ -38,7 +43,7 @@ def check(
             changes[frame.revision] = (
                 frame.changes
             )  # the most that any watcher was told; a watcher that was told less is judged for it
-    Authors(account, operations, changes).find()
+    Authors(account, operations, changes).find(silent)
     Answers(account).check(operations)
     return account
 

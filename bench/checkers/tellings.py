@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import islice, pairwise
 
-from bench.checkers.history import Telling
+from bench.checkers.history import Comparison, Telling
 from bench.checkers.past import Past
 from bench.checkers.violations import Violation, said
 
 
-def check(past: Past, tellings: Sequence[Telling]) -> Iterator[Violation]:
+def check(past: Past, told: Sequence[Telling | Comparison]) -> Iterator[Violation]:
     """Yields a violation for each telling that is not what the watch of the run has shown. The store must keep every
     change of the run.
     """
+    yield from _check_comparisons(past, [one for one in told if isinstance(one, Comparison)])
+    tellings = [one for one in told if isinstance(one, Telling)]
     yield from _check_times(tellings)
     for telling in tellings:
         if telling.revision > past.last:
@@ -23,6 +25,17 @@ def check(past: Past, tellings: Sequence[Telling]) -> Iterator[Violation]:
             yield Violation(
                 f"the history of {telling.key} up to revision {telling.revision} is told as"
                 f" {said(telling.changes)}, but it is {said(expected)}"
+            )
+
+
+def _check_comparisons(past: Past, comparisons: Sequence[Comparison]) -> Iterator[Violation]:
+    for one in comparisons:
+        states = [(key, past.value(key, one.earlier), past.value(key, one.later)) for key in one.keys]
+        expected = [(key, before, after) for key, before, after in states if before != after]
+        if one.later <= past.last and list(one.differences) != expected:
+            yield Violation(
+                f"the differences between the revisions {one.earlier} and {one.later} are told as"
+                f" {said(one.differences)}, but they are {said(expected)}"
             )
 
 

@@ -99,6 +99,15 @@ def test_under_a_rule_all_versions_of_a_key_are_told(node: Node, rows_max: int) 
         assert found == sorted(found, reverse=True, key=lambda row: row[0])
 
 
+def test_a_rule_by_count_does_not_hide_what_the_history_still_has(node: Node) -> None:
+    node.rule(Rule(PREFIX, count=1))
+    node.rest()
+    first, second, _ = (node.write({b"b/1": value}) for value in (b"1", b"2", b"3"))
+    node.rest()
+    assert asking(node).value(b"b/1", first) == [b"1", first]
+    assert asking(node).value(b"b/1", second) == [b"2", second]
+
+
 def test_times_go_back_as_far_as_the_rule(node: Node) -> None:
     """Beyond the history they are known to a second. Planted bug: only the times of the history are searched."""
     node.write({b"b/1": b"0"})

@@ -19,7 +19,7 @@ from bench.chaos.nodes import MEMBERS, why_not
 from bench.chaos.site import Site
 from tests.processes import wait_until
 from vaultdb.clock import wall_ms
-from vaultdb.errors import ExitCode
+from vaultdb.errors import ExitCode, Unavailable, Unknown
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -272,6 +272,21 @@ def test_other_release(site: Site) -> None:
     with hit(site, "other-release", 1):
         wait_until(lambda: version() == "0.1.0", "the released version serves", PATIENCE_S)
     wait_until(lambda: version() not in ("", "0.1.0"), "this version serves", PATIENCE_S)
+
+
+def test_changed_retention(site: Site) -> None:
+    """A cluster that can go back to the released version has no rules, and a new one does."""
+    with pytest.raises(Unavailable, match="no rules"), hit(site, "changed-retention", 0):
+        pass
+    with Site(is_new=True) as new:
+
+        def has_rule() -> bool:
+            with contextlib.suppress(Unavailable, Unknown), hit(new, "changed-retention", 0):
+                return bool(new.request(0, "GET", "/retention").json.get("rules"))
+            return False
+
+        wait_until(has_rule, "a rule", PATIENCE_S)
+        assert new.rules_ordered > 0
 
 
 def consensus_of(site: Site, node: int) -> dict[str, Any]:

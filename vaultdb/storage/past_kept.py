@@ -19,6 +19,7 @@ class KeptValue:
         state = kept.at(question.start, question.revision)
         self.rows: list[Any] = [[question.start, state, None]]
         self.next: Any = None
+        self.is_known = type(state) is not int
 
     def advance(self) -> bool:
         return True

@@ -110,7 +110,8 @@ class Past:
         oldest = self._engine.history.extent.oldest
         match question.what:
             case ipc.VALUE if since <= question.revision:
-                return KeptValue(kept, question)
+                value = KeptValue(kept, question)
+                return value if value.is_known or question.revision < oldest - 1 else None  # beyond a rule's count
             case ipc.VERSIONS if since < oldest:
                 return KeptVersions(kept, question, view)
             case ipc.KEYS if question.revision < oldest - 1:

@@ -1,5 +1,5 @@
 """Faults that come from operating a cluster: members change, hand over leadership, run another release, and return
-after a long time.
+after a long time; rules of retention change.
 """
 
 from __future__ import annotations
@@ -19,6 +19,14 @@ _ANSWER_S = 2.0
 _BALLAST_KEYS = 8
 _BALLAST_BYTES = 64 * KIB
 """The size of each value. Together they exceed what the logs retain."""
+_KEPT_PREFIXES = ("", "register/", "register/1")
+_RULE_ORDERS = (
+    ("PUT", ""),
+    ("PUT", "&count=20"),
+    ("PUT", "&age_ms=5000"),
+    ("PUT", "&age_ms=9000&count=99"),
+    ("DELETE", ""),
+)
 
 
 @fault(LEADER, FOLLOWER, lasts_s=(0.0, 0.0), takes_out=False)
@@ -63,6 +71,19 @@ def other_release(scene: Scene) -> Iterator[str]:
     yield f"restarts with {RELEASED}"
     for node in scene.nodes:
         _restart_with(scene, node, ROOT)
+
+
+@fault(ALL, lasts_s=(0.0, 0.0), takes_out=False)
+def changed_retention(scene: Scene) -> Iterator[str]:
+    """Sets or removes a rule for keys whose past clients read. The nodes then copy values, or remove changes."""
+    site = scene.vaultdb
+    if not site.is_new:
+        raise Unavailable("the formats of the released version have no rules")
+    target = f"/retention?prefix={scene.rng.choice(_KEPT_PREFIXES)}"
+    method, limits = scene.rng.choice(_RULE_ORDERS)
+    site.rules_ordered += 1
+    reply = site.request(scene.rng.choice(scene.nodes), method, target + limits, timeout_s=_ANSWER_S)
+    yield f"{method} {target}{limits} is answered with {reply.status}"
 
 
 def _restart_with(scene: Scene, node: int, program: Path) -> None:

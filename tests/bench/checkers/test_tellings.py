@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from bench.checkers.history import Telling
+from bench.checkers.history import Comparison, Telling
 from bench.checkers.past import Past
 from bench.checkers.tellings import check
 
@@ -47,3 +47,11 @@ def test_time_neither_goes_back_nor_depends_on_who_tells_it() -> None:
     assert back.sentence.startswith("revision 3 was written at")
     (differs,) = check(PAST, [telling(2, 5), telling(2, 6)])
     assert differs.sentence.startswith("the time of revision 2 is told as")
+
+
+def test_differences_are_those_of_the_two_states() -> None:
+    right = [("a", ("2", 2), (None, 0))]
+    assert [*check(PAST, [Comparison("ab", 2, 3, right), Comparison("ab", 0, 3, [])])] == []
+    for wrong in ([], [("a", ("1", 1), (None, 0))], [*right, ("b", (None, 0), ("1", 3))]):
+        (found,) = check(PAST, [Comparison("ab", 2, 3, wrong)])
+        assert found.sentence.startswith("the differences between the revisions 2 and 3 are told as")
