@@ -26,7 +26,7 @@ from vaultdb.kv.commands import (
 )
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, Failed
 from vaultdb.kv.leases import Leases
-from vaultdb.kv.state import State
+from vaultdb.kv.state import READ_KEYS, State
 from vaultdb.kv.store import Versioned
 
 _DIGITS_MAX = 20
@@ -42,6 +42,8 @@ class Draft:
         self._room_bytes = answer_bytes_max
         self._read_bytes = 0
         self._read: dict[bytes, Versioned | None] = {}
+        self._ahead: dict[bytes, Versioned | None] = {}
+        """Read together with others, and not asked for yet: the budget counts a value only when it is."""
         self._changes: dict[bytes, Versioned | None] = {}
         self._leases_seen: set[int] = set()
         self._has_renewals = False
@@ -119,7 +121,18 @@ class Draft:
             self._changes[key] = (value, revision)
         return total
 
-    def holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:
+    def all_hold(self, compares: Sequence[commands.Compare]) -> bool:
+        """Whether they do. Their keys are read a few at a time: one by one, that takes three times as long."""
+        for first in range(0, len(compares), READ_KEYS):
+            some = compares[first : first + READ_KEYS]
+            if len(some) > 1 and self._budget.may_read:
+                keys = [compare[0] for compare in some if compare[0] not in self._read]
+                self._ahead = dict(zip(keys, self._state.versions(keys), strict=True))
+            if not all(_each(self._holds, some, "compare", first)):
+                return False
+        return True
+
+    def _holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:
         versioned = self._get(key)
         if target == EXISTS:
             return (versioned is not None) is operand
@@ -157,7 +170,7 @@ class Draft:
             return self._changes[key]
         if key not in self._read:
             self._budget.read()
-            versioned = self._read[key] = self._state.read(key)
+            versioned = self._read[key] = self._ahead[key] if key in self._ahead else self._state.read(key)
             self._charge(0 if versioned is None else len(versioned[0]))
         return self._read[key]
 
@@ -172,7 +185,7 @@ class Draft:
 def transact(draft: Draft, command: commands.Command) -> tuple[int, list[Any]]:
     """(count, [succeeded, results]) of a whole transaction. Raises Failed, changing nothing."""
     _, compares, then, otherwise = command
-    succeeded = all(_each(draft.holds, compares, "compare"))
+    succeeded = draft.all_hold(compares)
     if succeeded:
         # A look tells that this is a write with a condition: nobody has listed its one operation.
         is_listed = [op[0] for op in otherwise[:2]] != [LOOK]
@@ -182,9 +195,11 @@ def transact(draft: Draft, command: commands.Command) -> tuple[int, list[Any]]:
     return draft.commit(), [succeeded, results]
 
 
-def _each(run: Callable[..., Any], items: Sequence[list[Any]], name: str) -> Iterator[Any]:
-    """The results of `run` for each item in turn. A failure names the item's place in the list `name`."""
-    for place, item in enumerate(items):
+def _each(run: Callable[..., Any], items: Sequence[list[Any]], name: str, first: int = 0) -> Iterator[Any]:
+    """The results of `run` for each item in turn. A failure names the item's place in the list `name`, where these
+    begin at `first`.
+    """
+    for place, item in enumerate(items, first):
         try:
             yield run(*item)
         except Failed as failed:
