@@ -96,7 +96,10 @@ def main() -> int:
         port = cluster.ports(cluster.leader())["native"]
         print(f"{'':24}{'SET/s':>10}{'scripts/s':>12}{'ratio':>8}")
         for clients in CLIENTS:
-            rounds = [rates(port, clients, max(options.requests * clients // 64, options.requests // 8)) for _ in range(options.rounds)]
+            rounds = [
+                rates(port, clients, max(options.requests * clients // 64, options.requests // 8))
+                for _ in range(options.rounds)
+            ]
             sets, scripts = map(statistics.median, zip(*rounds, strict=True))
             ratio = statistics.median(two / one for one, two in rounds)
             print(f"{clients:3} clients{'':13}{sets:10.0f}{scripts:12.0f}{ratio:8.2f}", flush=True)

@@ -10,7 +10,7 @@ from bench.chaos.past import ReadThen
 from bench.chaos.reads import Read
 from bench.chaos.record import Record
 from bench.chaos.writes import Increment
-from bench.checkers.history import Telling
+from bench.checkers.history import Comparison, Telling
 from bench.checkers.watches import CHANGE
 
 _SHARE = 0.2
@@ -50,17 +50,19 @@ class DoubleIncrements(_Planted):
 
 
 class ConfusedPast(_Planted):
-    """Answers some reads of an earlier revision with the state of a still earlier one, and leaves changes out of the
-    history of keys, as a search that passes over a change would.
+    """Answers reads of an earlier revision with the state of a still earlier one, and leaves changes out of the
+    history of keys and of differences, as a search that passes over a change would.
     """
 
     async def ask(self, request: Request) -> Told:
-        if isinstance(request, ReadThen) and self.generator.random() < _SHARE:
+        if isinstance(request, ReadThen):
             told = await self._way.ask(replace(request, revision=request.revision * 2 // 3))
             return told._replace(revision=request.revision)
         told = await self._way.ask(request)
-        if isinstance(told.answer, Telling) and self.generator.random() < _SHARE:
+        if isinstance(told.answer, Telling):
             return told._replace(answer=replace(told.answer, changes=told.answer.changes[1:]))
+        if isinstance(told.answer, Comparison):
+            return told._replace(answer=replace(told.answer, differences=told.answer.differences[1:]))
         return told
 
 
@@ -72,6 +74,7 @@ _TOLD = {
     "a change that a watcher is not told": "over client: reliable",
     "an earlier state in the place of another": "was right at revision",
     "a history without a change": "the history of",
+    "differences without a key": "the differences between",
 }
 """Each planted bug, with words from the sentence that reports it."""
 

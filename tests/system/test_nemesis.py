@@ -275,13 +275,15 @@ def test_other_release(site: Site) -> None:
 
 
 def test_changed_retention(site: Site) -> None:
-    """A cluster that can go back to the released version has no rules, and a new one does."""
+    """A cluster that can go back to the released version has no rules, and a new one does. With this seed the
+    fault sets one.
+    """
     with pytest.raises(Unavailable, match="no rules"), hit(site, "changed-retention", 0):
         pass
     with Site(is_new=True) as new:
 
         def has_rule() -> bool:
-            with contextlib.suppress(Unavailable, Unknown), hit(new, "changed-retention", 0):
+            with contextlib.suppress(Unavailable, Unknown), hit(new, "changed-retention", 0, seed=2):
                 return bool(new.request(0, "GET", "/retention").json.get("rules"))
             return False
 

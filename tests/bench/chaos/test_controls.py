@@ -12,12 +12,12 @@ from bench.chaos import controls
 from bench.chaos.asking import Request, Told, Way
 from bench.chaos.judge import judged, violations, void
 from bench.chaos.operations import drawn
-from bench.chaos.past import History, ReadThen, ScanThen
+from bench.chaos.past import Diff, History, ReadThen, ScanThen
 from bench.chaos.record import Record
-from bench.chaos.requests import REFUSALS, Hand
+from bench.chaos.requests import REFUSALS, REGISTERS, Hand
 from bench.chaos.requests import Request as Whole
 from bench.chaos.run import Run
-from bench.checkers.history import Operation, Telling
+from bench.checkers.history import Comparison, Operation, Telling
 from tests.bench.checkers.store import Store
 from vaultdb.clock import monotonic_ns
 from vaultdb.errors import Rejected
@@ -42,15 +42,23 @@ class InMemory(Way):
             raise told[0]
         return told[0]
 
+    def _changes(self, key: str, until: int) -> list[tuple[int, str | None]]:
+        frames = [frame for frame in reversed(self._store.watching.frames) if key in frame.changes]
+        return [(frame.revision, frame.changes[key]) for frame in frames if frame.revision <= until]
+
+    def _at(self, key: str, revision: int) -> tuple[str | None, int]:
+        written, value = next(iter(self._changes(key, revision)), (0, None))
+        return value, 0 if value is None else written
+
     def _carry_out(self, request: Whole) -> Told | Rejected:
         store, name = self._store, f"{self.generator.getrandbits(64):x}"
         store.now_ns = monotonic_ns()
         if isinstance(request, History):
-            frames = [frame for frame in reversed(store.watching.frames) if request.key in frame.changes]
-            rows = [
-                (frame.revision, frame.changes[request.key]) for frame in frames if frame.revision <= request.revision
-            ]
-            return Told(Telling(request.key, request.revision, rows[:3], 3))
+            return Told(Telling(request.key, request.revision, self._changes(request.key, request.revision)[:3], 3))
+        if isinstance(request, Diff):
+            states = [(key, self._at(key, request.earlier), self._at(key, request.later)) for key in REGISTERS]
+            rows = [(key, before, after) for key, before, after in states if before != after]
+            return Told(Comparison(REGISTERS, request.earlier, request.later, rows))
         if request.level.name == "stale":
             lately = max(store.revision - 20, 0)
             revision = request.revision if isinstance(request, ReadThen | ScanThen) else lately

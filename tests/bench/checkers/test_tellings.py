@@ -6,7 +6,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from bench.checkers.history import Comparison, Telling
+from bench.chaos.past import ReadThen
+from bench.checkers import revisions
+from bench.checkers.history import Comparison, Operation, Telling
 from bench.checkers.past import Past
 from bench.checkers.tellings import check
 
@@ -55,3 +57,11 @@ def test_differences_are_those_of_the_two_states() -> None:
     for wrong in ([], [("a", ("1", 1), (None, 0))], [*right, ("b", (None, 0), ("1", 3))]):
         (found,) = check(PAST, [Comparison("ab", 2, 3, wrong)])
         assert found.sentence.startswith("the differences between the revisions 2 and 3 are told as")
+
+
+def test_only_so_many_revisions_may_be_silent_as_rules_were_ordered() -> None:
+    read = Operation(0, ReadThen("a", 2), 0)
+    read.returned_ns, read.revision = 1, 2
+    assert revisions.check([read], [], silent=2).violations == []
+    (found,) = revisions.check([read], [], silent=1).violations
+    assert found.sentence.startswith("nobody tells what revision 2 changed")
