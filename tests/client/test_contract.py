@@ -15,7 +15,7 @@ from vaultdb.client import JSON, MSGPACK, TEXT, Bounded, Entry, Key
 
 pytestmark = pytest.mark.system
 
-ODD_KEYS = ["a/b", "a b?c#d%2F", ".", "../x", "ключ", "n/increment", "\n", "a" * 4096, "&=+;,"]
+ODD_KEYS = ["a/b", "a b?c#d%2F", ".", "../x", "ключ", "n/increment", "\n", "a" * 4096, "&=+;,", "é" * 2048]
 
 
 def test_a_value_is_bytes(client: Any) -> None:
@@ -37,6 +37,17 @@ def test_any_text_is_a_key(client: Any, key: str) -> None:
     assert client.increment(key) == 2
     assert client.txn(Key(key).value == b"2", then=[Key(key).get()]).results[0].value == b"2"
     assert client.delete(key)
+
+
+def test_a_key_of_the_greatest_length_is_watched_and_read_in_the_past(client: Any) -> None:
+    """Caught: the end of the range that stood for one key was a byte too long."""
+    key, neighbour = "a" * 4096, "a" * 4095 + "b"
+    with client.watch(key=key) as changes:
+        client.put(neighbour, b"0")
+        revision = client.put(key, b"1")
+        assert next(changes).changes == {key: b"1"}
+    client.put(key, b"2")
+    assert client.at(revision).get_many([key]) == {key: b"1"}
 
 
 @pytest.mark.parametrize("read", ["linearizable", "session", "stale", Bounded(500)])

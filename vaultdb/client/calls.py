@@ -199,7 +199,7 @@ class Calls(Generic[V]):
 
     def follower(self, span: Range, key: str | None, from_revision: int | None, conflate: bool) -> Follower:
         """A follower of a range, or of one key."""
-        span = span if key is None else range_of(None, key, key + "\0")
+        span = span if key is None else Range.of_key(key_of(key))
         if from_revision is not None:
             from_revision = integer_of("from_revision is the revision to begin with", from_revision)
         return Follower(self.core, Watch(span, from_revision, conflate), self.timeout_s)

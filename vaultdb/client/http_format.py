@@ -93,7 +93,7 @@ def _sent(request: Request) -> Request:
     if type(request) is Get:
         if _PLAIN(request.key):
             return request
-        return Page(Range(None, request.key, request.key + "\0"), request.level, 1)
+        return Page(Range.of_key(request.key), request.level, 1)
     if isinstance(request, GetMany):
         return Batch([*map(Get, request.keys[: limits.BATCH_OPERATIONS_MAX])])
     if isinstance(request, PutMany):

@@ -166,7 +166,7 @@ def acquired(
 
 def _until_free(core: Core, key: str, revision: int, ends_ns: int | None, timeout_s: float) -> Steps[None]:
     """Wait until the key is free. It was held at `revision`, and is watched from there on, so no release is missed."""
-    follower = Follower(core, Watch(Range(None, key, key + "\0"), revision + 1), timeout_s)
+    follower = Follower(core, Watch(Range.of_key(key), revision + 1), timeout_s)
     try:
         while ends_ns is None or core.now_ns() < ends_ns:
             if ends_ns is not None:

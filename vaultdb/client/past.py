@@ -62,7 +62,7 @@ class PastCalls(Generic[V]):
         """The values of those keys that there were, all at one revision. Each takes a question of its own."""
         found: dict[str, V] = {}
         for key in dict.fromkeys(keys_of(keys)):
-            pages = self.pages(Range(None, key, key + "\0"), moment, 1, keys_only=False)
+            pages = self.pages(Range.of_key(key), moment, 1, keys_only=False)
             for _, value, _ in (yield from pages.next()).rows:
                 found[key] = self._calls.decode(key, value)
             moment = pages.revision

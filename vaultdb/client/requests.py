@@ -51,6 +51,13 @@ class Range(NamedTuple):
     start: str = ""
     end: str = ""
 
+    @staticmethod
+    def of_key(key: str) -> Range:
+        """The range that has only this key. Nodes refuse an end that is longer than a key may be, so a key of the
+        greatest length is named as a prefix.
+        """
+        return Range(key) if len(key.encode()) == limits.KEY_BYTES_MAX else Range(None, key, key + "\0")
+
 
 # Requests that read.
 
