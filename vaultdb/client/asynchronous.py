@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Generic, Self, TypeVar, overload
 
+from vaultdb.client import retention
 from vaultdb.client.async_connections import AsyncConnections
 from vaultdb.client.base import BaseClient, BaseScan, V
 from vaultdb.client.batches import Operations
@@ -20,7 +21,6 @@ from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
 from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
 from vaultdb.client.requests import Comparison, Delete, Operation, Read, Told, increment_of, key_of
-from vaultdb.client.retention import RetentionCalls
 from vaultdb.client.steps import Steps, run_async
 from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
 
@@ -71,7 +71,7 @@ class AsyncClient(BaseClient[V]):
 
     async def entry(self, key: str, *, read: Read | None = None) -> Entry[V]:
         """The value with its revision."""
-        request = self._calls.read(key, read)
+        request = self._calls.get(key, read, with_revision=True)
         (found,) = await self._join(request)
         return self._calls.entry(key, found)
 
@@ -166,21 +166,21 @@ class AsyncClient(BaseClient[V]):
 
     async def retention(self) -> list[RetentionRule]:
         """The rules about how much of the past is kept."""
-        return await self._run(RetentionCalls(self._calls).rules())
+        return await self._run(retention.rules(self._calls))
 
     async def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
         """Keep the changes of all keys that begin with `prefix`, from now on: all of them, or those that are at most
         `age_s` old and among the last `count` of their key.
         """
-        await self._run(RetentionCalls(self._calls).set(prefix, age_s, count))
+        await self._run(retention.set_rule(self._calls, prefix, age_s, count))
 
     async def remove_retention(self, prefix: str) -> None:
         """Remove the rule for `prefix`. Raises NotFound if there is none."""
-        await self._run(RetentionCalls(self._calls).remove(prefix))
+        await self._run(retention.remove_rule(self._calls, prefix))
 
     async def purge(self, key: str) -> None:
         """Erase all earlier values of a key from its past. Its present value stays."""
-        await self._run(RetentionCalls(self._calls).purge(key))
+        await self._run(retention.purge(self._calls, key))
 
     # Writing.
 

@@ -8,7 +8,6 @@ from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
 from vaultdb.client.calls import Calls, revision_of
-from vaultdb.client.expressions import lease_of, ttl_ms_of
 from vaultdb.client.requests import Batch, Delete, Get, Operation, Put, increment_of, key_of
 from vaultdb.client.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
@@ -61,8 +60,7 @@ class Operations(Generic[V]):
     def put(
         self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
     ) -> Later[int]:
-        encoded = self._calls.encode(value)
-        return self._add(Put(key_of(key), encoded, ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision)))
+        return self._add(self._calls.put(key, value, ttl_s, lease, if_revision))
 
     def delete(self, key: str, *, if_revision: int | None = None) -> Later[bool]:
         return self._add(Delete(key_of(key), revision_of(if_revision)))

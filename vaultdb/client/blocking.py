@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar, overload
 
+from vaultdb.client import retention
 from vaultdb.client.background import Background
 from vaultdb.client.base import BaseClient, BaseScan, V
 from vaultdb.client.batches import Operations
@@ -20,7 +21,6 @@ from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
 from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
 from vaultdb.client.requests import Comparison, Delete, Operation, Read, Told, increment_of, key_of
-from vaultdb.client.retention import RetentionCalls
 from vaultdb.client.steps import Steps, run
 from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
 
@@ -71,7 +71,7 @@ class Client(BaseClient[V]):
 
     def entry(self, key: str, *, read: Read | None = None) -> Entry[V]:
         """The value with its revision, which a later write can require to be unchanged."""
-        request = self._calls.read(key, read)
+        request = self._calls.get(key, read, with_revision=True)
         return self._calls.entry(key, self._join(request)[0])
 
     def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
@@ -171,21 +171,21 @@ class Client(BaseClient[V]):
 
     def retention(self) -> list[RetentionRule]:
         """The rules about how much of the past is kept."""
-        return self._run(RetentionCalls(self._calls).rules())
+        return self._run(retention.rules(self._calls))
 
     def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
         """Keep the changes of all keys that begin with `prefix`, from now on: all of them, or those that are at most
         `age_s` old and among the last `count` of their key.
         """
-        self._run(RetentionCalls(self._calls).set(prefix, age_s, count))
+        self._run(retention.set_rule(self._calls, prefix, age_s, count))
 
     def remove_retention(self, prefix: str) -> None:
         """Remove the rule for `prefix`. Raises NotFound if there is none."""
-        self._run(RetentionCalls(self._calls).remove(prefix))
+        self._run(retention.remove_rule(self._calls, prefix))
 
     def purge(self, key: str) -> None:
         """Erase all earlier values of a key from its past. Its present value stays."""
-        self._run(RetentionCalls(self._calls).purge(key))
+        self._run(retention.purge(self._calls, key))
 
     # Writing.
 
@@ -323,7 +323,7 @@ class At(Generic[V]):
 
     def get(self, key: str) -> V | None:
         """The value of a key, or None if it did not exist."""
-        return (self.entry(key)).value
+        return self.entry(key).value
 
     def entry(self, key: str) -> Entry[V]:
         """The value with its revision."""

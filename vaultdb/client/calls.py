@@ -25,6 +25,7 @@ from vaultdb.client.requests import (
     PutMany,
     Range,
     Read,
+    ReadRequest,
     Told,
     Txn,
     Watch,
@@ -95,15 +96,13 @@ class Calls(Generic[V]):
 
     # Calls that may be sent together with others (gathering.py): the request, and the result for the program.
 
-    def get(self, key: str, read: Read | None) -> GetMany:
-        return GetMany((key_of(key),), self._level(read))
+    def get(self, key: str, read: Read | None, *, with_revision: bool = False) -> GetMany:
+        return GetMany((key_of(key),), self._level(read), with_revision)
 
     def value(self, request: GetMany, found: Sequence[bytes | None]) -> V | None:
         """The value of the only key."""
         value = found[0]
-        if value is None or self.codec is BYTES:
-            return value  # type: ignore[return-value]
-        return self.decode(request.keys[0], value)
+        return None if value is None else self.decode(request.keys[0], value)
 
     def get_many(self, keys: Iterable[str], read: Read | None) -> GetMany:
         return GetMany([*dict.fromkeys(keys_of(keys))], self._level(read))
@@ -115,15 +114,16 @@ class Calls(Generic[V]):
             return values  # type: ignore[return-value]
         return {key: self.decode(key, value) for key, value in values.items() if value is not None}
 
-    def read(self, key: str, read: Read | None) -> GetMany:
-        return GetMany((key_of(key),), self._level(read), with_revisions=True)
-
     def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
-        if ttl_s is None and lease is None and if_revision is None:
-            return Put(key_of(key), self.encode(value))
         return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
 
     # Calls that are sent by themselves.
+
+    def read(self, request: ReadRequest) -> Steps[Answer]:
+        return self.core.read(request, self.timeout_s)
+
+    def write(self, request: WriteRequest) -> Steps[Answer]:
+        return self.core.write(request, self.timeout_s)
 
     def put_many(self, values: Mapping[str, V], ttl_s: float | None, lease: Any) -> Steps[int]:
         if not isinstance(values, Mapping):
@@ -157,7 +157,7 @@ class Calls(Generic[V]):
         answer = yield from self.core.write(request, self.timeout_s, once=once)
         assert isinstance(answer.told, Decided)
         done = request.then if answer.told.succeeded else request.otherwise
-        results = [self.result(*one) for one in zip(done, answer.told.results, strict=True)]
+        results = [self._result(*one) for one in zip(done, answer.told.results, strict=True)]
         return Outcome(answer.told.succeeded, results, answer.revision)
 
     def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
@@ -168,11 +168,8 @@ class Calls(Generic[V]):
                 raise BadRequest(f"a transaction does things like Key('a').put(value), not {one!r}")
         return [one._replace(value=self.encode(one.value)) if isinstance(one, Put) else one for one in listed]  # type: ignore[arg-type]
 
-    def result(self, operation: Operation, told: Any) -> Any:
+    def _result(self, operation: Operation, told: Any) -> Any:
         return self.entry(operation.key, told) if isinstance(operation, Get) else told
-
-    def write(self, request: WriteRequest) -> Steps[Answer]:
-        return self.core.write(request, self.timeout_s)
 
     # Ranges.
 
@@ -208,8 +205,7 @@ class Calls(Generic[V]):
         changes = {key: None if value is None else self.decode(key, value) for key, value in told.changes}
         deleted = frozenset(key for key, value in told.changes if value is None)
         event = Event(told.revision, changes, deleted, told.time_ms)
-        if told.by or told.cause:
-            event.by, event.cause = told.by, told.cause
+        event.by, event.cause = told.by, told.cause
         return event
 
     def _level(self, read: Read | None) -> Level:

@@ -242,8 +242,6 @@ def _check(answer: Answer) -> None:
     The session exists for the whole batch or for none of it, as for a single write.
     """
     results: Any = answer.told
-    if {*map(type, results)} == {int}:
-        return
     for one in results:
         if isinstance(one, VaultError) and (one.retry_after_s is not None or isinstance(one, SessionNotFound)):
             raise one

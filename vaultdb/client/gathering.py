@@ -118,11 +118,9 @@ def kind_of(request: Single, nodes: Nodes) -> str | None:
 
 def alone(core: Core, request: Single, timeout_s: float) -> Steps[Answer]:
     """Carries out one call."""
-    if isinstance(request, GetMany) and len(request.keys) > 1:
-        return _many(core, request, timeout_s)
-    if isinstance(request, GetMany):
-        return core.read(request, timeout_s)
-    return core.write(request, timeout_s)
+    if not isinstance(request, GetMany):
+        return core.write(request, timeout_s)
+    return _many(core, request, timeout_s) if len(request.keys) > 1 else core.read(request, timeout_s)
 
 
 def together(

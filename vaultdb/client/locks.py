@@ -140,17 +140,17 @@ def acquired(
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
         raise BadRequest(f"who holds {key} is a str, not {owner!r}")
-    core, timeout_s, ends_ns = calls.core, calls.timeout_s, None
+    core, ends_ns = calls.core, None
     if wait_s is not None:
         ends_ns = core.now_ns() + int(seconds_of("wait_s", wait_s, least="from 0 on") * NS_PER_S)
     while True:
-        answer = yield from core.read(Get(key), timeout_s)
+        answer = yield from calls.read(Get(key))
         assert isinstance(answer.told, Found)
         if answer.told.value is not None:
             if ends_ns is not None and core.now_ns() >= ends_ns:
                 holder = answer.told.value.decode(errors="replace")
                 raise Taken(f"{key} is held by {holder}").naming(key=key, holder=holder)
-            yield from _until_free(core, key, answer.revision, ends_ns, timeout_s)
+            yield from _until_free(core, key, answer.revision, ends_ns, calls.timeout_s)
             continue
         lock = yield from granted(Lock, calls, ttl_s, on_lost)
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from urllib.parse import urlsplit
 
 from vaultdb import hosts
@@ -103,7 +104,7 @@ class Nodes:
         ranks = generator.sample(range(len(addresses)), len(addresses))
         self.all = [Node(host, port, rank) for (host, port), rank in zip(addresses, ranks, strict=True)]
         self._ranks = ranks
-        self._by_rank = sorted(self.all, key=_rank_of)
+        self._by_rank = sorted(self.all, key=attrgetter("rank"))
 
     @property
     def are_open(self) -> bool:
@@ -116,7 +117,7 @@ class Nodes:
         for node, rank in zip(self.all, self._ranks, strict=True):
             node.rank = -1 if (node.host, node.port) == leader else rank
             node.has_native(_native_port(node, members), members.cluster)
-        self._by_rank = sorted(self.all, key=_rank_of)
+        self._by_rank = sorted(self.all, key=attrgetter("rank"))
 
     def choose(self, now_ns: int, but: Node | None = None, *, calls_before: int = 1) -> Node:
         """The node to ask next. It is not `but`, if there is any other. `calls_before` is the number of calls that the
@@ -137,10 +138,6 @@ class Nodes:
         node.rests_until_ns = now_ns + node.rest_ms * NS_PER_MS
 
 
-def _rank_of(node: Node) -> int:
-    return node.rank
-
-
 def _native_port(node: Node, members: Members) -> int:
     """The native port of a node, or 0 if it is unknown. The cluster may know the node by another name than
     this client.
@@ -154,12 +151,9 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
     """The hosts and ports in "host:port,host,…", or in a list of such addresses. Raises ConfigInvalid, naming every
     fault.
     """
-    texts = nodes.split(",") if isinstance(nodes, str) else list(nodes)
     found: list[tuple[str, int]] = []
     faults: list[str] = []
-    for text in (text.strip() for text in texts):
-        if not text:
-            continue
+    for text in _texts_of(nodes):
         try:
             found.append(_address_of(text))
         except ValueError as error:
@@ -173,11 +167,15 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
 
 def scheme_of(nodes: str | Sequence[str]) -> str:
     """The scheme of the addresses, http or https, or "" if none has one. Raises ConfigInvalid if they differ."""
-    texts = nodes.split(",") if isinstance(nodes, str) else nodes
-    found = {text.strip().lower().partition("://")[0] for text in texts if "://" in text}
+    found = {text.lower().partition("://")[0] for text in _texts_of(nodes) if "://" in text}
     if len(found) > 1:
         raise ConfigInvalid("the nodes of a client", [f"some are called {' and some '.join(sorted(found))}"])
     return next(iter(found), "")
+
+
+def _texts_of(nodes: str | Sequence[str]) -> list[str]:
+    texts = nodes.split(",") if isinstance(nodes, str) else nodes
+    return [text.strip() for text in texts if text.strip()]
 
 
 def _address_of(text: str) -> tuple[str, int]:

@@ -87,7 +87,7 @@ class PastCalls(Generic[V]):
             query["cursor"] = document["cursor"]
 
     def _ask(self, route: str, query: dict[str, str | int]) -> Steps[Any]:
-        return (yield from self._calls.core.read(Past(route, dict(query), self._level), self._calls.timeout_s)).told
+        return (yield from self._calls.read(Past(route, dict(query), self._level))).told
 
     def _version(self, key: str, row: dict[str, Any]) -> Version[V]:
         deleted = "deleted" in row

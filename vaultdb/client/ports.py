@@ -35,10 +35,6 @@ def must_be_http(request: Request) -> bool:
     return type(request) is WhoServes or type(request) is Past or (type(request) is Page and bool(request.at))
 
 
-_CHOOSING = {Page, Watch, WhoServes, Past}
-"""Some or all of these cannot use the native port. All other requests can."""
-
-
 class Ports:
     """Sends requests to nodes, at the ports that it chooses."""
 
@@ -72,11 +68,8 @@ class Ports:
         return answer
 
     def _is_tried(self, native: Port, request: Request) -> bool:
-        kind = type(request)
-        if kind not in _CHOOSING:
-            return True
-        if kind is Page and request.cursor:  # type: ignore[union-attr]
-            return must_be_native(request)
-        if kind is Watch:  # it would wait for its connection
+        if type(request) is Watch:  # it would wait for its connection
             return native.is_open and not native.rests(self._now_ns)
+        if type(request) is Page and request.cursor:
+            return must_be_native(request)
         return not must_be_http(request)

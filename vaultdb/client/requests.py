@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, SupportsIndex
 
 from vaultdb import limits
-from vaultdb.errors import BadRequest, TooLarge, VaultError, shown
+from vaultdb.errors import BadRequest, TooLarge, shown
 
 
 class Bounded(NamedTuple):
@@ -296,9 +296,6 @@ class Told(NamedTuple):
     time_ms: int = 0
     by: str | None = None
     cause: str | None = None
-
-
-BatchResults = Sequence[Result | VaultError]
 
 
 # Checks that are made before anything is sent.

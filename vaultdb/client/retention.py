@@ -2,46 +2,40 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from vaultdb.client.calls import Calls
-from vaultdb.client.requests import Past, integer_of, key_of, seconds_of
+from vaultdb.client.requests import Answer, Past, integer_of, key_of, seconds_of
 from vaultdb.client.steps import Steps
 from vaultdb.client.values import RetentionRule
 from vaultdb.errors import BadRequest
 
-V = TypeVar("V")
-
 _ROUTE = "/retention"
 
 
-class RetentionCalls(Generic[V]):
-    def __init__(self, calls: Calls[V]) -> None:
-        self._calls = calls
+def rules(calls: Calls[Any]) -> Steps[list[RetentionRule]]:
+    document: Any = (yield from calls.read(Past(_ROUTE, {}))).told
+    return [
+        RetentionRule(row["prefix"], None if row["age_ms"] is None else row["age_ms"] / 1000, row["count"])
+        for row in document["rules"]
+    ]
 
-    def rules(self) -> Steps[list[RetentionRule]]:
-        document = yield from self._ask("GET", _ROUTE, {})
-        return [
-            RetentionRule(row["prefix"], None if row["age_ms"] is None else row["age_ms"] / 1000, row["count"])
-            for row in document["rules"]
-        ]
 
-    def set(self, prefix: str, age_s: float | None, count: int | None) -> Steps[None]:
-        query: dict[str, str | int] = {"prefix": _prefix_of(prefix)}
-        if age_s is not None:
-            query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
-        if count is not None:
-            query["count"] = integer_of("count is a number of changes above 0", count, least=1)
-        yield from self._ask("PUT", _ROUTE, query)
+def set_rule(calls: Calls[Any], prefix: str, age_s: float | None, count: int | None) -> Steps[Answer]:
+    query: dict[str, str | int] = {"prefix": _prefix_of(prefix)}
+    if age_s is not None:
+        query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
+    if count is not None:
+        query["count"] = integer_of("count is a number of changes above 0", count, least=1)
+    return calls.read(Past(_ROUTE, query, method="PUT"))
 
-    def remove(self, prefix: str) -> Steps[None]:
-        yield from self._ask("DELETE", _ROUTE, {"prefix": _prefix_of(prefix)})
 
-    def purge(self, key: str) -> Steps[None]:
-        yield from self._ask("DELETE", "/history", {"key": key_of(key)})
+def remove_rule(calls: Calls[Any], prefix: str) -> Steps[Answer]:
+    return calls.read(Past(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"))
 
-    def _ask(self, method: str, route: str, query: dict[str, str | int]) -> Steps[Any]:
-        return (yield from self._calls.core.read(Past(route, query, method=method), self._calls.timeout_s)).told
+
+def purge(calls: Calls[Any], key: str) -> Steps[Answer]:
+    return calls.read(Past("/history", {"key": key_of(key)}, method="DELETE"))
 
 
 def _prefix_of(prefix: object) -> str:
