@@ -13,7 +13,8 @@ import pytest
 
 from tests.api.ranges import Watcher, World, events_of, in_world
 from vaultdb import limits
-from vaultdb.api.requests.range_requests import Range, WatchPlan
+from vaultdb.api.requests.range_requests import WatchPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.watches import history as watch_history
 from vaultdb.api.watches import hub as watches
 from vaultdb.api.watches import stream as watch_stream

@@ -11,7 +11,8 @@ from tests.api.keys import StoreKeys
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests.cluster_requests import AdminRequest
 from vaultdb.api.requests.json_rows import Row
-from vaultdb.api.requests.range_requests import Range, ScanPlan, WatchPlan
+from vaultdb.api.requests.range_requests import ScanPlan, WatchPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.results import ReadIndex
 from vaultdb.api.resp.messages import Messages
 from vaultdb.api.resp.protocol import Connections, RedisProtocol

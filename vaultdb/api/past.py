@@ -10,9 +10,8 @@ from vaultdb.api.node.inquiry import Inquiry
 from vaultdb.api.node.lane import Lane
 from vaultdb.api.node.reads import Reads
 from vaultdb.api.node.stages import CONSENSUS, STORAGE, within
-from vaultdb.api.requests import responses, times
+from vaultdb.api.requests import cursors, responses, times
 from vaultdb.api.requests.json_rows import made, member
-from vaultdb.api.requests.past_requests import cursor_of
 from vaultdb.api.requests.range_requests import PastPlan
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import ReadIndex, ReadResult
@@ -177,7 +176,7 @@ def _diff(plan: PastPlan, found: Found, _: ReadIndex) -> Response:
         for key, before, after in found.rows
         if isinstance(before, int) or (before and before[0]) != (after and after[0])
     ]
-    fields = {"more": found.next is not None, "cursor": None if found.next is None else cursor_of(found.next)}
+    fields = {"more": found.next is not None, "cursor": None if found.next is None else cursors.text_of(found.next)}
     return _document(f'"from_revision":{plan.revision},"to_revision":{until}', "keys", rows, fields)
 
 

@@ -6,7 +6,8 @@ from vaultdb.api.past import Past
 from vaultdb.api.requests.cursors import Cursor
 from vaultdb.api.requests.json_rows import Row
 from vaultdb.api.requests.levels import STALE, Level
-from vaultdb.api.requests.range_requests import PAGE_KEYS_MAX, PastPlan, Range
+from vaultdb.api.requests.range_requests import PAGE_KEYS_MAX, PastPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.wire import ipc
 
 

@@ -17,7 +17,8 @@ from vaultdb.api.requests import json_rows, responses
 from vaultdb.api.requests.cursors import Cursor, Cursors
 from vaultdb.api.requests.json_rows import Row
 from vaultdb.api.requests.levels import STALE, Level
-from vaultdb.api.requests.range_requests import NDJSON, PAGE_KEYS_DEFAULT, STREAM_KEYS_MAX, Range, ScanPlan
+from vaultdb.api.requests.range_requests import NDJSON, PAGE_KEYS_DEFAULT, STREAM_KEYS_MAX, ScanPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.responses import MARK, HeaderList, Response
 from vaultdb.api.requests.results import ReadIndex
 from vaultdb.api.room import Room

@@ -21,7 +21,8 @@ from vaultdb.api.requests import once as once_names
 from vaultdb.api.requests.cluster_requests import AdminRequest
 from vaultdb.api.requests.json_rows import Row
 from vaultdb.api.requests.levels import Level
-from vaultdb.api.requests.range_requests import PastPlan, Range, RangePlan, ScanPlan, WatchPlan
+from vaultdb.api.requests.range_requests import PastPlan, RangePlan, ScanPlan, WatchPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.responses import HeaderList, Response
 from vaultdb.api.requests.results import Digest, Fields, ReadIndex, Values
 from vaultdb.api.requests.token_requests import TokenPlan

@@ -20,7 +20,8 @@ from vaultdb.api.requests.cluster_requests import AdminRequest
 from vaultdb.api.requests.json_rows import Row
 from vaultdb.api.requests.levels import LINEARIZABLE, Level
 from vaultdb.api.requests.once import Once
-from vaultdb.api.requests.range_requests import Range, RangePlan, ScanPlan, WatchPlan
+from vaultdb.api.requests.range_requests import RangePlan, ScanPlan, WatchPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Digest, Fields, ReadIndex, ReadResult, Values, WriteResult
 from vaultdb.api.requests.token_requests import TokenPlan

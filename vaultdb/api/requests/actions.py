@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.api.requests import conditions, json_body, levels, ranges, responses, single, transactions
-from vaultdb.api.requests import once as once_names
 from vaultdb.api.requests.checks import (
     UNHEEDED_ON_ACTIONS,
     UNHEEDED_ON_WRITES,
@@ -79,18 +78,12 @@ class Batch:
     body_bytes_max: int = limits.HTTP_BODY_BYTES_MAX
 
 
-_TERMS = UNHEEDED_ON_WRITES | conditions.HEADERS | once_names.HEADERS
-"""Headers that only writes with terms have. Without any of them, a write is planned without looking for each."""
-
-
 def _plan_write(kind: Kind, body_bytes_max: int, key: bytes, query: bytes, headers: Headers) -> Action | Attempts:
     """PUT and DELETE /key/<key>, and POST /key, whose keys are in its body. Raises Rejected."""
     if kind is not Kind.POST:
         checked_key(key)
     check_write(headers)
-    queued, ttl_ms, lease = _write_parameters(query, kind) if query else _NO_PARAMETERS
-    if not (ttl_ms or lease) and _TERMS.isdisjoint(headers):
-        return _key_action(kind, body_bytes_max, key, queued)
+    queued, ttl_ms, lease = _write_parameters(query, kind)
     refuse_unheeded(headers, UNHEEDED_ON_ACTIONS if kind is Kind.POST else UNHEEDED_ON_WRITES)
     if_match, if_none_match = headers.get(conditions.IF_MATCH), headers.get(conditions.IF_NONE_MATCH)
     revisions = () if if_match is None else conditions.matched(if_match)
@@ -117,10 +110,10 @@ def _key_action(
     body_bytes_max: int,
     key: bytes,
     queued: bool,
-    ttl_ms: int = 0,
-    lease: int = 0,
-    compares: tuple[conditions.Comparison, ...] = (),
-    once: Once | None = None,
+    ttl_ms: int,
+    lease: int,
+    compares: tuple[conditions.Comparison, ...],
+    once: Once | None,
 ) -> Action:
     """The answer is 412 if one of `compares` does not hold."""
 
@@ -142,7 +135,6 @@ plan_delete = partial(_plan_write, Kind.DELETE, 0)
 plan_put_many = partial(_plan_write, Kind.POST, limits.HTTP_BODY_BYTES_MAX)
 
 
-_NO_PARAMETERS = (False, 0, 0)
 DELETE_PARAMETERS: Parameters = {"ack": ("committed", "queued")}
 PUT_PARAMETERS: Parameters = {**DELETE_PARAMETERS, "ttl_ms": None, "lease": None}
 
@@ -151,7 +143,7 @@ PUT_PARAMETERS: Parameters = {**DELETE_PARAMETERS, "ttl_ms": None, "lease": None
 def _write_parameters(query: bytes, kind: Kind) -> tuple[bool, int, int]:
     """The values of ack=queued, ttl_ms and lease."""
     chosen = parameters(query, DELETE_PARAMETERS if kind is Kind.DELETE else PUT_PARAMETERS)
-    ttl_ms = levels.number("ttl_ms", chosen["ttl_ms"], 1, limits.TTL_MS_MAX) if "ttl_ms" in chosen else 0
+    ttl_ms = levels.number_in(chosen, "ttl_ms", 1, limits.TTL_MS_MAX, default=0)
     lease = single.lease_of(chosen["lease"]) if "lease" in chosen else 0
     if ttl_ms and lease:
         raise BadRequest("ttl_ms and lease exclude each other; a key has one of them at most")
@@ -212,8 +204,7 @@ def plan_delete_range(_: bytes, query: bytes, headers: Headers) -> Action:
     if bounds is None:
         raise BadRequest("no range is given; name prefix, or start and end, or prefix= for every key")
     most = limits.COMMAND_OPERATIONS_MAX
-    limit = levels.number("limit", chosen["limit"], 1, most) if "limit" in chosen else most
-    command = commands.delete_range(*bounds, limit)
+    command = commands.delete_range(*bounds, levels.number_in(chosen, "limit", 1, most, default=most))
 
     def answer(_command: Command, result: WriteResult) -> Response:
         return responses.acted({"revision": result.revision, "deleted": result.keys, "more": result.body}, result)

@@ -17,8 +17,8 @@ JSON_TYPE = b"application/json"
 UNHEEDED_ON_WRITES = frozenset((b"content-range",))
 UNHEEDED_ON_ACTIONS = UNHEEDED_ON_WRITES | conditions.HEADERS
 """Headers that actions do not support, conditions among them."""
-UNHEEDED_ON_ORDERS = UNHEEDED_ON_ACTIONS | once.HEADERS
-"""Headers that orders about the members do not support. Such an order cannot be given exactly once."""
+_UNHEEDED_ON_ORDERS = UNHEEDED_ON_ACTIONS | once.HEADERS
+"""Headers that orders to the cluster do not support. Such an order cannot be given exactly once."""
 
 _NO_BODY = "this request takes no body"
 _QUERY_FIELDS_MAX = 16
@@ -86,6 +86,13 @@ def check_write(headers: Headers) -> None:
     coding = headers.get(b"content-encoding", b"identity").strip().lower()
     if coding != b"identity":
         raise UnsupportedMedia(f"Content-Encoding {coding.decode('latin-1')} is not understood; send the body as it is")
+
+
+def order_parameters(query: bytes, headers: Headers, allowed: Parameters) -> dict[str, str]:
+    """Check the headers of an order to the cluster, and return its parameters. Raises Rejected."""
+    check_write(headers)
+    refuse_unheeded(headers, _UNHEEDED_ON_ORDERS)
+    return parameters(query, allowed)
 
 
 def refuse_unheeded(headers: Headers, names: frozenset[bytes]) -> None:

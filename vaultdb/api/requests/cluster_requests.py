@@ -25,25 +25,8 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field, TypeAdapter, ValidationError
 
 from vaultdb import limits
-from vaultdb.api.requests.checks import (
-    UNHEEDED_ON_ORDERS,
-    Headers,
-    Kind,
-    Parameters,
-    check_write,
-    parameters,
-    refuse_unheeded,
-)
-from vaultdb.api.requests.json_body import (
-    Type,
-    WrongType,
-    array,
-    fields_of,
-    fields_of_body,
-    members_of,
-    parse,
-    string,
-)
+from vaultdb.api.requests.checks import Headers, Kind, Parameters, order_parameters, parameters
+from vaultdb.api.requests.json_body import Type, WrongType, array, fields_of, fields_of_body, members_of, parse, string
 from vaultdb.config import Host, LogLevel, MemberId, Name, Port
 from vaultdb.errors import BadRequest, shown
 
@@ -71,7 +54,6 @@ class AdminPlan(NamedTuple):
     kind: Kind
     operation: str
     body_bytes_max: int = 0
-    member: int | None = None
     is_stale: bool = False
     """For a backup: do not ask the leader."""
     argument: Any = None
@@ -98,12 +80,12 @@ class AdminRequest(NamedTuple):
         return self.operation == CHANGE and [change["change"] for change in self.argument] == ["add"]
 
 
-def plan_members(_: bytes, query: bytes, headers: Headers) -> AdminPlan:  # noqa: ARG001
+def plan_members(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
     """GET /cluster/members. This and all other planners here raise Rejected."""
-    return AdminPlan(Kind.READ, MEMBERS_HERE if _is_stale(query) else MEMBERS)
+    return AdminPlan(Kind.READ, MEMBERS_HERE if _is_stale(parameters(query, CONSISTENCY)) else MEMBERS)
 
 
-def plan_versions(_: bytes, query: bytes, headers: Headers) -> AdminPlan:  # noqa: ARG001
+def plan_versions(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
     """GET /cluster/version."""
     parameters(query, {})
     return AdminPlan(Kind.READ, VERSIONS)
@@ -115,18 +97,17 @@ def plan_removal(name: bytes, query: bytes, headers: Headers) -> AdminPlan:
         raise BadRequest(
             f"the member in the path is {shown(name.decode('latin-1'))}; it must be an id, from 0 to 10000"
         )
-    return _order(AdminPlan(Kind.DELETE, CHANGE, member=int(name)), b"", query, headers)
+    order_parameters(query, headers, {})
+    return AdminPlan(Kind.DELETE, CHANGE, argument=[{"change": "remove", "id": int(name)}])
 
 
 def plan_backup(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
     """POST /cluster/backup."""
-    _check_order(headers)
-    return AdminPlan(Kind.POST, BACKUP, is_stale=_is_stale(query))
+    return AdminPlan(Kind.POST, BACKUP, is_stale=_is_stale(order_parameters(query, headers, CONSISTENCY)))
 
 
 def _order(plan: AdminPlan, _: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    _check_order(headers)
-    parameters(query, {})
+    order_parameters(query, headers, {})
     return plan
 
 
@@ -136,21 +117,14 @@ plan_upgrade = partial(_order, AdminPlan(Kind.POST, UPGRADE, limits.SMALL_BODY_B
 plan_log_level = partial(_order, AdminPlan(Kind.POST, LOG_LEVEL, limits.SMALL_BODY_BYTES_MAX))
 
 
-def _check_order(headers: Headers) -> None:
-    check_write(headers)
-    refuse_unheeded(headers, UNHEEDED_ON_ORDERS)
-
-
-def _is_stale(query: bytes) -> bool:
-    return parameters(query, CONSISTENCY).get("consistency") == "stale"
+def _is_stale(given: dict[str, str]) -> bool:
+    return given.get("consistency") == "stale"
 
 
 def request_of(plan: AdminPlan, body: bytes) -> AdminRequest:
     """The request for a plan and its whole body. Raises BadRequest, naming the wrong field, or TooLarge."""
     if plan.kind is Kind.READ or plan.argument is not None:
         return AdminRequest(plan.operation, plan.argument)
-    if plan.kind is Kind.DELETE:
-        return AdminRequest(CHANGE, [{"change": "remove", "id": plan.member}])
     if plan.operation == UPGRADE:
         if body and members_of(body, "{}"):
             raise BadRequest("an upgrade takes no fields; send {} or nothing")

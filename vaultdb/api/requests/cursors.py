@@ -9,7 +9,6 @@ cursor without a view goes on with an earlier revision, and is valid on every no
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import secrets
 from typing import NamedTuple
@@ -53,16 +52,11 @@ class Cursors:
     def encode(self, cursor: Cursor) -> str:
         content = pack((_VERSION, *cursor))
         covered = _digest(content, self._secret if cursor.view else b"") + content
-        return base64.urlsafe_b64encode(_checksum(covered) + covered).rstrip(b"=").decode()
+        return text_of(_checksum(covered) + covered)
 
     def decode(self, text: str) -> Cursor:
         """Raises BadRequest for text that no process made, and CursorExpired for a cursor of another process."""
-        try:
-            if len(text) > _CURSOR_CHARACTERS_MAX:
-                raise ValueError("too long")
-            raw = base64.b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
-        except (ValueError, binascii.Error) as error:
-            raise _nonsense() from error
+        raw = bytes_of(text)
         checksum, covered = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
         if len(covered) <= _DIGEST_BYTES or checksum != _checksum(covered):
             raise _nonsense()
@@ -73,6 +67,20 @@ class Cursors:
             raise CursorExpired("this cursor is of another node, or of this one before it was restarted")
         _, *fields = unpack(content)
         return Cursor(*fields)
+
+
+def text_of(content: bytes) -> str:
+    return base64.urlsafe_b64encode(content).rstrip(b"=").decode()
+
+
+def bytes_of(text: str) -> bytes:
+    """The opposite of `text_of`. Raises BadRequest."""
+    if len(text) > _CURSOR_CHARACTERS_MAX:
+        raise _nonsense()
+    try:
+        return base64.b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
+    except ValueError as error:
+        raise _nonsense() from error
 
 
 def _without_view(content: bytes) -> Cursor:

@@ -11,9 +11,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from vaultdb.errors import BadRequest
+
+T = TypeVar("T")
 
 DEFAULT = "linearizable"
 NO_BOUND = -1
@@ -54,18 +56,22 @@ def level_of(parameters: Mapping[str, str]) -> Level:
     level.
     """
     name = parameters.get("consistency", DEFAULT)
-    staleness = parameters.get("max_staleness_ms")
-    if (name == "bounded") != (staleness is not None):
-        if staleness is None:
-            raise BadRequest("consistency=bounded needs max_staleness_ms=")
+    if name == "bounded" and "max_staleness_ms" not in parameters:
+        raise BadRequest("consistency=bounded needs max_staleness_ms=")
+    if name != "bounded" and "max_staleness_ms" in parameters:
         raise BadRequest("max_staleness_ms belongs to consistency=bounded")
     if name == "session" and "min_revision" not in parameters:
         raise BadRequest("consistency=session needs min_revision=, the revision that the answer must have reached")
     return Level(
         name,
-        NO_BOUND if staleness is None else number("max_staleness_ms", staleness, 0, STALENESS_MS_MAX),
-        number("min_revision", parameters.get("min_revision", "0"), 0, REVISION_MAX),
+        number_in(parameters, "max_staleness_ms", 0, STALENESS_MS_MAX, default=NO_BOUND),
+        number_in(parameters, "min_revision", 0, REVISION_MAX, default=0),
     )
+
+
+def number_in(parameters: Mapping[str, str], name: str, lowest: int, highest: int, *, default: T) -> int | T:
+    """Like `number`, for a parameter that may be missing."""
+    return number(name, parameters[name], lowest, highest) if name in parameters else default
 
 
 def number(name: str, text: str, lowest: int, highest: int) -> int:

@@ -37,7 +37,7 @@ def plan_read(key: bytes, query: bytes, headers: Headers) -> KeyPlan:
     accept = headers.get(b"accept")
     return KeyPlan(
         key,
-        _level_of(query) if query else LINEARIZABLE,
+        _level_of(query),
         accept is not None and _wants_raw(accept),
         accept is None or admits(accept, RAW_TYPE),
         conditions.matched(headers.get(conditions.IF_MATCH, b"*")),
@@ -47,8 +47,7 @@ def plan_read(key: bytes, query: bytes, headers: Headers) -> KeyPlan:
 
 @lru_cache(maxsize=64)
 def _level_of(query: bytes) -> Level:
-    level = level_of(parameters(query, levels.PARAMETERS))
-    return LINEARIZABLE if level == LINEARIZABLE else level
+    return level_of(parameters(query, levels.PARAMETERS))
 
 
 @lru_cache(maxsize=256)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 from collections.abc import Mapping
 
-from vaultdb.api.requests import levels, operations, ranges
+from vaultdb.api.requests import cursors, levels, operations, ranges
 from vaultdb.api.requests.checks import Headers, Parameters, parameters
-from vaultdb.api.requests.levels import level_of, number
+from vaultdb.api.requests.levels import level_of, number_in
 from vaultdb.api.requests.operations import KeyPlan
-from vaultdb.api.requests.range_requests import PastPlan, Range
+from vaultdb.api.requests.range_requests import PastPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.times import state_in
 from vaultdb.errors import BadRequest
 from vaultdb.wire import ipc
@@ -45,7 +44,7 @@ def plan_read(key: bytes, query: bytes, headers: Headers) -> KeyPlan | PastPlan:
         raise BadRequest("If-Match does not go with revision= or at=, which name the state to read")
     plan = plan._replace(level=level_of(given))
     revision, moment_ms = state_in(given, "revision", "at")
-    return PastPlan(ipc.VALUE, _alone(key), revision, level=plan.level, moment_ms=moment_ms, read=plan)
+    return PastPlan(ipc.VALUE, Range.of_key(key), revision, level=plan.level, moment_ms=moment_ms, read=plan)
 
 
 def plan_history(_: bytes, query: bytes, _headers: Headers) -> PastPlan:
@@ -53,7 +52,7 @@ def plan_history(_: bytes, query: bytes, _headers: Headers) -> PastPlan:
     given = parameters(query, HISTORY_PARAMETERS)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose history is wanted")
-    key = _alone(ranges.key_of("key", given["key"]))
+    key = Range.of_key(ranges.key_of("key", given["key"]))
     revision, moment_ms = state_in(given, "revision", "at")
     return PastPlan(ipc.VERSIONS, key, revision, level=level_of(given), limit=_limit(given), moment_ms=moment_ms)
 
@@ -66,30 +65,19 @@ def plan_diff(_: bytes, query: bytes, _headers: Headers) -> PastPlan:
     (begin, begin_ms), (until, until_ms) = (state_in(given, f"{name}_revision", name) for name in ("from", "to"))
     if begin > until != ipc.NOW:
         raise BadRequest(f"from_revision is {begin}, which is after to_revision, {until}")
-    compared = Range(*(ranges.range_of(given) or ()))
+    compared = ranges.range_of(given) or Range()
     start = _start_of(given["cursor"], compared) if "cursor" in given else None
     level, limit = level_of(given), _limit(given)
     return PastPlan(ipc.DIFFERENCES, compared, begin, until, level, limit, start, begin_ms, until_ms)
 
 
-def cursor_of(key: bytes) -> str:
-    """The cursor of a page that begins with this key. It is valid on every node."""
-    return base64.urlsafe_b64encode(key).rstrip(b"=").decode()
-
-
 def _start_of(cursor: str, compared: Range) -> bytes:
-    try:
-        key = base64.b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
-    except (ValueError, binascii.Error) as error:
-        raise BadRequest("cursor= is not a cursor that a page has given") from error
+    """The cursor of a difference is the key with which its page begins, so it is valid on every node."""
+    key = cursors.bytes_of(cursor)
     if key < compared.start or (compared.end and key >= compared.end):
         raise BadRequest("cursor= belongs to another range; send it with the same prefix, or start and end")
     return key
 
 
-def _alone(key: bytes) -> Range:
-    return Range(key, key + b"\x00")
-
-
 def _limit(given: Mapping[str, str]) -> int:
-    return number("limit", given["limit"], 1, ROWS_MAX) if "limit" in given else ROWS_DEFAULT
+    return number_in(given, "limit", 1, ROWS_MAX, default=ROWS_DEFAULT)

@@ -8,8 +8,9 @@ from typing import NamedTuple
 
 from vaultdb.api.requests import levels, ranges
 from vaultdb.api.requests.checks import JSON_TYPE, Headers, Kind, Parameters, parameters, weights
-from vaultdb.api.requests.levels import LINEARIZABLE, REVISION_MAX, Level, level_of, number
+from vaultdb.api.requests.levels import LINEARIZABLE, REVISION_MAX, Level, level_of, number, number_in
 from vaultdb.api.requests.operations import KeyPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.times import state_in
 from vaultdb.api.watches import sse
 from vaultdb.errors import BadRequest
@@ -44,13 +45,6 @@ WATCH_PARAMETERS: Parameters = {
     "conflate": _FLAG,
     "keys_only": _FLAG,
 }
-
-
-class Range(NamedTuple):
-    """The keys from `start` up to but not including `end`. An `end` of b"" means no end."""
-
-    start: bytes = b""
-    end: bytes = b""
 
 
 class ScanPlan(NamedTuple):
@@ -122,9 +116,7 @@ def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanPlan:
     """GET /keys. Raises Rejected."""
     given = parameters(query, SCAN_PARAMETERS)
     streamed = _prefers_ndjson(headers.get(b"accept", b""))
-    limit = None
-    if "limit" in given:
-        limit = number("limit", given["limit"], 1, STREAM_KEYS_MAX if streamed else PAGE_KEYS_MAX)
+    limit = number_in(given, "limit", 1, STREAM_KEYS_MAX if streamed else PAGE_KEYS_MAX, default=None)
     if "cursor" in given:
         if others := given.keys() - {"cursor", "limit"}:
             raise BadRequest(f"with cursor= there can be limit= only, not {min(others)}=: the cursor knows the rest")
@@ -136,13 +128,13 @@ def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanPlan:
     if (revision, moment_ms) != (ipc.NOW, None) and (others := given.keys() & _OF_THE_PRESENT):
         raise BadRequest(f"{min(others)}= does not go with an earlier revision")
     return ScanPlan(
-        Range(*(ranges.range_of(given) or ())),
+        ranges.range_of(given) or Range(),
         level_of(given),
         limit,
         keys_only=_is_set(given, "keys_only"),
         reverse=_is_set(given, "reverse"),
         counted=count,
-        revision_at_least=number("revision_at_least", given.get("revision_at_least", "0"), 0, REVISION_MAX),
+        revision_at_least=number_in(given, "revision_at_least", 0, REVISION_MAX, default=0),
         streamed=streamed and not count,
         revision=revision,
         moment_ms=moment_ms,
@@ -155,10 +147,9 @@ def plan_watch(_: bytes, query: bytes, headers: Headers) -> WatchPlan:
     if "key" in given:
         if others := given.keys() & ranges.PARAMETERS.keys():
             raise BadRequest(f"key= cannot be combined with {min(others)}=")
-        key = ranges.key_of("key", given["key"])
-        watched = Range(key, key + b"\x00")
+        watched = Range.of_key(ranges.key_of("key", given["key"]))
     else:
-        watched = Range(*(ranges.range_of(given) or ()))
+        watched = ranges.range_of(given) or Range()
     last = headers.get(b"last-event-id", b"").strip()
     if last == b"%d" % sse.COMPACTED_ID:
         return WatchPlan(watched, is_over=True)

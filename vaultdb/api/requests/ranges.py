@@ -7,6 +7,7 @@ start=a&end=b        from a on, and before b; one of the two may be missing
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from vaultdb.errors import BadRequest
 from vaultdb.kv import commands
@@ -14,26 +15,38 @@ from vaultdb.kv import commands
 PARAMETERS: dict[str, tuple[str, ...] | None] = {"prefix": None, "start": None, "end": None}
 
 
-def range_of(chosen: Mapping[str, str]) -> tuple[bytes, bytes] | None:
-    """The first key, and the end, which is not included (b"": no end). None if no parameter names a range.
+class Range(NamedTuple):
+    """The keys from `start` up to but not including `end`. An `end` of b"" means no end."""
 
-    Raises BadRequest, naming the parameter, or TooLarge.
-    """
+    start: bytes = b""
+    end: bytes = b""
+
+    @staticmethod
+    def of_key(key: bytes) -> Range:
+        return Range(key, key + b"\x00")
+
+    @staticmethod
+    def of_prefix(prefix: bytes) -> Range:
+        return Range(prefix, commands.end_of_prefix(prefix))
+
+
+def range_of(chosen: Mapping[str, str]) -> Range | None:
+    """None if no parameter names a range. Raises BadRequest, naming the parameter, or TooLarge."""
     return between({name: key_of(name, chosen[name], may_be_empty=True) for name in PARAMETERS if name in chosen})
 
 
-def between(bounds: Mapping[str, bytes]) -> tuple[bytes, bytes] | None:
+def between(bounds: Mapping[str, bytes]) -> Range | None:
     """Like `range_of`, but from keys. Raises BadRequest."""
     if not bounds:
         return None
     if "prefix" in bounds:
         if len(bounds) > 1:
             raise BadRequest("prefix stands alone: it excludes start and end")
-        return bounds["prefix"], commands.end_of_prefix(bounds["prefix"])
+        return Range.of_prefix(bounds["prefix"])
     start, end = bounds.get("start", b""), bounds.get("end", b"")
     if "end" in bounds and start >= end:
         raise BadRequest("the range is empty: start is not before end")
-    return start, end
+    return Range(start, end)
 
 
 def key_of(name: str, text: str, *, may_be_empty: bool = False) -> bytes:

@@ -12,10 +12,9 @@ from __future__ import annotations
 
 from vaultdb import limits
 from vaultdb.api.requests import ranges
-from vaultdb.api.requests.checks import UNHEEDED_ON_ORDERS, Headers, Kind, Parameters, check_write, refuse_unheeded
-from vaultdb.api.requests.checks import parameters as parsed
+from vaultdb.api.requests.checks import Headers, Kind, Parameters, order_parameters, parameters
 from vaultdb.api.requests.cluster_requests import FORGET, PURGE, RETAIN, RETENTION, AdminPlan
-from vaultdb.api.requests.levels import number
+from vaultdb.api.requests.levels import number_in
 from vaultdb.errors import BadRequest
 from vaultdb.kv.retention import Rule
 
@@ -28,35 +27,29 @@ _COUNT_MAX = 1_000_000_000
 
 def plan_list(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
     """GET /retention. This and all other planners here raise Rejected."""
-    parsed(query, {})
+    parameters(query, {})
     return AdminPlan(Kind.READ, RETENTION)
 
 
 def plan_retain(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
     """PUT /retention."""
-    given = _order(query, headers, RULE)
-    age_ms = number("age_ms", given["age_ms"], _AGE_MS_MIN, limits.TTL_MS_MAX) if "age_ms" in given else 0
-    count = number("count", given["count"], 1, _COUNT_MAX) if "count" in given else 0
+    given = order_parameters(query, headers, RULE)
+    age_ms = number_in(given, "age_ms", _AGE_MS_MIN, limits.TTL_MS_MAX, default=0)
+    count = number_in(given, "count", 1, _COUNT_MAX, default=0)
     return AdminPlan(Kind.PUT, RETAIN, argument=Rule(_prefix_in(given), age_ms, count))
 
 
 def plan_forget(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
     """DELETE /retention."""
-    return AdminPlan(Kind.DELETE, FORGET, argument=_prefix_in(_order(query, headers, PREFIX)))
+    return AdminPlan(Kind.DELETE, FORGET, argument=_prefix_in(order_parameters(query, headers, PREFIX)))
 
 
 def plan_purge(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
     """DELETE /history."""
-    given = _order(query, headers, KEY)
+    given = order_parameters(query, headers, KEY)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose past is to be erased")
     return AdminPlan(Kind.DELETE, PURGE, argument=ranges.key_of("key", given["key"]))
-
-
-def _order(query: bytes, headers: Headers, allowed: Parameters) -> dict[str, str]:
-    check_write(headers)
-    refuse_unheeded(headers, UNHEEDED_ON_ORDERS)
-    return parsed(query, allowed)
 
 
 def _prefix_in(given: dict[str, str]) -> bytes:

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
-from vaultdb.api.requests.levels import REVISION_MAX, number
+from vaultdb.api.requests.levels import REVISION_MAX, number_in
 from vaultdb.clock import NS_PER_MS, NS_PER_S
 from vaultdb.errors import BadRequest, shown
 from vaultdb.wire import ipc
@@ -30,7 +30,7 @@ def time_of(name: str, text: str) -> int:
 def state_in(given: Mapping[str, str], revision: str, time: str) -> tuple[int, int | None]:
     """The revision or the time in ms that one of these parameters names. Raises BadRequest."""
     if time not in given:
-        return number(revision, given[revision], 0, REVISION_MAX) if revision in given else ipc.NOW, None
+        return number_in(given, revision, 0, REVISION_MAX, default=ipc.NOW), None
     if revision in given:
         raise BadRequest(f"{revision}= and {time}= exclude each other")
     return ipc.NOW, time_of(time, given[time])

@@ -17,14 +17,7 @@ from functools import partial
 from typing import NamedTuple
 
 from vaultdb import limits
-from vaultdb.api.requests.checks import (
-    UNHEEDED_ON_ORDERS,
-    Headers,
-    Kind,
-    check_write,
-    parameters,
-    refuse_unheeded,
-)
+from vaultdb.api.requests.checks import Headers, Kind, order_parameters, parameters
 
 LIST, SELF, CREATE, REVOKE = "list", "self", "create", "revoke"
 LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
@@ -40,10 +33,10 @@ class TokenPlan(NamedTuple):
 
 def plan(kind: Kind, operation: str, body_bytes_max: int, name: bytes, query: bytes, headers: Headers) -> TokenPlan:
     """Raises Rejected."""
-    parameters(query, {})
-    if kind is not Kind.READ:
-        check_write(headers)
-        refuse_unheeded(headers, UNHEEDED_ON_ORDERS)
+    if kind is Kind.READ:
+        parameters(query, {})
+    else:
+        order_parameters(query, headers, {})
     return TokenPlan(kind, operation, name.decode("latin-1"), body_bytes_max)
 
 

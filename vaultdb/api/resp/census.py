@@ -14,7 +14,8 @@ from collections.abc import Iterable
 
 from vaultdb import limits
 from vaultdb.api.node.node import Node, write_all
-from vaultdb.api.requests.range_requests import Range, ScanPlan
+from vaultdb.api.requests.range_requests import ScanPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.results import WriteResult
 from vaultdb.api.resp.messages import Messages
 from vaultdb.clock import NS_PER_MS, monotonic_ns
@@ -46,8 +47,7 @@ class Census:
         """Of all nodes; those of other nodes may be some moments old. Raises Rejected."""
         found = Counter(self._messages.subscriptions()[0])
         for group in {_group_of(channel) for channel in channels}:
-            start = _key(group, b"")
-            async for rows in self._node.scans.rows(ScanPlan(Range(start, commands.end_of_prefix(start)))):
+            async for rows in self._node.scans.rows(ScanPlan(Range.of_prefix(_key(group, b"")))):
                 for key, value, _ in rows:
                     if value is not None and key != _key(group, self._name):
                         found.update(unpack(value))

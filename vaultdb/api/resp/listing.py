@@ -5,15 +5,10 @@ from __future__ import annotations
 from vaultdb import limits
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests.levels import Level
-from vaultdb.api.requests.range_requests import Range, ScanPlan
+from vaultdb.api.requests.range_requests import ScanPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.resp.patterns import Pattern
 from vaultdb.api.resp.replies import Refusal
-from vaultdb.kv import commands
-
-
-def under(prefix: bytes) -> Range:
-    """The range of all keys that begin with `prefix`."""
-    return Range(prefix, commands.end_of_prefix(prefix))
 
 
 async def keys_like(node: Node, text: bytes, level: Level) -> list[bytes]:
@@ -21,7 +16,7 @@ async def keys_like(node: Node, text: bytes, level: Level) -> list[bytes]:
     pattern = Pattern(text)
     found: list[bytes] = []
     size_bytes = 0
-    async for rows in node.scans.rows(ScanPlan(under(pattern.prefix), level, keys_only=True)):
+    async for rows in node.scans.rows(ScanPlan(Range.of_prefix(pattern.prefix), level, keys_only=True)):
         some = [key for key, _, _ in rows if pattern.matches(key)]
         found += some
         size_bytes += sum(map(len, some)) + 8 * len(some)

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.requests.range_requests import Range
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.watches import sse
 from vaultdb.api.watches.sse import Event
 from vaultdb.kv.commands import end_of_prefix

@@ -8,10 +8,11 @@ from collections import OrderedDict
 
 from vaultdb import limits
 from vaultdb.api.node.node import Node, write
-from vaultdb.api.requests.range_requests import PAGE_KEYS_MAX, Range, ScanPlan
+from vaultdb.api.requests.range_requests import PAGE_KEYS_MAX, ScanPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.resp.arguments import Arguments, integer
 from vaultdb.api.resp.commands.hashes import scan_options, type_of
-from vaultdb.api.resp.listing import keys_like, under
+from vaultdb.api.resp.listing import keys_like
 from vaultdb.api.resp.replies import OK, SYNTAX, Refusal, Reply
 from vaultdb.api.resp.rounds import read_all
 from vaultdb.api.resp.session import Session
@@ -58,7 +59,7 @@ _places = Places()
 async def _scan(node: Node, session: Session, arguments: Arguments) -> Reply:
     number = integer(arguments[0], "ERR invalid cursor")
     pattern, count, kind = scan_options(arguments[1:])
-    range_ = under(pattern.prefix)
+    range_ = Range.of_prefix(pattern.prefix)
     if number:
         range_ = range_._replace(start=max(range_.start, _places.find(number)))
     if range_.end and range_.start >= range_.end:
@@ -92,7 +93,7 @@ async def _random(node: Node, session: Session, _: Arguments) -> Reply:
             branch = random.choice(branches)
             if len(branch) == length:
                 return branch
-            range_ = under(branch)
+            range_ = Range.of_prefix(branch)
 
 
 async def _branches(node: Node, session: Session, range_: Range, common: bytes) -> list[bytes]:

@@ -9,7 +9,7 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.api.requests import levels, ranges, single
 from vaultdb.api.requests.levels import LINEARIZABLE, STALE, Level
-from vaultdb.api.requests.range_requests import Range
+from vaultdb.api.requests.ranges import Range
 from vaultdb.errors import BadRequest, TooLarge, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Op
@@ -109,9 +109,8 @@ def range_of(options: Mapping[bytes, Any]) -> Range | None:
     if key is not None:
         if given:
             raise BadRequest(f"KEY stands alone: it excludes {min(given).upper()}")
-        return Range(key, key + b"\x00")
-    found = ranges.between(given)
-    return None if found is None else Range(*found)
+        return Range.of_key(key)
+    return ranges.between(given)
 
 
 # Operations.

@@ -11,7 +11,8 @@ from vaultdb import limits
 from vaultdb.api.node.node import Node, read_parts
 from vaultdb.api.requests.cluster_requests import MEMBERS_HERE, AdminRequest
 from vaultdb.api.requests.json_rows import Row
-from vaultdb.api.requests.range_requests import PAGE_KEYS_MAX, Range, ScanPlan
+from vaultdb.api.requests.range_requests import PAGE_KEYS_MAX, ScanPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.requests.results import Values, Versioned
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.own import grammar

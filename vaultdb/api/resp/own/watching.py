@@ -6,7 +6,8 @@ from typing import Any
 
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests.json_rows import author_of
-from vaultdb.api.requests.range_requests import Range, WatchPlan
+from vaultdb.api.requests.range_requests import WatchPlan
+from vaultdb.api.requests.ranges import Range
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.own import grammar
 from vaultdb.api.resp.own.failures import own_command
