@@ -162,8 +162,7 @@ class Gateway(Service):
 
     async def open(self, plan: RangePlan) -> Response | Stream:
         """Scan or watch a range of keys, or look into its past. Raises Rejected."""
-        if self.closed:
-            raise Unavailable("this node is stopping")
+        self._check_open()
         if isinstance(plan, WatchPlan) and plan.is_over:
             return responses.empty(204)
         self._reads_seen = -1
@@ -177,8 +176,7 @@ class Gateway(Service):
 
     async def watch(self, plan: WatchPlan, form: Form) -> WatchStream:
         """Watch a range of keys, told in this form. Raises Rejected."""
-        if self.closed:
-            raise Unavailable("this node is stopping")
+        self._check_open()
         self._reads_seen = -1
         return await self.watches.open(plan, form)
 
@@ -189,8 +187,7 @@ class Gateway(Service):
 
     async def ready(self) -> None:
         """Raises Unavailable, with the reason, if a linearizable read cannot be served within a second."""
-        if self.closed:
-            raise Unavailable("this node is stopping")
+        self._check_open()
         with within(CONSENSUS):
             await asyncio.wait((self.readiness.examine(),))
         if (unready := self.readiness.unready()) is not None:
@@ -226,8 +223,7 @@ class Gateway(Service):
         """Have storage make a checkpoint that holds every write acknowledged before the call, or, if `is_stale`, those
         that it has applied. Raises Unavailable; files whose names begin with `name` may then be left behind.
         """
-        if self.closed:
-            raise Unavailable("this node is stopping")
+        self._check_open()
         newest = 0
         if not is_stale:
             newest = (await self._reads.probe(monotonic_ns() + self._timeout_ns)).applied_index
@@ -242,8 +238,7 @@ class Gateway(Service):
         """Answer a question, or carry out an order. Those about the members go to consensus. Raises Rejected, or
         Unknown for an order that may have been carried out.
         """
-        if self.closed:
-            raise Unavailable("this node is stopping")
+        self._check_open()
         if request.operation in retention.OPERATIONS:
             return await retention.answer(self, request)
         deadline_ns = monotonic_ns() + self._timeout_ns
@@ -291,6 +286,10 @@ class Gateway(Service):
         self._consensus.close()
         self._storage.close()
         self._reads.abandon()
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise Unavailable("this node is stopping")
 
     def _refusal(self, count: int = 1) -> Callable[[], Rejected] | None:
         """The reason why `count` more operations cannot be accepted, or None if they can."""

@@ -28,7 +28,7 @@ _BUCKETS = [*(str(bound_us / 1_000_000) for bound_us in BOUNDS_US), "+Inf"]
 
 
 class Figure(NamedTuple):
-    """One number of the status page. It is a counter if its name ends with _total, and otherwise a gauge."""
+    """One number of the status page."""
 
     name: str
     path: str
@@ -129,17 +129,16 @@ class _Page(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status = self._status
-        yield _gauge("vaultdb_node_info", "1; the labels say which node this is.", [_identity(status)])
+        yield _metric("vaultdb_node_info", "1; the labels say which node this is.", [_identity(status)])
         for figure in FIGURES:
             value = _field(status, figure.path)
             if value is not None:
-                make = _counter if figure.name.endswith("_total") else _gauge
-                yield make(figure.name, figure.what, [({}, value * figure.scale)])
+                yield _metric(figure.name, figure.what, [({}, value * figure.scale)])
         yield from _findings(status)
         yield from _cluster(status)
         yield from _processes(status)
         outcomes = (_field(status, "api.requests_total") or {}).items()
-        yield _counter("vaultdb_http_requests_total", HTTP_REQUESTS, [({"outcome": name}, n) for name, n in outcomes])
+        yield _metric("vaultdb_http_requests_total", HTTP_REQUESTS, [({"outcome": name}, n) for name, n in outcomes])
         yield from _times(status)
 
 
@@ -147,15 +146,9 @@ _Samples = Iterable[tuple[Mapping[str, str], float]]
 """Labels and values."""
 
 
-def _gauge(name: str, what: str, samples: _Samples) -> Metric:
-    metric = GaugeMetricFamily(name, what)
-    for labels, value in samples:
-        metric.add_sample(name, dict(labels), value)
-    return metric
-
-
-def _counter(name: str, what: str, samples: _Samples) -> Metric:
-    metric = CounterMetricFamily(name.removesuffix("_total"), what)
+def _metric(name: str, what: str, samples: _Samples) -> Metric:
+    """A counter if its name ends with _total, and otherwise a gauge."""
+    metric = CounterMetricFamily(name, what) if name.endswith("_total") else GaugeMetricFamily(name, what)
     for labels, value in samples:
         metric.add_sample(name, dict(labels), value)
     return metric
@@ -175,7 +168,7 @@ def _identity(status: Fields) -> tuple[dict[str, str], float]:
 
 def _findings(status: Fields) -> Iterator[Metric]:
     findings = judge_alone(read_status(status), _field(status, "api.time_ms") or 0) if status.get("consensus") else []
-    yield _gauge(
+    yield _metric(
         "vaultdb_finding",
         "1 for each finding that this node has without asking the others; see docs/health.md.",
         [({"code": one.code, "severity": one.severity, "member": one.node, "part": one.part}, 1) for one in findings],
@@ -186,12 +179,12 @@ def _findings(status: Fields) -> Iterator[Metric]:
         for peer in _field(status, "consensus.peers") or ()
         if peer.get("round_trip_ms") is not None
     ]
-    yield _gauge(
+    yield _metric(
         "vaultdb_link_round_trip_seconds",
         "The time of a round trip to each member.",
         [(labels, link["round_trip_ms"] * _MS) for labels, link in links],
     )
-    yield _gauge(
+    yield _metric(
         "vaultdb_link_lost_ratio",
         "The share of the packets to each member that were lost lately.",
         [(labels, link["lost_percent"] / 100) for labels, link in links],
@@ -203,22 +196,22 @@ def _cluster(status: Fields) -> Iterator[Metric]:
     role = status.get("role")
     if role is None:
         return
-    yield _gauge(
+    yield _metric(
         "vaultdb_role", "1 for the part that this node has in Raft.", [({"role": r}, r == role) for r in _ROLES]
     )
     has_leader = status.get("leader_id") is not None
-    yield _gauge("vaultdb_has_leader", "1 while this node knows a leader, else 0.", [({}, has_leader)])
+    yield _metric("vaultdb_has_leader", "1 while this node knows a leader, else 0.", [({}, has_leader)])
     rows = [
         ({"member": row["name"] or str(row["id"]), "role": row["role"]}, row)
         for row in _field(status, "consensus.membership.members") or ()
     ]
-    yield _gauge(
+    yield _metric(
         "vaultdb_member_connected",
         "1 for each member that this node is connected to, and for itself; 0 for the others.",
         [(labels, row["connected"]) for labels, row in rows],
     )
     last_index = _field(status, "consensus.last_index")
-    yield _gauge(
+    yield _metric(
         "vaultdb_member_lag_entries",
         "Log entries that the leader has and a member has not confirmed; only the leader tells.",
         [(labels, last_index - row["match_index"]) for labels, row in rows if row["match_index"] is not None],
@@ -226,23 +219,23 @@ def _cluster(status: Fields) -> Iterator[Metric]:
 
 
 def _processes(status: Fields) -> Iterator[Metric]:
-    yield _gauge(
+    yield _metric(
         "vaultdb_process_answers",
         "1 for each process that told its figures in time; those of the others are missing here.",
         [({"process": name}, status.get(name) is not None) for name in ("consensus", "storage")],
     )
     rows = [({"process": row["name"]}, row) for row in status.get("processes") or ()]
-    yield _counter(
+    yield _metric(
         "vaultdb_process_restarts_total",
         "Times that the supervisor started a process again.",
         [(labels, row["restarts"]) for labels, row in rows if "restarts" in row],
     )
-    yield _gauge(
+    yield _metric(
         "vaultdb_process_start_time_seconds",
         "When a process was started, in Unix time.",
         [(labels, row["create_time"]) for labels, row in rows if row.get("create_time") is not None],
     )
-    yield _gauge(
+    yield _metric(
         "vaultdb_process_resident_memory_bytes",
         "Memory that a process has in use, with what it shares with others.",
         [(labels, row["rss_bytes"]) for labels, row in rows if "rss_bytes" in row],

@@ -84,7 +84,7 @@ class Scans:
         if plan.counted:
             page, index = await self.count(plan)
             body = json.dumps({"revision": page.revision, "count": page.keys}).encode()
-            position = _position(page.revision, page.applied_index, plan.level.name, index.age_ms)
+            position = responses.state_headers(page.revision, page.applied_index, plan.level.name, index.age_ms)
             return responses.page(b"application/json", body, position)
         return await (self._stream(plan) if plan.streamed else self._page(plan))
 
@@ -276,15 +276,7 @@ def _look_at(counting: asyncio.Future[tuple[Page, ReadIndex]]) -> None:
 
 def _position_of(walk: Walk | PastWalk) -> HeaderList:
     rest = walk.rest
-    return _position(rest.revision, rest.applied_index, rest.consistency, walk.staleness_ms)
-
-
-def _position(revision: int, applied_index: int, level: str, staleness_ms: int | None) -> HeaderList:
-    headers = [(b"vaultdb-revision", b"%d" % revision), (b"vaultdb-applied-index", b"%d" % applied_index)]
-    headers.append((b"vaultdb-consistency", level.encode()))
-    if staleness_ms is not None:
-        headers.append((b"vaultdb-staleness-ms", b"%d" % staleness_ms))
-    return headers
+    return responses.state_headers(rest.revision, rest.applied_index, rest.consistency, walk.staleness_ms)
 
 
 def _rest(cursor: str | None) -> str:

@@ -55,13 +55,7 @@ class Contact(Protocol):
 class Door:
     """Authenticates requests. Use it from the event loop only."""
 
-    def __init__(
-        self,
-        node: Node,
-        contact: Contact,
-        settings: SecuritySettings,
-        applied: AppliedTable | None,
-    ) -> None:
+    def __init__(self, node: Node, contact: Contact, settings: SecuritySettings, applied: AppliedTable | None) -> None:
         """`node` is the one that visitors use, each through a guard."""
         self._node = node
         self._contact = contact
@@ -76,9 +70,6 @@ class Door:
         """Visitors by the hash of their token."""
         self._known: dict[bytes, Visitor] = {}
         """Visitors by the authorization header that they sent."""
-        self._last_headers: Mapping[bytes, bytes] = {}
-        self._last_visitor: Visitor | None = None
-        """The visitor that sent `_last_headers`, if it is known."""
         self._badge_key = secrets.token_bytes(32)
         self._refusals = Refusals()
         self._log = audit_logger()
@@ -94,24 +85,9 @@ class Door:
         )
 
     def at_once(self, headers: Mapping[bytes, bytes]) -> Visitor | None:
-        """The visitor of a token that is known and certainly still valid, or None: then `enter` decides. This runs for
-        every plain request, so it makes as few calls as it can.
-        """
-        if headers is self._last_headers:  # clients send the same ones again and again (http/plain.py)
-            visitor = self._last_visitor
-        else:
-            visitor = self._known.get(headers.get(b"authorization", b""))
-            self._last_headers, self._last_visitor = headers, visitor
-        followed = self._followed
-        if (
-            visitor is None
-            or followed is None
-            or not (followed.words[0] == followed.turn or followed.is_as_read())
-            or monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns
-            or (visitor.expires and visitor.is_over(wall_ms))
-        ):
-            return None
-        return visitor
+        """The visitor of a token that is known and certainly still valid, or None: then `enter` decides."""
+        visitor = self._known.get(headers.get(b"authorization", b""))
+        return visitor if visitor is not None and self.is_open and not visitor.is_over(wall_ms) else None
 
     async def enter(self, headers: Mapping[bytes, bytes], address: str) -> Visitor:
         """Like `admit`, but first read the tokens again if they may have changed. Also raises Unavailable."""
@@ -134,7 +110,6 @@ class Door:
             if len(self._known) >= _KNOWN_MAX:
                 self._known.clear()
             self._known[header] = visitor
-            self._last_headers = {}
         elif visitor.is_over(wall_ms):
             raise self._refusal("the token has expired", address, visitor.name)
         return visitor
@@ -191,7 +166,7 @@ class Door:
         """
         now_ms = wall_ms()
         found = []
-        for token in (visitor.token for visitor in self._visitors.values() if visitor.expires):
+        for token in (visitor.token for visitor in self._visitors.values() if visitor.token.expires_ms):
             lifetime_ms, left_ms = token.expires_ms - token.created_ms, token.expires_ms - now_ms
             if lifetime_ms >= _DAY_MS and -_DAY_MS < left_ms < min(30 * _DAY_MS, lifetime_ms // 2):
                 found.append({"name": token.name, "ends_ms": token.expires_ms})
@@ -234,7 +209,6 @@ class Door:
         """Replace the visitors, but keep those whose token has not changed."""
         before, self._visitors = self._visitors, {}
         self._known.clear()
-        self._last_headers = {}
         for token in (*valid, self._root):
             visitor = before.get(token.sha256)
             if visitor is None or visitor.token != token:

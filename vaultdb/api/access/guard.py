@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from itertools import takewhile
 from typing import Any, TypeVar
 
@@ -42,7 +43,7 @@ T = TypeVar("T")
 class Visitor:
     """The user of a token, for as long as the token is valid."""
 
-    __slots__ = ("expires", "name", "node", "rights", "token")
+    __slots__ = ("name", "node", "rights", "token")
 
     node: Guard
 
@@ -50,7 +51,6 @@ class Visitor:
         self.token = token
         self.name = token.name
         self.rights = token.rights
-        self.expires = token.expires_ms > 0
 
     def is_over(self, wall_ms: Callable[[], int]) -> bool:
         return self.token.expires_ms > 0 and self.token.expires_ms <= wall_ms()
@@ -77,7 +77,7 @@ class Guard(Service):
         self._node = node
         self._visitor = visitor
         self._rights = visitor.rights
-        self._still_admits = still_admits
+        self._is_admitted = partial(still_admits, visitor)
         self.tells_leases = b"" in visitor.rights.write
 
     # Keys.
@@ -109,6 +109,7 @@ class Guard(Service):
         """Forbidden commands end with Forbidden; the others are carried out in their order.
         They have the name of the token.
         """
+        by = by or self._visitor.name
         refusals: dict[int, Forbidden] = {}
         for place, command in enumerate(commands):
             try:
@@ -116,7 +117,7 @@ class Guard(Service):
             except Forbidden as refusal:
                 refusals[place] = refusal
         if not refusals:
-            self._node.propose(commands, then, names, queued=queued, by=by or self._visitor.name)
+            self._node.propose(commands, then, names, queued=queued, by=by)
             return
         allowed = [place for place in range(len(commands)) if place not in refusals]
 
@@ -127,7 +128,7 @@ class Guard(Service):
         if allowed:
             some_names = None if names is None else [names[place] for place in allowed]
             some = [commands[place] for place in allowed]
-            self._node.propose(some, tell, some_names, queued=queued, by=by or self._visitor.name)
+            self._node.propose(some, tell, some_names, queued=queued, by=by)
         else:
             asyncio.get_running_loop().call_soon(tell, [])
 
@@ -164,7 +165,7 @@ class Guard(Service):
     async def watch(self, plan: WatchPlan, form: Form) -> GuardedStream:
         """Watch a range of keys, told in this form. The stream ends with the token, as with `open`."""
         self._rights.check_range(*plan.range)
-        return GuardedStream(await self._node.watch(plan, form), self._visitor, self._still_admits, form)
+        return GuardedStream(await self._node.watch(plan, form), self._is_admitted, form)
 
     def _check_scan(self, plan: ScanPlan) -> None:
         """Check the right to the whole range of a scan. With a cursor, that is the range of the first page, which
@@ -186,7 +187,7 @@ class Guard(Service):
         if isinstance(opened, Response):
             return opened
         form = None if isinstance(plan, ScanPlan) else sse
-        return GuardedStream(opened, self._visitor, self._still_admits, form)
+        return GuardedStream(opened, self._is_admitted, form)
 
     # The node and its cluster.
 
@@ -226,13 +227,10 @@ class Guard(Service):
 class GuardedStream:
     """A stream that ends when its reader's token does, between two changes or rows."""
 
-    def __init__(
-        self, stream: Any, visitor: Visitor, still_admits: Callable[[Visitor], Awaitable[bool]], form: Form | None
-    ) -> None:
+    def __init__(self, stream: Any, is_admitted: Callable[[], Awaitable[bool]], form: Form | None) -> None:
         """`form` is the form of a watch, or None for a scan."""
         self._stream = stream
-        self._visitor = visitor
-        self._still_admits = still_admits
+        self._is_admitted = is_admitted
         self._form = form
 
     @property
@@ -253,7 +251,7 @@ class GuardedStream:
     async def chunks(self) -> AsyncIterator[bytes]:
         was_within = False
         async for chunk in self._stream.chunks():
-            if not await self._still_admits(self._visitor):
+            if not await self._is_admitted():
                 why = "the token was revoked, has expired or has other rights now, or this node cannot know"
                 if not was_within:
                     yield error_line(Unauthorized(why)) if self._form is None else self._form.dropped(why)

@@ -14,7 +14,7 @@ from vaultdb.api.access.table import Table, Token, Wanted
 from vaultdb.api.node.node import Keys, change, read
 from vaultdb.api.requests import token_requests
 from vaultdb.api.requests.levels import LINEARIZABLE
-from vaultdb.api.requests.results import Fields, ReadResult
+from vaultdb.api.requests.results import Fields
 from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.clock import wall_ms
 from vaultdb.errors import Forbidden
@@ -27,10 +27,9 @@ async def answer(node: Keys, asks: Token, plan: TokenPlan, body: bytes) -> tuple
     operation, name = plan.operation, plan.name
     if operation == token_requests.SELF:
         return 200, asks.document()
-    if TOKENS not in asks.rights.may:
-        raise Forbidden(f'this token lacks the right "{TOKENS}"')
+    asks.rights.check(TOKENS)
     if operation in (token_requests.LIST, token_requests.LIST_ROLES):
-        found = table.parsed((await _read(node)).value)
+        found = table.parsed((await read(node, (limits.TOKENS_KEY,), LINEARIZABLE)).result().value)
         if operation == token_requests.LIST:
             return 200, {"tokens": [token.document() for token in found.tokens]}
         return 200, {"roles": [role.document() for role in found.roles]}
@@ -69,10 +68,6 @@ def _check_gives(asks: Token, rights: Rights) -> None:
 async def spend(node: Keys, token: Token) -> None:
     """Use up a token that is valid only once. Raises Unauthorized if it was used before, even at the same moment."""
     await _change(node, lambda now: table.spent(now, token))
-
-
-async def _read(node: Keys) -> ReadResult:
-    return (await read(node, (limits.TOKENS_KEY,), LINEARIZABLE)).result()
 
 
 async def _change(node: Keys, change_table: Callable[[Table], Table]) -> int:

@@ -95,8 +95,8 @@ def refusal_without_tls() -> bytes:
     """The answer to a client that speaks plain HTTP to a TLS port."""
     cure = "write https:// in place of http://; VaultDB's commands and clients want --cacert or VAULTDB_CACERT"
     response = responses.problem(BadRequest(f"this port speaks TLS: {cure}"))
-    fields = [name + b": " + value + b"\r\n" for name, value in response.headers]
-    return b"".join([_status_line(response.status), *fields, b"connection: close\r\n\r\n", response.body])
+    lines = responses.header_lines([*response.headers, (b"connection", b"close")])
+    return _status_line(response.status) + lines + b"\r\n" + response.body
 
 
 def _status_line(status: int) -> bytes:

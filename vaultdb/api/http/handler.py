@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, NamedTuple
@@ -36,8 +35,9 @@ from vaultdb.api.requests.range_requests import PastPlan, ScanPlan, WatchPlan
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Counters, Values, WriteResult
 from vaultdb.api.requests.route import Plan, View
+from vaultdb.api.room import Room
 from vaultdb.api.streams import BlockingStream
-from vaultdb.errors import Busy, VaultError
+from vaultdb.errors import VaultError
 from vaultdb.logs import logger
 
 INQUIRIES_MAX = 64
@@ -75,8 +75,8 @@ class Handler:
         self._door = door
         self.known_requests = KnownRequests()
         self._slow = SlowRequests(slow_ms)
-        self._inquiries: Counter[bytes] = Counter()
-        """The number of inquiries under way, by path."""
+        self._inquiries: dict[bytes, Room] = {}
+        """The inquiries under way, by path."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = logger("api.http")
 
@@ -148,8 +148,8 @@ class Handler:
             self._in_task(request, self._answer(request, planned), ends_with_client=ends_with_client)
             return None
         if request.data:
-            told = (request.method, planned.path, plan, request.headers, len(request.body))
-            self.known_requests.remember(request.data, *told)
+            terms = Terms(request.method, request.headers, plan, len(request.body), planned.path)
+            self.known_requests.remember(request.data, terms)
         if isinstance(plan, KeyPlan):
             return self._read(request, node, plan.key, Terms(request.method, request.headers, plan))
         self._write(request, node, plan)
@@ -252,34 +252,25 @@ class Handler:
             self._reply(request, answer)
 
     async def _answer(self, request: Request, planned: _Planned) -> Response | None:
-        node, plan, path, visitor = planned
+        _, plan, path, visitor = planned
         if not audit.is_order(plan):
-            return await self._sent(request, await self._answer_of(node, plan, path, request.body))
+            return await self._sent(request, await self._answer_of(request, planned))
         name = request.id or request_id.new()
         asked = request.body or request.query
         with audit.Order(plan, path, asked, name, visitor, request.connection.address) as order:
             try:
-                answer = await self._answer_of(node, plan, path, request.body)
-            except VaultError as error:
-                answer = responses.problem(error)
-            except Exception:
-                order.status = 500
-                raise
+                answer = await self._answer_of(request, planned)
+            except Exception as error:  # noqa: BLE001  as in `handle`
+                answer = self._failure(request, error)
             order.status = answer.status if isinstance(answer, Response) else 200
             return await self._sent(request, answer)
 
-    async def _answer_of(self, node: Node, plan: Plan, path: bytes, body: bytes) -> answering.Answer:
-        if not isinstance(plan, View):
-            return await answering.answer(node, plan, body)
-        if self._inquiries[path] >= INQUIRIES_MAX:
-            raise Busy(f"{INQUIRIES_MAX} requests for {path.decode()} are under way already")
-        self._inquiries[path] += 1
-        try:
-            return await answering.answer(node, plan, body)
-        finally:
-            self._inquiries[path] -= 1
-            if not self._inquiries[path]:
-                del self._inquiries[path]
+    async def _answer_of(self, request: Request, planned: _Planned) -> answering.Answer:
+        node, plan, path, _ = planned
+        if not isinstance(plan, View) or request.method == "OPTIONS":  # that asks nobody, and may have any path
+            return await answering.answer(node, plan, request.body)
+        with self._inquiries.setdefault(path, Room(INQUIRIES_MAX, f"requests for {path.decode()} are under way")):
+            return await answering.answer(node, plan, request.body)
 
     async def _sent(self, request: Request, answer: answering.Answer) -> Response | None:
         """Send an answer that comes in pieces. Any other is returned."""

@@ -60,18 +60,16 @@ class KnownRequests:
         terms = self._terms.get((before, data[begin.end() : end]))
         return None if terms is None or len(data) - end != terms.body_bytes else (key, terms, data[end:])
 
-    def remember(
-        self, data: bytes, method: str, path: bytes, plan: KeyPlan | Action, headers: Headers, body_bytes: int
-    ) -> None:
-        """`data` was exactly one request, which left the connection open."""
+    def remember(self, data: bytes, terms: Terms) -> None:
+        """`data` was exactly one request, which left the connection open. Its terms have no template yet."""
+        plan, headers = terms.plan, terms.headers
         begin = _BEGINNING.match(data) or _BEGINNING_OF_POST.match(data)
-        end = len(data) - body_bytes
+        end = len(data) - terms.body_bytes
         if begin is None or end > _HEAD_BYTES_MAX or b"transfer-encoding" in headers:
             return
         if request_id.HEADER in headers:  # no other request has this id, nor may it be answered with it
             return
         before, key = begin.groups(b"")
-        template = b""
         if key != plan.key:
             return
         if isinstance(plan, Action):
@@ -80,10 +78,10 @@ class KnownRequests:
         elif plan.if_none_match is not None or plan.if_match:
             return
         else:
-            template = responses.template_of(plan)
+            terms = terms._replace(template=responses.template_of(plan))
         if len(self._terms) >= _KNOWN_MAX:
             self._terms.clear()
-        self._terms[before, data[begin.end() : end]] = Terms(method, headers, plan, body_bytes, path, template)
+        self._terms[before, data[begin.end() : end]] = terms
 
 
 def answer(key: bytes, terms: Terms, values: Values, *, tells_lease: bool) -> Response | bytes:

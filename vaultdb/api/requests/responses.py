@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from vaultdb.api.requests import conditions
@@ -33,13 +32,8 @@ _JSON = (b"content-type", b"application/json")
 _RAW = (b"content-type", b"application/octet-stream")
 _PROBLEM = (b"content-type", b"application/problem+json")
 _REPLAYED = (b"idempotent-replayed", b"true")
-_VARY = (b"vary", b"accept")
-_NOT_STORED = (b"cache-control", b"no-store")
+_UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
 """The value has the same ETag as JSON and as raw bytes, so a cache would take one for the other."""
-_FRESH = (b"vaultdb-staleness-ms", b"0")
-_CONSISTENCY = {
-    name: (b"vaultdb-consistency", name.encode()) for name in ("linearizable", "bounded", "session", "stale")
-}
 
 
 class Response(NamedTuple):
@@ -82,15 +76,7 @@ def read(plan: KeyPlan, result: ReadResult, at: int | None = None) -> Response:
     """The response to a read: the value, 304 if the client has it already, 404, or 406 if JSON cannot represent it.
     `at` is the revision whose state was read, if that is not the current one.
     """
-    position = [
-        (b"vaultdb-revision", b"%d" % result.revision),
-        (b"vaultdb-applied-index", b"%d" % result.applied_index),
-        _CONSISTENCY[plan.level.name],
-        _VARY,
-        _NOT_STORED,
-    ]
-    if result.staleness_ms is not None:
-        position.append(_FRESH if result.staleness_ms == 0 else (b"vaultdb-staleness-ms", b"%d" % result.staleness_ms))
+    position = [*state_headers(result.revision, result.applied_index, plan.level.name, result.staleness_ms), *_UNCACHED]
     if result.value is None:
         sentence = f"there is no key {_shown_key(plan.key)}"
         if at is not None:
@@ -118,20 +104,35 @@ def read(plan: KeyPlan, result: ReadResult, at: int | None = None) -> Response:
     return _with_body(200, [_JSON, *position], f"{{{quoted(plan.key.decode())}: {quoted(text)}}}".encode())
 
 
+def state_headers(revision: int, applied_index: int, level: str, staleness_ms: int | None) -> HeaderList:
+    """The headers that say which state was read."""
+    headers = [
+        (b"vaultdb-revision", b"%d" % revision),
+        (b"vaultdb-applied-index", b"%d" % applied_index),
+        (b"vaultdb-consistency", level.encode()),
+    ]
+    if staleness_ms is not None:
+        headers.append((b"vaultdb-staleness-ms", b"%d" % staleness_ms))
+    return headers
+
+
 def template_of(plan: KeyPlan) -> bytes:
     """The bytes that `read` returns after the status line, for a key that has a value and neither ttl nor lease. The
     placeholders are: revision, applied index, the staleness header if it is known, the value's revision, the length of
     the body, and the body.
     """
     counted = [(b"vaultdb-revision", b"%d"), (b"vaultdb-applied-index", b"%d")]
-    fields = [_RAW if plan.raw else _JSON, *counted, _CONSISTENCY[plan.level.name], _VARY, _NOT_STORED]
-    lines = b"".join([b"%b: %b\r\n" % field for field in fields])
-    return lines + b'%betag: "%d"\r\n' + b"%b: %b\r\n" % MARK + b"content-length: %d\r\n\r\n%b"
+    before = [_RAW if plan.raw else _JSON, *counted, (b"vaultdb-consistency", plan.level.name.encode())]
+    after = [*_UNCACHED, (b"etag", b'"%d"'), MARK, (b"content-length", b"%d")]
+    return header_lines(before) + b"%b" + header_lines(after) + b"\r\n%b"
+
+
+def header_lines(headers: HeaderList) -> bytes:
+    return b"".join([b"%b: %b\r\n" % header for header in headers])
 
 
 def problem(error: VaultError, headers: HeaderList | None = None) -> Response:
     """The error as problem+json (RFC 9457). `outcome` says whether anything may have happened."""
-    outcome = "rejected" if isinstance(error, Rejected) else "unknown"
     extra = list(headers or ())
     if isinstance(error, MethodNotAllowed):
         extra.append((b"allow", error.allowed.encode()))
@@ -145,12 +146,14 @@ def problem(error: VaultError, headers: HeaderList | None = None) -> Response:
         extra.append(_REPLAYED)
     if error.retry_after_s is not None:
         extra.append((b"retry-after", b"%d" % error.retry_after_s))
-    return _problem(error.http_status, error.code, error.title, str(error), outcome, extra, error.about)
+    told = (error.http_status, error.code, error.title, str(error), _outcome_of(error))
+    body = _problem_body(*told, **error.about) if error.about else _usual_problem(*told)
+    return _with_body(error.http_status, [_PROBLEM, *extra], body)
 
 
 def fields_of(error: VaultError) -> dict[str, Any]:
     """The fields of an error for programs, for use where it is one of several results or has no headers."""
-    fields = {"code": error.code, "outcome": "rejected" if isinstance(error, Rejected) else "unknown", **error.about}
+    fields = {"code": error.code, "outcome": _outcome_of(error), **error.about}
     if isinstance(error, PreconditionFailed):
         fields["revision"] = error.key_revision
     if error.replayed:
@@ -161,7 +164,7 @@ def fields_of(error: VaultError) -> dict[str, Any]:
 def internal_error() -> Response:
     """The response to an internal error, without details. A write may or may not have happened."""
     detail = "the server met a fault that it did not expect; its log has the details"
-    return _problem(500, "internal_error", "internal error", detail, "unknown", [])
+    return _with_body(500, [_PROBLEM], _problem_body(500, "internal_error", "internal error", detail, "unknown"))
 
 
 def document(value: dict[str, Any], status: int = 200) -> Response:
@@ -182,22 +185,11 @@ def empty(status: int, headers: Sequence[tuple[bytes, bytes]] = ()) -> Response:
     return Response(status, [*headers, MARK], b"")
 
 
-def _problem(
-    status: int,
-    code: str,
-    title: str,
-    detail: str,
-    outcome: str,
-    headers: HeaderList,
-    about: Mapping[str, Any] = MappingProxyType({}),
-) -> Response:
-    told = (status, code, title, detail, outcome)
-    return _with_body(status, [_PROBLEM, *headers], _problem_body(*told, about) if about else _usual_problem(*told))
+def _outcome_of(error: VaultError) -> str:
+    return "rejected" if isinstance(error, Rejected) else "unknown"
 
 
-def _problem_body(
-    status: int, code: str, title: str, detail: str, outcome: str, about: Mapping[str, Any] = MappingProxyType({})
-) -> bytes:
+def _problem_body(status: int, code: str, title: str, detail: str, outcome: str, /, **about: Any) -> bytes:
     fields = {
         "type": f"urn:vaultdb:problem:{code}",
         "title": title,
