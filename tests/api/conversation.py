@@ -7,9 +7,10 @@ import io
 from collections.abc import Callable
 from typing import Any, Self
 
-from vaultdb.api.http.connections import Connections
+from vaultdb.api.http.connections import HttpConnections
 from vaultdb.api.http.request import Answer, Request
 from vaultdb.api.requests.results import Counters
+from vaultdb.config import ApiSettings
 
 _LONG_MS = 600_000
 READ_BYTES = 200_000
@@ -111,10 +112,11 @@ class Conversation:
         handle: Callable[[Request], Answer | None],
         counters: Counters | None = None,
         client: Client | None = None,
-        connections: Connections | None = None,
+        connections: HttpConnections | None = None,
     ) -> None:
         """`connections` are those of another conversation with the same server."""
-        self.connections = connections or Connections(handle, 100, _LONG_MS, _LONG_MS, counters or Counters())
+        settings = ApiSettings(connections_max=100, body_timeout_ms=_LONG_MS, idle_timeout_ms=_LONG_MS)
+        self.connections = connections or HttpConnections(handle, settings, counters or Counters())
         self.client = client or Client()
         self.connection = self.client.connection = self.connections()
         self.connection.connection_made(self.client)

@@ -14,13 +14,14 @@ import pytest
 from tests.api.conversation import Client, Conversation, turns
 from tests.api.keys import StoreKeys
 from vaultdb import limits
-from vaultdb.api.http.connections import Connections
+from vaultdb.api.http.connections import HttpConnections
 from vaultdb.api.http.handler import Handler
 from vaultdb.api.http.request import Request
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests.actions import Batch
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Counters
+from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
 
@@ -253,7 +254,8 @@ def conversation_with(node: Keys, counters: Counters) -> Iterator[Conversation]:
         raise AssertionError("not for Flask")
 
     handler = Handler(cast(Node, node), no_flask, counters)
-    connections = Connections(handler.handle, 100, 60_000, 60_000, counters, None, handler.known_requests)
+    settings = ApiSettings(connections_max=100, body_timeout_ms=60_000, idle_timeout_ms=60_000)
+    connections = HttpConnections(handler.handle, settings, counters, None, handler.known_requests)
     with Conversation(handler.handle, connections=connections) as conversation:
         yield conversation
 

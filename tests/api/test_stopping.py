@@ -14,13 +14,13 @@ from tests.api.raw_http import rest_of, statuses
 from tests.certificates import made_certificates
 from tests.processes import PATIENCE_S
 from vaultdb import tls_listener
-from vaultdb.api.http.connections import Connections
+from vaultdb.api.http.connections import HttpConnections
 from vaultdb.api.listeners import Listeners
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Counters
 from vaultdb.certificates import Certificates
 from vaultdb.clock import monotonic_ns
-from vaultdb.config import SecuritySettings
+from vaultdb.config import ApiSettings, SecuritySettings
 from vaultdb.tls import Trust
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -39,7 +39,8 @@ def answers_of(
 
     async def serve() -> bytes:
         ok = Response(200, [(b"content-length", b"2")], b"ok")
-        connections = Connections(lambda _: ok, 100, LONG_MS, LONG_MS, Counters())
+        settings = ApiSettings(connections_max=100, body_timeout_ms=LONG_MS, idle_timeout_ms=LONG_MS)
+        connections = HttpConnections(lambda _: ok, settings, Counters())
         listeners = Listeners(connections, certificates, bytes)
         listener = socket.create_server(("127.0.0.1", 0))
         listener.setblocking(False)

@@ -500,7 +500,7 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
     """Promise: what a write costs is not its keys times the watches. Planted bug that this catches: every key of the
     event compared with every range, or a copy of the matching part for each (some 10,000,000 here).
     """
-    channels: Channels[str] = Channels()
+    channels = Channels()
     keys = [b"%05d" % number for number in range(10_000)]
     for start in keys[:2_000]:
         channels.of(Subject(Range(start, start + b"\x00" if last is None else last), False))
@@ -713,7 +713,7 @@ def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
     def key(shortest: int = 0) -> bytes:
         return bytes(rng.choice(b"ab\xff") for _ in range(rng.randint(shortest, 3)))
 
-    channels: Channels[str] = Channels()
+    channels = Channels()
     subjects = []
     for _ in range(60):
         start = key()

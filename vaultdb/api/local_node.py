@@ -17,9 +17,10 @@ from vaultdb.api.requests.cluster_requests import LOG_LEVEL, AdminRequest
 from vaultdb.api.requests.results import Counters, Fields
 from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.api.room import Room
-from vaultdb.config import LogLevel, NodeConfig
+from vaultdb.config import NodeConfig
 from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
+from vaultdb.supervision import Supervision
 from vaultdb.wire.applied import AppliedTable
 from vaultdb.wire.lease import Lease
 
@@ -36,17 +37,11 @@ class LocalNode(Gateway):
         consensus: Transport,
         storage: Transport,
         config: NodeConfig,
+        supervision: Supervision,
         counters: Counters,
         own_figures: Callable[[], Fields],
-        set_log_level: Callable[[LogLevel], None],
-        *,
-        applied: AppliedTable | None,
-        lease: Lease | None,
-        commands_in_use: Callable[[], int],
     ) -> None:
-        """`own_figures` returns what the process knows about itself, and `set_log_level` applies to the whole node. For
-        the other parameters see Gateway.
-        """
+        """`own_figures` returns what the process knows about itself."""
         super().__init__(
             loop,
             consensus,
@@ -54,9 +49,9 @@ class LocalNode(Gateway):
             config.config.api,
             instance_id=secrets.randbits(63),
             counters=counters,
-            applied=applied,
-            lease=lease,
-            commands_in_use=commands_in_use,
+            applied=AppliedTable.of(supervision.shared),
+            lease=Lease.of(supervision.shared),
+            commands_in_use=supervision.commands_in_use,
         )
         self.backups = Backups(self, config.checkpoints_dir, config.config.disk.reserve_bytes)
         self.readiness.rebuild = partial(status.rebuild, config.supervisor_status_path)
@@ -64,7 +59,7 @@ class LocalNode(Gateway):
         prefixes = config.config.security.audit_writes
         self._write_audit = WriteAudit(prefixes) if prefixes else None
         self._own_figures = own_figures
-        self._set_log_level = set_log_level
+        self._supervision = supervision
         self._examinations = Room(_EXAMINATIONS_MAX, "examinations of the cluster's health are under way")
 
     def propose(
@@ -87,7 +82,7 @@ class LocalNode(Gateway):
     async def admin(self, request: AdminRequest) -> Fields:
         if request.operation != LOG_LEVEL:
             return await super().admin(request)
-        self._set_log_level(request.argument)
+        self._supervision.order_log_level(request.argument)
         return {"level": request.argument, "configured": self._config.config.logging.level}
 
     async def health(self, token: str) -> Fields:

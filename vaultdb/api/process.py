@@ -14,8 +14,7 @@ import zmq
 from vaultdb import __version__, listening
 from vaultdb.api.access.door import Door
 from vaultdb.api.flask_app import create_app
-from vaultdb.api.http.connections import Connections as HttpConnections
-from vaultdb.api.http.connections import refusal_without_tls
+from vaultdb.api.http.connections import HttpConnections, refusal_without_tls
 from vaultdb.api.http.handler import Handler
 from vaultdb.api.listeners import BACKLOG, Listeners, bind, taken
 from vaultdb.api.local_node import LocalNode
@@ -33,7 +32,6 @@ from vaultdb.errors import BrokenInvariant, ExitCode, Fatal
 from vaultdb.logs import logger
 from vaultdb.supervision import Supervision, calm_garbage_collector
 from vaultdb.wire.applied import AppliedTable
-from vaultdb.wire.lease import Lease
 
 TICK_S = 0.05
 IDLE_TICK_S = 0.2
@@ -93,32 +91,14 @@ class ApiProcess:
         self._certificates = certificates_of(node.config.security, node.name)
         settings = node.config.api
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        local = self._gateway = LocalNode(
-            loop,
-            Link(loop, self._context, node.consensus_endpoint),
-            Link(loop, self._context, node.storage_endpoint),
-            node,
-            self._counters,
-            self._figures,
-            supervision.order_log_level,
-            applied=AppliedTable.of(supervision.shared),
-            lease=Lease.of(supervision.shared),
-            commands_in_use=supervision.commands_in_use,
-        )
+        consensus = Link(loop, self._context, node.consensus_endpoint)
+        storage = Link(loop, self._context, node.storage_endpoint)
+        local = self._gateway = LocalNode(loop, consensus, storage, node, supervision, self._counters, self._figures)
         door = None
         if node.config.security.tokens:
-            applied = AppliedTable.of(supervision.shared)
-            door = Door(local, local.readiness, node.config.security, applied)
+            door = Door(local, local.readiness, node.config.security, AppliedTable.of(supervision.shared))
         self._handler = Handler(local, create_app(None), self._counters, door, settings.slow_request_ms)
-        self._http = HttpConnections(
-            self._handler.handle,
-            settings.connections_max,
-            settings.body_timeout_ms,
-            settings.idle_timeout_ms,
-            self._counters,
-            door,
-            self._handler.known_requests,
-        )
+        self._http = HttpConnections(self._handler.handle, settings, self._counters, door, self._handler.known_requests)
         ending_tokens = door.ending if door is not None else list
         self._machine = Machine(node, loop, self._certificates, ending_tokens, self._counters.write_times)
         self._listeners = Listeners(self._http, self._certificates, refusal_without_tls)

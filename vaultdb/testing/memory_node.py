@@ -17,7 +17,7 @@ import uvloop
 from werkzeug.exceptions import NotFound as NoPage
 
 from vaultdb.api.gateway import Gateway
-from vaultdb.api.http.connections import Connections
+from vaultdb.api.http.connections import HttpConnections
 from vaultdb.api.http.handler import Handler
 from vaultdb.api.http.request import Answer, Request
 from vaultdb.api.node.writes import Names, OnOutcomes
@@ -60,13 +60,8 @@ class MemoryNode:
         settings = ApiSettings()
         self._api = _Api(loop, self._consensus.link, self._storage.link, settings)
         self._handler = Handler(self._api, NoPage(), Counters())
-        self._connections = Connections(
-            self._handle,
-            settings.connections_max,
-            settings.body_timeout_ms,
-            settings.idle_timeout_ms,
-            Counters(),
-            known_requests=self._handler.known_requests,
+        self._connections = HttpConnections(
+            self._handle, settings, Counters(), known_requests=self._handler.known_requests
         )
         self._accepting: set[asyncio.Task[Any]] = set()
         self._door = threading.Lock()

@@ -26,7 +26,7 @@ from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.errors import BadRequest, BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 
 if TYPE_CHECKING:
-    from vaultdb.api.http.connections import Connections
+    from vaultdb.api.http.connections import HttpConnections
 
 LINGER_MS = 1_000
 """A refused client may go on sending for this long."""
@@ -45,7 +45,7 @@ _TO_REDIS = b"-ERR this port speaks HTTP; Redis' protocol has a port of its own,
 class HttpConnection(asyncio.Protocol):
     transport: asyncio.Transport
 
-    def __init__(self, shared: Connections) -> None:
+    def __init__(self, shared: HttpConnections) -> None:
         self._shared = shared
         self._parser: Any = httptools.HttpRequestParser(self)
         self._requests: deque[Request] = deque()

@@ -15,28 +15,27 @@ from vaultdb.api.requests import responses
 from vaultdb.api.requests.responses import HeaderList
 from vaultdb.api.requests.results import Counters
 from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.config import ApiSettings
 from vaultdb.errors import BadRequest
 
 
-class Connections(OpenConnections[HttpConnection]):
+class HttpConnections(OpenConnections[HttpConnection]):
     """All HTTP connections of a server."""
 
     def __init__(
         self,
         handle: Callable[[Request], Answer | None],
-        connections_max: int,
-        timeout_ms: int,
-        idle_timeout_ms: int,
+        settings: ApiSettings,
         counters: Counters,
         door: Door | None = None,
         known_requests: KnownRequests | None = None,
     ) -> None:
         """`handle` gets each request when its turn comes. If it returns None, the answer comes later.
 
-        `timeout_ms` is the time for the headers, for the body, and for a client to take its response. A connection
-        without a request is closed after `idle_timeout_ms`.
+        `body_timeout_ms` of the settings is the time for the headers, for the body, and for a client to take its
+        response. A connection without a request is closed after `idle_timeout_ms`.
         """
-        super().__init__(connections_max, timeout_ms)
+        super().__init__(settings.connections_max, settings.body_timeout_ms)
         self.handle = handle
         self.counters = counters
         self.door = door
@@ -45,7 +44,7 @@ class Connections(OpenConnections[HttpConnection]):
         """The size of all bodies that have not fully arrived."""
         self.idle_until_ns = 0
         """The deadline of a connection that becomes idle now, or a moment earlier."""
-        self._idle_ns = idle_timeout_ms * NS_PER_MS
+        self._idle_ns = settings.idle_timeout_ms * NS_PER_MS
         self._openings: dict[tuple[int, bool], bytes] = {}
         """They have the date, so they are made anew each second."""
         self._openings_until_ns = 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -22,6 +22,15 @@ def tell(ends: Iterable[tuple[Any, ...]]) -> None:
 
 def _raise(fault: Exception) -> None:
     raise fault
+
+
+def vital_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Begin a task without which others would wait for good. If it fails, the loop gets the exception, which ends the
+    process.
+    """
+    task = asyncio.ensure_future(work)
+    task.add_done_callback(lambda done: done.cancelled() or done.result())
+    return task
 
 
 def settle(future: asyncio.Future[T], result: T | None, error: Exception | None) -> None:

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from vaultdb import limits
 from vaultdb.errors import BadRequest, TooLarge, shown
+from vaultdb.kv.commands import INTEGER_MAX, INTEGER_MIN
 
 T = TypeVar("T")
 
@@ -26,7 +27,6 @@ Type = Callable[[Any], Any]
 """Converts a value of a document. Raises WrongType."""
 Fields = Mapping[str, Type]
 
-INTEGER_MIN, INTEGER_MAX = -(2**63), 2**63 - 1
 
 UNCOUNTED_CHARACTERS_MAX = 256 * limits.KIB
 """Bodies up to this length are read in a few milliseconds, whatever they contain."""
@@ -202,11 +202,15 @@ def array(name: str, item_of: Callable[[Any], T]) -> Type:
                 sentence = f"{place} is {kind_of(value)}; it must be {error.wanted}"
                 raise BadRequest(sentence).naming(operation=place) from error
             except (BadRequest, TooLarge) as error:
-                place = f"{name}[{len(items)}]"
-                raise type(error)(f"{place}: {error}").naming(operation=place, **error.about) from error
+                raise placed(error, f"{name}[{len(items)}]") from error
         return items
 
     return taken
+
+
+def placed(error: BadRequest | TooLarge, place: str) -> BadRequest | TooLarge:
+    """The same error, with the position of the operation that it is about."""
+    return type(error)(f"{place}: {error}").naming(operation=place, **error.about)
 
 
 def integer(value: Any) -> int:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from vaultdb.api.access.guard import Visitor
 from vaultdb.api.access.rights import MESSAGE, channel_of
+from vaultdb.api.node.telling import vital_task
 from vaultdb.api.resp.login import KEYSPACE, OF_KEYS, Login
 from vaultdb.api.resp.patterns import Pattern
 from vaultdb.api.watches.history import Changes
@@ -139,8 +140,7 @@ class Messages:
         self._subscribers[subscriber] = None
         if self._reader is None:
             self._position = revision
-            self._reader = asyncio.ensure_future(self._follow())
-            self._reader.add_done_callback(_check)
+            self._reader = vital_task(self._follow())
         return revision
 
     async def joined(self) -> None:
@@ -224,9 +224,3 @@ def _push(wanted: list[_Wanted], revision: int, message: bytes) -> None:
     for subscriber, begin, before in wanted:
         if begin < revision:
             subscriber.push([*before, message])
-
-
-def _check(reader: asyncio.Task[None]) -> None:
-    """A reader that failed would leave all subscribers waiting for good: raised here, it ends the process."""
-    if not reader.cancelled():
-        reader.result()

@@ -80,7 +80,7 @@ class Outlet:
 @dataclass(slots=True)
 class _Watching:
     stream: WatchingStream
-    task: asyncio.Task[None] | None = None
+    task: asyncio.Task[None]
     is_over: bool = False
 
 
@@ -100,13 +100,12 @@ class Watchings:
         if self._is_over:
             stream.close()
             return
-        watching = self._all[id_] = _Watching(stream)
-        watching.task = asyncio.ensure_future(self._push(id_, watching))
+        self._all[id_] = _Watching(stream, asyncio.ensure_future(self._push(id_)))
 
     async def end(self, id_: bytes) -> bool:
         """Whether there was such a watch. Nothing of it comes any more then."""
         watching = self._all.get(id_)
-        if watching is None or watching.task is None:
+        if watching is None:
             return False
         watching.is_over = True
         if not watching.stream.is_within:
@@ -117,15 +116,15 @@ class Watchings:
     def end_all(self) -> None:
         """At once: the connection breaks if a push has left in part. Idempotent."""
         for watching in self._all.values():
-            if watching.task is not None:
-                watching.task.cancel()
+            watching.task.cancel()
 
     def close(self) -> None:
         """The connection is over."""
         self._is_over = True
         self.end_all()
 
-    async def _push(self, id_: bytes, watching: _Watching) -> None:
+    async def _push(self, id_: bytes) -> None:
+        watching = self._all[id_]
         stream = watching.stream
         try:
             async for chunk in stream.chunks():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_STAR, _ANY, _OPEN, _CLOSE, _NOT, _RANGE, _ESCAPE = b"*?[]^-\\"
+_STAR, _ANY, _OPEN, _CLOSE, _ESCAPE = b"*?[]\\"
 
 
 class Pattern:

@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple, Protocol
 
 from vaultdb import limits
 from vaultdb.api.requests.ranges import Range
@@ -18,8 +18,6 @@ from vaultdb.api.watches import sse
 from vaultdb.api.watches.sse import Event
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.store import By
-
-W = TypeVar("W")
 
 Serialise = Callable[[int, list[bytes | None], bool, By | None], bytes]
 """Makes the text that all watches of a range share, from the log time, [key, value or None, …], whether only keys are
@@ -106,14 +104,20 @@ class Subject(NamedTuple):
         return Frame(event, self, 2 * first, 2 * last) if first < last else None
 
 
-class Channel(Generic[W]):
+class Waiter(Protocol):
+    """A watch, for those that only wake it."""
+
+    def wake(self) -> None: ...
+
+
+class Channel:
     """The frames of one subject that are still in the ring, numbered from the creation of the channel."""
 
     __slots__ = ("_frames", "end", "is_marked", "subject", "watches")
 
     def __init__(self, subject: Subject) -> None:
         self.subject = subject
-        self.watches: dict[W, None] = {}
+        self.watches: dict[Waiter, None] = {}
         """The watches that are in step, in the order in which they came."""
         self.end = 0
         """The number of the next frame."""
@@ -138,23 +142,23 @@ class Channel(Generic[W]):
         return islice(self._frames, number - self.first, None)
 
 
-class Channels(Generic[W]):
+class Channels:
     """Finds the channels that an event matches: exact keys and prefixes by hashing, other ranges one by one."""
 
     def __init__(self) -> None:
-        self._by_subject: dict[Subject, Channel[W]] = {}
-        self._by_key: dict[bytes, list[Channel[W]]] = {}
-        self._by_prefix: dict[int, dict[bytes, list[Channel[W]]]] = {}
+        self._by_subject: dict[Subject, Channel] = {}
+        self._by_key: dict[bytes, list[Channel]] = {}
+        self._by_prefix: dict[int, dict[bytes, list[Channel]]] = {}
         """By the length of the prefix, then by the prefix."""
-        self._others: list[Channel[W]] = []
+        self._others: list[Channel] = []
 
     def __len__(self) -> int:
         return len(self._by_subject)
 
-    def __iter__(self) -> Iterator[Channel[W]]:
+    def __iter__(self) -> Iterator[Channel]:
         return iter(self._by_subject.values())
 
-    def of(self, subject: Subject) -> Channel[W]:
+    def of(self, subject: Subject) -> Channel:
         """The channel of this subject, which is created if there is none."""
         channel = self._by_subject.get(subject)
         if channel is None:
@@ -162,19 +166,19 @@ class Channels(Generic[W]):
             self._places(subject).append(channel)
         return channel
 
-    def remove(self, channel: Channel[W]) -> None:
+    def remove(self, channel: Channel) -> None:
         """Remove a channel with which no watch is in step any more."""
         del self._by_subject[channel.subject]
         self._places(channel.subject).remove(channel)
         self._tidy(channel.subject)
 
-    def take(self, event: Event) -> list[Channel[W]]:
+    def take(self, event: Event) -> list[Channel]:
         """Give the event to every channel that it matches, and return these. This is a single step, because a channel
         that is created meanwhile would miss the event. It costs at most a look at each channel, however many keys there
         are.
         """
         keys = event[2][::2]
-        found: Iterable[Channel[W]] = self
+        found: Iterable[Channel] = self
         if len(keys) * (1 + len(self._by_prefix) + len(self._others)) <= len(self):
             found = dict.fromkeys(channel for key in keys for channel in self._with(key))  # type: ignore[arg-type]
         taken = []
@@ -185,7 +189,7 @@ class Channels(Generic[W]):
                 taken.append(channel)
         return taken
 
-    def _with(self, key: bytes) -> Iterator[Channel[W]]:
+    def _with(self, key: bytes) -> Iterator[Channel]:
         yield from self._by_key.get(key, ())
         for length, prefixes in self._by_prefix.items():
             yield from prefixes.get(key[:length], ())
@@ -193,7 +197,7 @@ class Channels(Generic[W]):
             if channel.subject.matches(key):
                 yield channel
 
-    def _places(self, subject: Subject) -> list[Channel[W]]:
+    def _places(self, subject: Subject) -> list[Channel]:
         """The lists that have the channels of this range."""
         start, end = subject.range
         if end == start + b"\x00":

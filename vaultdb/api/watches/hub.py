@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from vaultdb.api.node.lane import Lane
 from vaultdb.api.requests.range_requests import WatchPlan
 from vaultdb.api.watches import sse
-from vaultdb.api.watches.channel import Channel, Channels, Subject
+from vaultdb.api.watches.channel import Channel, Channels, Subject, Waiter
 from vaultdb.api.watches.history import History
 from vaultdb.api.watches.stream import PROGRESS_S, Form, WatchStream
 from vaultdb.api.watches.tail import Tail
@@ -55,19 +55,17 @@ class Watches:
         self._watches_max = watches_max
         self.history = History(storage)
         self.stopping = False
-        self._channels: Channels[WatchStream] = Channels()
+        self._channels = Channels()
         self.texts = Texts(loop, is_busy)
-        self.tail: Tail[WatchStream] = Tail(
-            self.history, self._channels, self._mark, self.texts.on_dropped, self._wake_all
-        )
+        self.tail = Tail(self.history, self._channels, self._mark, self.texts.on_dropped, self._wake_all)
         self._watches: set[WatchStream] = set()
         self._opening = 0
-        self._marked: deque[Channel[WatchStream]] = deque()
-        self._turn: deque[WatchStream] = deque()
+        self._marked: deque[Channel] = deque()
+        self._turn: deque[Waiter] = deque()
         """Watches to be woken of the channel whose turn it is."""
         self._due: deque[WatchStream] = deque()
         """Watches to be woken for a mark of progress. They come before all others, because they are few."""
-        self._slice: asyncio.TimerHandle | asyncio.Handle | None = None
+        self._slice: asyncio.Handle | None = None
         self._swept_ns = 0
 
     def __len__(self) -> int:
@@ -131,12 +129,12 @@ class Watches:
 
     # Called by watches.
 
-    def join(self, watch: WatchStream) -> Channel[WatchStream]:
+    def join(self, watch: WatchStream) -> Channel:
         channel = self._channels.of(watch.subject)
         channel.watches[watch] = None
         return channel
 
-    def part(self, watch: WatchStream, channel: Channel[WatchStream]) -> None:
+    def part(self, watch: WatchStream, channel: Channel) -> None:
         del channel.watches[watch]
         if not channel.watches:
             self._channels.remove(channel)
@@ -147,7 +145,7 @@ class Watches:
 
     # The fan-out.
 
-    def _mark(self, channel: Channel[WatchStream]) -> None:
+    def _mark(self, channel: Channel) -> None:
         if not channel.is_marked:
             channel.is_marked = True
             self._marked.append(channel)

@@ -49,16 +49,16 @@ _HEADERS: HeaderList = [
 class Hub(Protocol):
     """The part of the hub that a single watch needs."""
 
-    tail: Tail[WatchStream]
+    tail: Tail
     history: History
     texts: Texts
     stopping: bool
 
-    def join(self, watch: WatchStream) -> Channel[WatchStream]:
+    def join(self, watch: WatchStream) -> Channel:
         """Have the watch woken when the channel has new frames."""
         ...
 
-    def part(self, watch: WatchStream, channel: Channel[WatchStream]) -> None: ...
+    def part(self, watch: WatchStream, channel: Channel) -> None: ...
 
     def leave(self, watch: WatchStream) -> None: ...
 
@@ -123,7 +123,7 @@ class WatchStream:
         self.previous = position
         """The revision of the last change that was sent, or where the watch began."""
         self._conflates = conflates
-        self._channel: Channel[WatchStream] | None = None
+        self._channel: Channel | None = None
         """None while the watch is not in step."""
         self._next = 0
         """The number of the next frame of the channel."""
@@ -225,11 +225,10 @@ class WatchStream:
         """The next frames, as many as fit a chunk, or None if there are none."""
         channel, tail = self._channel, self._hub.tail
         assert channel is not None
-        if self._next == channel.end:
-            self.position = max(self.position, tail.position)
-            return None
-        text, taken = self._text(channel.since(self._next))
-        self._next += taken
+        text = None
+        if self._next < channel.end:
+            text, taken = self._text(channel.since(self._next))
+            self._next += taken
         if self._next == channel.end:
             self.position = max(self.position, tail.position)
         return text

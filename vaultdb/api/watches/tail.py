@@ -11,15 +11,13 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
-from typing import Generic, TypeVar
 
 from vaultdb import limits
+from vaultdb.api.node.telling import vital_task
 from vaultdb.api.watches.channel import Channel, Channels, Frame
 from vaultdb.api.watches.history import Changes, History
 from vaultdb.api.watches.sse import Event
 from vaultdb.clock import NS_PER_S, deadline_after_ms, monotonic_ns
-
-W = TypeVar("W")
 
 RING_EVENTS_MAX = 16_384
 RING_BYTES_MAX = 16 * limits.MIB
@@ -36,14 +34,14 @@ loop.
 """
 
 
-class Tail(Generic[W]):
+class Tail:
     """Owns the ring and the reader, which runs between `start` and `stop`."""
 
     def __init__(
         self,
         history: History,
-        channels: Channels[W],
-        on_frames: Callable[[Channel[W]], None],
+        channels: Channels,
+        on_frames: Callable[[Channel], None],
         on_dropped: Callable[[Frame], None],
         on_gap: Callable[[], None],
     ) -> None:
@@ -55,7 +53,7 @@ class Tail(Generic[W]):
         self._on_frames = on_frames
         self._on_dropped = on_dropped
         self._on_gap = on_gap
-        self._ring: deque[tuple[Event, list[Channel[W]], int]] = deque()
+        self._ring: deque[tuple[Event, list[Channel], int]] = deque()
         """The events, each with the channels that have it, and its size."""
         self._ring_bytes = 0
         self._frames = 0
@@ -77,8 +75,7 @@ class Tail(Generic[W]):
     def start(self, position: int) -> None:
         """Begin to read everything after this revision."""
         self._begin(position)
-        self._reader = asyncio.ensure_future(self._read())
-        self._reader.add_done_callback(_check)
+        self._reader = vital_task(self._read())
 
     def stop(self) -> None:
         if self._reader is not None:
@@ -110,10 +107,9 @@ class Tail(Generic[W]):
     async def _take(self, changes: Changes) -> None:
         turn_ends_ns = deadline_after_ms(TURN_MS)
         for event in changes.events:
-            if event[0] == self.position + 1:
-                self._append(event)
-            elif event[0] > self.position:
+            if event[0] > self.position + 1:
                 self._skip_to(event[0] - 1)
+            if event[0] > self.position:
                 self._append(event)
             if monotonic_ns() >= turn_ends_ns:
                 await asyncio.sleep(0)
@@ -150,11 +146,3 @@ class Tail(Generic[W]):
             self._drop_oldest()
         self.position = position
         self.life += 1
-
-
-def _check(reader: asyncio.Task[None]) -> None:
-    """Raise the error of a reader that failed, which ends the process. Otherwise all watches would stand still for
-    good.
-    """
-    if not reader.cancelled():
-        reader.result()

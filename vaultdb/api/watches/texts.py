@@ -9,10 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from itertools import islice
-from typing import Protocol
 
 from vaultdb import limits
-from vaultdb.api.watches.channel import Frame
+from vaultdb.api.watches.channel import Frame, Waiter
 from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 TURN_MS = 5
@@ -23,10 +22,6 @@ REST_MAX_S = 0.5
 than this.
 """
 WAKES_PER_TURN = 4
-
-
-class Waiter(Protocol):
-    def wake(self) -> None: ...
 
 
 class Texts:
@@ -47,7 +42,7 @@ class Texts:
         self._is_full = False
         """Whether a watch has found no room since a text was last given back."""
         self._spent_ns = 0
-        self._turn: asyncio.TimerHandle | asyncio.Handle | None = None
+        self._turn: asyncio.Handle | None = None
 
     @property
     def is_wanted(self) -> bool:

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.requests import levels, ranges, single
+from vaultdb.api.requests import json_body, levels, ranges, single
 from vaultdb.api.requests.levels import LINEARIZABLE, STALE, Level
 from vaultdb.api.requests.ranges import Range
 from vaultdb.errors import BadRequest, TooLarge, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Op
 
+T = TypeVar("T")
 Options = Mapping[bytes, Callable[[str, bytes], Any] | None]
 """By name, what makes its value of the word behind it and raises BadRequest; None: it has none."""
 
@@ -57,6 +58,14 @@ class Words:
         if self:
             hint = f"; known here: {b', '.join(known).decode()}" if known else ""
             raise BadRequest(f"{shown(self._words[self._next])} is not understood{hint}")
+
+
+def options_of(arguments: Sequence[bytes], known: Options) -> dict[bytes, Any]:
+    """The options in arguments that have nothing else. Raises BadRequest."""
+    words = Words(arguments)
+    found = words.options(known)
+    words.end(known)
+    return found
 
 
 def integer(name: str, text: bytes) -> int:
@@ -164,7 +173,6 @@ def behind(verb: bytes, words: Words) -> Conditional:
     return single.operation_of({verb.decode().lower(): key, **fields}), if_revision
 
 
-T = Any
 _SECTIONS = (b"IF", b"THEN", b"ELSE")
 
 
@@ -173,12 +181,11 @@ def each(place: str, words: Words, make: Callable[[Words], T], operations_max: i
     count = 0
     while words and words.name() not in _SECTIONS:
         if count == operations_max:
-            raise TooLarge(f"the request has more than {operations_max} operations; that is the limit")
+            raise json_body.too_many(operations_max)
         try:
             yield make(words)
         except (BadRequest, TooLarge) as error:
-            here = f"{place}[{count}]"
-            raise type(error)(f"{here}: {error}").naming(operation=here, **error.about) from error
+            raise json_body.placed(error, f"{place}[{count}]") from error
         count += 1
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import accumulate
-from typing import Any
 
 from vaultdb import limits
 from vaultdb.api.node.node import Node, read_parts
@@ -17,7 +16,7 @@ from vaultdb.api.requests.results import Values, Versioned
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.own import grammar
 from vaultdb.api.resp.own.failures import own_command
-from vaultdb.api.resp.own.grammar import RANGE, RANGE_USAGE, Words
+from vaultdb.api.resp.own.grammar import RANGE, RANGE_USAGE
 from vaultdb.api.resp.plans import Look
 from vaultdb.api.resp.replies import Raw, Reply, bulk_strings, null_of
 from vaultdb.api.resp.session import Session
@@ -80,13 +79,11 @@ def _limit(name: str, text: bytes) -> int:
 
 
 _LIMIT = {b"LIMIT": _limit}
-_SCAN = {**RANGE, **_LIMIT, b"REVERSE": None, b"KEYS": None}
+_SCAN: grammar.Options = {**RANGE, **_LIMIT, b"REVERSE": None, b"KEYS": None}
 
 
 async def _scan(node: Node, session: Session, arguments: Arguments) -> Reply:
-    level, words = grammar.level_of(arguments[0]), Words(arguments[1:])
-    given: dict[bytes, Any] = words.options(_SCAN)
-    words.end(_SCAN)
+    level, given = grammar.level_of(arguments[0]), grammar.options_of(arguments[1:], _SCAN)
     plan = ScanPlan(
         grammar.range_of(given) or Range(),
         level,
@@ -98,9 +95,7 @@ async def _scan(node: Node, session: Session, arguments: Arguments) -> Reply:
 
 
 async def _next(node: Node, session: Session, arguments: Arguments) -> Reply:
-    words = Words(arguments[1:])
-    given = words.options(_LIMIT)
-    words.end(_LIMIT)
+    given = grammar.options_of(arguments[1:], _LIMIT)
     cursor = arguments[0].decode("latin-1")
     return await _sheet(node, session, ScanPlan(limit=given.get(b"LIMIT"), cursor=cursor))
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests.json_rows import author_of
 from vaultdb.api.requests.range_requests import WatchPlan
@@ -11,7 +9,7 @@ from vaultdb.api.requests.ranges import Range
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.own import grammar
 from vaultdb.api.resp.own.failures import own_command
-from vaultdb.api.resp.own.grammar import RANGE, RANGE_USAGE, Words
+from vaultdb.api.resp.own.grammar import RANGE, RANGE_USAGE
 from vaultdb.api.resp.replies import Reply, encode, null_of, pushed
 from vaultdb.api.resp.session import Session
 from vaultdb.api.watches.channel import Serialise
@@ -71,9 +69,7 @@ class Pushes:
 
 
 async def _watch(node: Node, session: Session, arguments: Arguments) -> Reply:
-    id_, words = arguments[0], Words(arguments[1:])
-    given: dict[bytes, Any] = words.options(_WATCH)
-    words.end(_WATCH)
+    id_, given = arguments[0], grammar.options_of(arguments[1:], _WATCH)
     if session.protocol < _PROTOCOL:
         raise BadRequest(
             f"watches are told by pushes, which version {_PROTOCOL} of the protocol has: HELLO {_PROTOCOL}"

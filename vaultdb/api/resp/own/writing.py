@@ -123,10 +123,7 @@ _RESULTS: dict[int, Callable[[WriteResult], Reply]] = {
 
 
 def _delete_range(arguments: Arguments) -> Change:
-    words = Words(arguments)
-    known = {**RANGE, b"LIMIT": grammar.integer}
-    given = words.options(known)
-    words.end(known)
+    given = grammar.options_of(arguments, {**RANGE, b"LIMIT": grammar.integer})
     span = grammar.range_of(given)
     if span is None:
         raise BadRequest("no range is given; name PREFIX, KEY, or START and END, or an empty PREFIX for every key")
