@@ -136,6 +136,17 @@ async def test_a_connection_has_many_watches_beside_its_commands(world: World) -
 
 
 @in_world
+async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: World) -> None:
+    """Caught: its task was cancelled before it had begun, so the watch kept its id and its place for good."""
+    client = Reader(world)
+    client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
+    await until(lambda: len(client.answers) == 4)
+    await until(lambda: len(world.gateway.watches) == 0)
+    assert await client.ask("VAULT.WATCH", "w") == 0
+    await end(client)
+
+
+@in_world
 async def test_an_end_says_why(world: World) -> None:
     """Compacted: what comes next is gone. Dropped: it may be resumed."""
     client = Reader(world)

@@ -115,8 +115,10 @@ class Watchings:
 
     def end_all(self) -> None:
         """At once: the connection breaks if a push has left in part. Idempotent."""
-        for watching in self._all.values():
+        while self._all:
+            _, watching = self._all.popitem()
             watching.task.cancel()
+            watching.stream.close()  # a task that has not begun yet would not
 
     def close(self) -> None:
         """The connection is over."""
@@ -132,6 +134,6 @@ class Watchings:
                 if watching.is_over and not stream.is_within:
                     return
         finally:
-            del self._all[id_]
+            self._all.pop(id_, None)
             self._outlet.give_up(stream)
             stream.close()
