@@ -319,6 +319,17 @@ def test_limits() -> None:
     scenario(run)
 
 
+def test_a_key_of_the_greatest_length_is_a_range() -> None:
+    """Caught: the end of that range was a byte too long, so it could not be deleted."""
+
+    async def run() -> None:
+        client, key = Client(), "a" * limits.KEY_BYTES_MAX
+        await ask(client, f"VAULT.MPUT {key} 1 {key[:-1]}b 2")
+        assert await ask(client, f"VAULT.DELETERANGE KEY {key}") == [2, 1, 0]
+
+    scenario(run)
+
+
 @pytest.mark.parametrize(
     "line",
     [

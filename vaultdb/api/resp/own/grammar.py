@@ -118,7 +118,8 @@ def range_of(options: Mapping[bytes, Any]) -> Range | None:
     if key is not None:
         if given:
             raise BadRequest(f"KEY stands alone: it excludes {min(given).upper()}")
-        return Range.of_key(key)
+        # The end of a deletion may not be longer than a key. No other key begins with one of the greatest length.
+        return Range.of_prefix(key) if len(key) == limits.KEY_BYTES_MAX else Range.of_key(key)
     return ranges.between(given)
 
 
