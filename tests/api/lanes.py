@@ -17,6 +17,7 @@ from urllib.parse import unquote_to_bytes
 from tests.api.conversation import READ_BYTES, Client, Conversation, turns
 from tests.api.keys import StoreKeys
 from tests.api.siblings import Store
+from vaultdb.api.awaitable_keys import AwaitableKeys
 from vaultdb.api.backup import Backup
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.http.handler import Handler
@@ -29,7 +30,6 @@ from vaultdb.api.requests.once import Once
 from vaultdb.api.requests.range_requests import RangePlan
 from vaultdb.api.requests.results import Counters, Digest, ReadResult, WriteResult
 from vaultdb.api.requests.token_requests import TokenPlan
-from vaultdb.api.service import Service
 from vaultdb.errors import Conflict, Unavailable
 from vaultdb.kv.commands import Command
 
@@ -115,7 +115,7 @@ class FakeService:
             raise self.store.failure
 
 
-class FakeLoopService(Service, StoreKeys):
+class FakeLoopService(AwaitableKeys, StoreKeys):
     """`Node` over the same, as far as HTTP needs it."""
 
     def __init__(self, service: FakeService) -> None:

@@ -18,7 +18,7 @@ from vaultdb.api.http.connections import HttpConnections
 from vaultdb.api.http.handler import Handler
 from vaultdb.api.http.request import Request
 from vaultdb.api.node.node import Node
-from vaultdb.api.requests.actions import Batch
+from vaultdb.api.requests.actions import BatchPlan
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Counters
 from vaultdb.config import ApiSettings
@@ -126,7 +126,7 @@ def test_a_body_takes_no_more_memory_than_it_has_bytes() -> None:
         with Conversation(asked) as conversation:
             conversation.say(head)
             (request,) = asked.requests
-            request.connection.receive(request, Batch(None))
+            request.connection.receive(request, BatchPlan(None))
             chunks, trailers = b"2\r\nab\r\n" * 50_000, b"a:b\r\n" * 50_000
             tracemalloc.start()
             try:
@@ -229,7 +229,7 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
             conversation.say(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
             assert not conversation.client.is_read
             (request,) = asked.requests
-            request.connection.receive(request, Batch(None))
+            request.connection.receive(request, BatchPlan(None))
             assert conversation.client.is_read
             assert conversation.client.statuses == [100]
             conversation.say(b"v")

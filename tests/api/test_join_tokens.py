@@ -59,7 +59,7 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_it_expires_and_has_no_other_right() -> None:
-    def wanted(**fields: Any) -> table.Wanted:
+    def wanted(**fields: Any) -> table.WantedToken:
         return table.wanted(json.dumps({"name": "node5", "may": ["join"], **fields}).encode())
 
     assert wanted().ttl_ms == table.JOIN_TTL_MS

@@ -16,7 +16,7 @@ from tests.fuzzing.target import cut, target
 from vaultdb.api.http import head as http_head
 from vaultdb.api.http.request import Request as HttpRequest
 from vaultdb.api.requests import batches, cluster_requests, conditions, routes
-from vaultdb.api.requests.actions import Action, Attempts, Batch
+from vaultdb.api.requests.actions import Action, Attempts, BatchPlan
 from vaultdb.api.requests.cluster_requests import AdminPlan
 from vaultdb.api.requests.cursors import Cursor, Cursors
 from vaultdb.api.requests.responses import Response
@@ -84,7 +84,7 @@ class _Server:
 
     def __call__(self, request: HttpRequest) -> Response | None:
         if not request.is_whole:
-            request.connection.receive(request, Batch(None))
+            request.connection.receive(request, BatchPlan(None))
             return None
         target = request.path + (b"?" + request.query if request.query else b"")
         self.requests.append(Request(request.method, target, request.body))
@@ -160,7 +160,7 @@ def http_request(data: bytes) -> None:
         if isinstance(plan, Action | Attempts):
             for action in [plan] if isinstance(plan, Action) else plan.actions:
                 assert is_whole(action.command_of(action.key, parsed.body))
-        elif isinstance(plan, Batch):
+        elif isinstance(plan, BatchPlan):
             batches.items_of(parsed.body, plan.once)
         elif isinstance(plan, AdminPlan):
             cluster_requests.request_of(plan, parsed.body)

@@ -7,12 +7,12 @@ import contextlib
 from vaultdb.api.backup import Backup
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests import batches, cluster_requests, responses
-from vaultdb.api.requests.actions import Action, Attempts, Batch
+from vaultdb.api.requests.actions import Action, Attempts, BatchPlan
 from vaultdb.api.requests.cluster_requests import AdminPlan
 from vaultdb.api.requests.operations import KeyPlan
 from vaultdb.api.requests.range_requests import PastPlan, ScanPlan, WatchPlan
 from vaultdb.api.requests.responses import Response
-from vaultdb.api.requests.route import Plan, View
+from vaultdb.api.requests.route import InquiryPlan, Plan
 from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.api.streams import BlockingStream, Stream
 from vaultdb.errors import PreconditionFailed
@@ -34,7 +34,7 @@ async def answer(node: Node, plan: Plan, body: bytes) -> Answer:
                 with contextlib.suppress(PreconditionFailed):
                     return await answer(node, action, body)
             return await answer(node, plan.actions[-1], body)
-        case Batch():
+        case BatchPlan():
             return batches.answer(await node.batch(batches.items_of(body, plan.once), plan.once))
         case ScanPlan() | WatchPlan() | PastPlan():
             return await node.open(plan)
@@ -45,5 +45,5 @@ async def answer(node: Node, plan: Plan, body: bytes) -> Answer:
             return await node.backup(is_stale=plan.is_stale)
         case AdminPlan():
             return responses.document(await node.admin(cluster_requests.request_of(plan, body)))
-        case View():
+        case InquiryPlan():
             return await plan.answer(node)

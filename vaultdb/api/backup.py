@@ -57,7 +57,7 @@ _END_BLOCKS = 2
 # The question to storage.
 
 
-class Question(Inquiry[Checkpoint]):
+class CheckpointInquiry(Inquiry[Checkpoint]):
     """CHECKPOINT. If the storage process is replaced, the new one is asked for a checkpoint with another name."""
 
     def __init__(self, name: str, deadline_ns: int) -> None:

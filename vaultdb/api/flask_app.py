@@ -20,7 +20,7 @@ from vaultdb.api.http import head as http_head
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests import checks, request_id, responses, routes
 from vaultdb.api.requests.batches import Items
-from vaultdb.api.requests.checks import Bounded, Headers
+from vaultdb.api.requests.checks import BodyLimit, Headers
 from vaultdb.api.requests.cluster_requests import AdminRequest
 from vaultdb.api.requests.levels import Level
 from vaultdb.api.requests.once import Once
@@ -174,7 +174,7 @@ def _headers() -> Headers:
     return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in flask.request.headers.items()}
 
 
-def _body(plan: Bounded, headers: Headers) -> bytes:
+def _body(plan: BodyLimit, headers: Headers) -> bytes:
     """Read the whole body. Raises BadRequest if it is incomplete, so that a part is never taken for the whole."""
     checks.check_body_bytes(plan, headers)
     announced = flask.request.content_length

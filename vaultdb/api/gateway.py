@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from vaultdb import limits
 from vaultdb.api import backup, retention
+from vaultdb.api.awaitable_keys import AwaitableKeys
 from vaultdb.api.node.gathering import Gathering
 from vaultdb.api.node.inquiry import Inquiry
 from vaultdb.api.node.lane import Batch, Lane, Transport
@@ -32,7 +33,6 @@ from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Checkpoint, Counters, Digest, Fields, Siblings
 from vaultdb.api.room import Room
 from vaultdb.api.scans import Scans
-from vaultdb.api.service import Service
 from vaultdb.api.streams import Stream
 from vaultdb.api.views import Views
 from vaultdb.api.watches.history import Changes
@@ -62,7 +62,7 @@ REVISION_KEY = b"\x00watch"
 """A key that is read, and never written, to learn the current revision."""
 
 
-class Gateway(Service):
+class Gateway(AwaitableKeys):
     """Owns both links and every request under way.
 
     Belongs to the event loop's thread; `sweep` must be called some ten times a second.
@@ -227,7 +227,7 @@ class Gateway(Service):
         newest = 0
         if not is_stale:
             newest = (await self._reads.probe(monotonic_ns() + self._timeout_ns)).applied_index
-        question = backup.Question(name, deadline_after_ms(timeout_ms))
+        question = backup.CheckpointInquiry(name, deadline_after_ms(timeout_ms))
         self._storage.submit(question)
         made = await question.future
         if made.index < newest:

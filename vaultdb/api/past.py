@@ -27,7 +27,7 @@ State = Sequence[Any] | int | None
 """See storage/past.py."""
 
 
-class Found(NamedTuple):
+class PastAnswer(NamedTuple):
     """PAST_IS, as storage sends it."""
 
     applied_index: int
@@ -56,7 +56,7 @@ class Past:
                 _state_at(plan, (await self._ask(plan._replace(what=ipc.VALUE)))[0])
             return _ANSWERS[plan.what](plan, found, index)
 
-    async def keys(self, plan: PastPlan) -> tuple[int, Found, ReadIndex]:
+    async def keys(self, plan: PastPlan) -> tuple[int, PastAnswer, ReadIndex]:
         """Keys as they were, and the revision of that state. There may be none, and more behind them."""
         with self._questions:
             plan = await self._dated(plan)
@@ -94,19 +94,19 @@ class Past:
         error = _gone(f"what was at {times.text_of(time_ms)} is not kept on this node", oldest)
         raise error.naming(oldest_time=times.text_of(oldest_ms))
 
-    async def _ask(self, plan: PastPlan) -> tuple[Found, ReadIndex]:
+    async def _ask(self, plan: PastPlan) -> tuple[PastAnswer, ReadIndex]:
         deadline_ns = deadline_after_ms(self._timeout_ms)
         with within(CONSENSUS):
             index = await self._reads.index(plan.level, deadline_ns)
         min_revision = plan.level.min_revision
 
-        def silence(sent: bool) -> Found:
+        def silence(sent: bool) -> PastAnswer:
             raise Unavailable(self._reads.why_silent(sent, min_revision))
 
         start, end = plan.range
         about = (plan.what, start if plan.start is None else plan.start, end, plan.revision, plan.until, plan.limit)
         waits_for = (index.index, min_revision, deadline_ns)
-        question = Inquiry(deadline_ns, ipc.PAST, (*waits_for, *about), Found, silence)
+        question = Inquiry(deadline_ns, ipc.PAST, (*waits_for, *about), PastAnswer, silence)
         self._storage.submit(question)
         with within(STORAGE):
             found = await question.future
@@ -116,7 +116,7 @@ class Past:
         return found, index
 
 
-def _check(plan: PastPlan, found: Found) -> None:
+def _check(plan: PastPlan, found: PastAnswer) -> None:
     """Raises the reason why there is no answer."""
     if found.oldest < 0:
         raise Busy("too many questions about the past are under way on this node already")
@@ -134,7 +134,7 @@ def _gone(sentence: str, oldest_revision: int) -> Compacted:
     return error.naming(oldest_revision=oldest_revision)
 
 
-def _state_at(plan: PastPlan, found: Found) -> Sequence[Any] | None:
+def _state_at(plan: PastPlan, found: PastAnswer) -> Sequence[Any] | None:
     """The state in the answer to a VALUE. Raises Compacted."""
     state: State = found.rows[0][1] if found.rows else None
     if isinstance(state, int):
@@ -144,14 +144,14 @@ def _state_at(plan: PastPlan, found: Found) -> Sequence[Any] | None:
     return state
 
 
-def _value(plan: PastPlan, found: Found, index: ReadIndex) -> Response:
+def _value(plan: PastPlan, found: PastAnswer, index: ReadIndex) -> Response:
     assert plan.read is not None
     value, revision, *_ = _state_at(plan, found) or (None, 0)
     result = ReadResult(value, revision, found.applied_index, found.revision, index.age_ms)
     return responses.read(plan.read, result, at=plan.revision)
 
 
-def _history(plan: PastPlan, found: Found, _: ReadIndex) -> Response:
+def _history(plan: PastPlan, found: PastAnswer, _: ReadIndex) -> Response:
     rows = []
     for revision, clock_ms, value, time_ms, by in found.rows:
         time = f',"time":"{times.text_of(time_ms)}"' if time_ms else ""
@@ -167,7 +167,7 @@ def _history(plan: PastPlan, found: Found, _: ReadIndex) -> Response:
     return _document(member("key", plan.range.start), "changes", rows, fields)
 
 
-def _diff(plan: PastPlan, found: Found, _: ReadIndex) -> Response:
+def _diff(plan: PastPlan, found: PastAnswer, _: ReadIndex) -> Response:
     until = found.revision if plan.until < 0 else plan.until
     if purged := [after for _, _, after in found.rows if isinstance(after, int)]:
         raise _gone(f"what some keys were at revision {until} is no longer kept on this node", max(purged))
@@ -194,7 +194,7 @@ def _document(first: str, name: str, rows: Sequence[str], fields: dict[str, Any]
     return responses.json_text(f'{{{first},"{name}":[{",".join(rows)}],{json.dumps(fields)[1:-1]}}}')
 
 
-_ANSWERS: dict[int, Callable[[PastPlan, Found, ReadIndex], Response]] = {
+_ANSWERS: dict[int, Callable[[PastPlan, PastAnswer, ReadIndex], Response]] = {
     ipc.VALUE: _value,
     ipc.VERSIONS: _history,
     ipc.DIFFERENCES: _diff,

@@ -19,11 +19,11 @@ from vaultdb.versions import COMMANDS_WITH_RETENTION
 OPERATIONS = (RETENTION, RETAIN, FORGET, PURGE)
 
 
-class Node(Keys, Protocol):
+class KeysAndAdmin(Keys, Protocol):
     async def admin(self, request: AdminRequest) -> Fields: ...
 
 
-async def answer(node: Node, request: AdminRequest) -> Fields:
+async def answer(node: KeysAndAdmin, request: AdminRequest) -> Fields:
     """Carry out one of OPERATIONS, and return the document to answer with. Raises Rejected, or Unknown for an order
     that may have been carried out.
     """

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from vaultdb.api.access import keeper
 from vaultdb.api.access.rights import BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.access.table import Token
+from vaultdb.api.awaitable_keys import AwaitableKeys
 from vaultdb.api.backup import Backup
 from vaultdb.api.node.node import Node
 from vaultdb.api.node.reads import OnValues
@@ -28,7 +29,6 @@ from vaultdb.api.requests.responses import HeaderList, Response
 from vaultdb.api.requests.results import Digest, Fields, ReadIndex, Values
 from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.api.scans import Sheet, error_line
-from vaultdb.api.service import Service
 from vaultdb.api.streams import Stream
 from vaultdb.api.views import Page
 from vaultdb.api.watches import sse
@@ -70,7 +70,7 @@ class Visitor:
         return hashlib.blake2b(key, digest_size=32, key=secret).hexdigest().encode()
 
 
-class Guard(Service):
+class Guard(AwaitableKeys):
     """Implements `Node` for one token. Operations that the token does not allow end with Forbidden."""
 
     def __init__(self, node: Node, visitor: Visitor, still_admits: Callable[[Visitor], Awaitable[bool]]) -> None:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from vaultdb import limits, tokens
 from vaultdb.api.access import table
 from vaultdb.api.access.rights import TOKENS, Rights
-from vaultdb.api.access.table import Table, Token, Wanted
+from vaultdb.api.access.table import Table, Token, WantedToken
 from vaultdb.api.node.node import Keys, change, read
 from vaultdb.api.requests import token_requests
 from vaultdb.api.requests.levels import LINEARIZABLE
@@ -43,7 +43,7 @@ async def answer(node: Keys, asks: Token, plan: TokenPlan, body: bytes) -> tuple
     return 200, {"name": name, "revision": await _change(node, lambda now: without(now, name))}
 
 
-async def _create(node: Keys, asks: Token, wanted: Wanted) -> Fields:
+async def _create(node: Keys, asks: Token, wanted: WantedToken) -> Fields:
     now_ms, text = wall_ms(), tokens.drawn()
     expires_ms = 0 if wanted.ttl_ms is None else now_ms + wanted.ttl_ms
     new = Token(wanted.name, tokens.digest_of(text), wanted.rights, expires_ms, now_ms, wanted.role or "")

@@ -45,7 +45,7 @@ class WantedRole:
 
 
 @dataclass(frozen=True, config=STRICT)
-class Wanted:
+class WantedToken:
     """A token, as a request asks for it."""
 
     name: Name
@@ -104,7 +104,7 @@ JOIN_TTL_MS = 3_600_000
 ROOT = "root"
 """The name of the token that the configuration names (config.SecuritySettings)."""
 
-_WANTED = TypeAdapter(Wanted)
+_WANTED = TypeAdapter(WantedToken)
 _WANTED_ROLE = TypeAdapter(WantedRole)
 _NAME: TypeAdapter[str] = TypeAdapter(Name)
 
@@ -119,7 +119,7 @@ def wanted_role(name: str, body: bytes) -> Role:
     return Role(name, found.rights)
 
 
-def wanted(body: bytes) -> Wanted:
+def wanted(body: bytes) -> WantedToken:
     """Parse a request for a token. Raises BadRequest, naming the field."""
     found = _valid(_WANTED, body, '{"name": "desk7", "read": ["prices/"]}')
     if found.role is not None:

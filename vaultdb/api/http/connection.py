@@ -19,7 +19,7 @@ from vaultdb.api.http import head as http_head
 from vaultdb.api.http.known import Terms
 from vaultdb.api.http.request import Answer, Request
 from vaultdb.api.requests import checks, request_id, responses
-from vaultdb.api.requests.checks import Bounded
+from vaultdb.api.requests.checks import BodyLimit
 from vaultdb.api.requests.responses import HeaderList
 from vaultdb.certificates import shown_name
 from vaultdb.clock import NS_PER_MS, monotonic_ns
@@ -200,7 +200,7 @@ class HttpConnection(asyncio.Protocol):
 
     # Called by the handler.
 
-    def receive(self, request: Request, bounds: Bounded) -> None:
+    def receive(self, request: Request, bounds: BodyLimit) -> None:
         if not self._requests or self._requests[0] is not request:
             return  # the client is gone
         request.bounds = bounds

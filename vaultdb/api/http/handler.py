@@ -34,7 +34,7 @@ from vaultdb.api.requests.operations import KeyPlan
 from vaultdb.api.requests.range_requests import PastPlan, ScanPlan, WatchPlan
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import Counters, Values, WriteResult
-from vaultdb.api.requests.route import Plan, View
+from vaultdb.api.requests.route import InquiryPlan, Plan
 from vaultdb.api.room import Room
 from vaultdb.api.streams import BlockingStream
 from vaultdb.errors import VaultError
@@ -267,7 +267,7 @@ class Handler:
 
     async def _answer_of(self, request: Request, planned: _Planned) -> answering.Answer:
         node, plan, path, _ = planned
-        if not isinstance(plan, View) or request.method == "OPTIONS":  # that asks nobody, and may have any path
+        if not isinstance(plan, InquiryPlan) or request.method == "OPTIONS":  # that asks nobody, and may have any path
             return await answering.answer(node, plan, request.body)
         with self._inquiries.setdefault(path, Room(INQUIRIES_MAX, f"requests for {path.decode()} are under way")):
             return await answering.answer(node, plan, request.body)

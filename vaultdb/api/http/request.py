@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from vaultdb.api.http.known import Terms
 from vaultdb.api.node.stages import Stages
-from vaultdb.api.requests.checks import Bounded, Headers
+from vaultdb.api.requests.checks import BodyLimit, Headers
 from vaultdb.api.requests.responses import HeaderList, Response
 
 
@@ -18,7 +18,7 @@ class Connection(Protocol):
     address: str
     """The client's address."""
 
-    def receive(self, request: Request, bounds: Bounded) -> None:
+    def receive(self, request: Request, bounds: BodyLimit) -> None:
         """Wait for the body, which has not fully arrived. The handler then gets the request again, unless the body
         exceeds `bounds`.
         """
@@ -49,7 +49,7 @@ class Request:
     """Whether the body has arrived."""
     is_begun = False
     """Whether the handler has got the request."""
-    bounds: Bounded | None = None
+    bounds: BodyLimit | None = None
     """Set while the handler waits for the body."""
     planned: Any = None
     """The handler's plan, made before the body arrived."""

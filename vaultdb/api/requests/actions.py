@@ -70,7 +70,7 @@ class Attempts(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class BatchPlan:
     """POST /batch. The other steps are in batches.py."""
 
     once: Once | None
@@ -185,10 +185,10 @@ def plan_transaction(_: bytes, query: bytes, headers: Headers) -> Action:
     )
 
 
-def plan_batch(_: bytes, query: bytes, headers: Headers) -> Batch:
+def plan_batch(_: bytes, query: bytes, headers: Headers) -> BatchPlan:
     """POST /batch."""
     checked(query, headers)
-    return Batch(once_of(headers))
+    return BatchPlan(once_of(headers))
 
 
 def plan_increment(key: bytes, query: bytes, headers: Headers) -> Action:

@@ -38,7 +38,7 @@ class Kind(Enum):
     POST = "post"
 
 
-class Bounded(Protocol):
+class BodyLimit(Protocol):
     """The part of a plan that limits the length of the body."""
 
     @property
@@ -61,7 +61,7 @@ def checked_key(key: bytes) -> bytes:
     return key
 
 
-def check_body_bytes(plan: Bounded, headers: Headers) -> None:
+def check_body_bytes(plan: BodyLimit, headers: Headers) -> None:
     """Refuse a body by the headers alone. Raises TooLarge or BadRequest."""
     if plan.body_bytes_max == 0 and b"transfer-encoding" in headers:
         raise BadRequest(_NO_BODY)
@@ -71,7 +71,7 @@ def check_body_bytes(plan: Bounded, headers: Headers) -> None:
     check_received_bytes(plan, int(announced[:20]))
 
 
-def check_received_bytes(plan: Bounded, size_bytes: int) -> None:
+def check_received_bytes(plan: BodyLimit, size_bytes: int) -> None:
     """Refuse a body that has or will have `size_bytes`. Raises TooLarge or BadRequest."""
     if size_bytes > plan.body_bytes_max:
         if plan.body_bytes_max == 0:

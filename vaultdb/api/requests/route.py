@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from vaultdb.api.node.node import Node
-from vaultdb.api.requests.actions import Action, Attempts, Batch
+from vaultdb.api.requests.actions import Action, Attempts, BatchPlan
 from vaultdb.api.requests.checks import Headers, Kind, Parameters
 from vaultdb.api.requests.cluster_requests import AdminPlan
 from vaultdb.api.requests.operations import KeyPlan
@@ -24,7 +24,7 @@ all keys that the request names; to write some keys, whichever they are.
 """
 
 
-class View(NamedTuple):
+class InquiryPlan(NamedTuple):
     """A read without parameters or a body: one question to the node, and its answer."""
 
     answer: Callable[[Node], Awaitable[Response]]
@@ -32,7 +32,7 @@ class View(NamedTuple):
     body_bytes_max: int = 0
 
 
-Plan = KeyPlan | Action | Attempts | Batch | RangePlan | AdminPlan | TokenPlan | View
+Plan = KeyPlan | Action | Attempts | BatchPlan | RangePlan | AdminPlan | TokenPlan | InquiryPlan
 """A request as far as it is known without its body. `answering.answer` carries it out."""
 Planner = Callable[[bytes, bytes, Headers], Plan]
 """Called with the part of the path that `<key>`, `<id>` or `<name>` stands for, percent-decoded, the query string and

@@ -27,28 +27,40 @@ from vaultdb.api.requests import (
 from vaultdb.api.requests.checks import Headers, parameters
 from vaultdb.api.requests.range_requests import ScanPlan, WatchPlan
 from vaultdb.api.requests.responses import Response
-from vaultdb.api.requests.route import ANY_TOKEN, JSON, KEYS, PUBLIC, RAW, WRITE, Operation, Plan, Planner, Route, View
+from vaultdb.api.requests.route import (
+    ANY_TOKEN,
+    JSON,
+    KEYS,
+    PUBLIC,
+    RAW,
+    WRITE,
+    InquiryPlan,
+    Operation,
+    Plan,
+    Planner,
+    Route,
+)
 from vaultdb.errors import MethodNotAllowed, NotFound
 
 
-def _view(answer: Callable[[Node], Awaitable[Response]]) -> Planner:
-    view = View(answer)
+def _inquiry(answer: Callable[[Node], Awaitable[Response]]) -> Planner:
+    inquiry = InquiryPlan(answer)
 
-    def plan(_name: bytes, query: bytes, _headers: Headers) -> View:
+    def plan(_name: bytes, query: bytes, _headers: Headers) -> InquiryPlan:
         parameters(query, {})
-        return view
+        return inquiry
 
     return plan
 
 
 def _page(make: Callable[[], Response]) -> Planner:
-    """A view that asks no node, and is made only once."""
+    """An inquiry that asks no node, and is made only once."""
     made = cache(make)
 
     async def answer(_: Node) -> Response:
         return made()
 
-    return _view(answer)
+    return _inquiry(answer)
 
 
 def _index() -> Response:
@@ -76,7 +88,7 @@ async def _metrics(node: Node) -> Response:
     return responses.page(metrics.CONTENT_TYPE, metrics.exposition(await node.status()))
 
 
-def _plan_health(_name: bytes, query: bytes, headers: Headers) -> View:
+def _plan_health(_name: bytes, query: bytes, headers: Headers) -> InquiryPlan:
     parameters(query, {})
     scheme, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
     shown = token.strip() if scheme.lower() == "bearer" else ""
@@ -84,7 +96,7 @@ def _plan_health(_name: bytes, query: bytes, headers: Headers) -> View:
     async def answer(node: Node) -> Response:
         return responses.document(await node.health(shown))
 
-    return View(answer)
+    return InquiryPlan(answer)
 
 
 async def _digest(node: Node) -> Response:
@@ -211,15 +223,15 @@ _OPERATIONS = (
     Operation("DELETE", "/session/<id>", actions.plan_close, WRITE, "ends a session", _SESSION),
     Operation("POST", "/session/<id>/keepalive", actions.plan_session_keepalive, WRITE,
         "begins the time of a session anew", _SESSION),
-    Operation("GET", "/status", _view(_status), METRICS,
+    Operation("GET", "/status", _inquiry(_status), METRICS,
         "this node: role, term, indexes, leader, followers, processes",
         {"node": "node0", "role": "leader", "ready": True}),
-    Operation("GET", "/metrics", _view(_metrics), METRICS,
+    Operation("GET", "/metrics", _inquiry(_metrics), METRICS,
         "this node's figures for Prometheus", types=("text/plain",), page="metrics.md"),
     Operation("PUT", "/log-level", cluster_requests.plan_log_level, MEMBERS,
         "changes what this node logs, until it is restarted",
         {"level": "debug", "configured": "info"}, {"level": "debug"}, page="failures.md"),
-    Operation("GET", "/digest", _view(_digest), METRICS,
+    Operation("GET", "/digest", _inquiry(_digest), METRICS,
         "a hash of this node's data", {"applied_index": 5000, "revision": 4711, "keys": 3, "digest": "5d1f2a"}),
     Operation("GET", "/cluster/members", cluster_requests.plan_members, ANY_TOKEN,
         "the members of the cluster, as its leader knows them",
@@ -255,7 +267,7 @@ _OPERATIONS = (
     Operation("GET", "/auth/self", token_requests.plan_self, ANY_TOKEN, "the token of this request", _TOKEN),
     Operation("GET", "/health/live", _page(lambda: responses.document({"live": True})), PUBLIC,
         "200 while the process runs", {"live": True}),
-    Operation("GET", "/health/ready", _view(_ready), PUBLIC,
+    Operation("GET", "/health/ready", _inquiry(_ready), PUBLIC,
         "200 when linearizable reads can be served", {"ready": True}),
 )  # fmt: skip
 
@@ -321,10 +333,10 @@ def _find(path: bytes) -> tuple[Route, bytes]:
     raise NotFound("there is no such route")
 
 
-def _described(methods: str) -> View:
+def _described(methods: str) -> InquiryPlan:
     """The answer to OPTIONS."""
 
     async def answer(_: Node) -> Response:
         return responses.empty(204, [(b"allow", methods.encode())])
 
-    return View(answer)
+    return InquiryPlan(answer)

@@ -18,7 +18,7 @@ from vaultdb.api.watches.channel import Channel, Channels, Subject, Waiter
 from vaultdb.api.watches.history import History
 from vaultdb.api.watches.stream import PROGRESS_S, Form, WatchStream
 from vaultdb.api.watches.tail import Tail
-from vaultdb.api.watches.texts import Texts
+from vaultdb.api.watches.texts import ChangeTexts
 from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 from vaultdb.errors import BadRequest, Busy, Unavailable
 
@@ -56,7 +56,7 @@ class Watches:
         self.history = History(storage)
         self.stopping = False
         self._channels = Channels()
-        self.texts = Texts(loop, is_busy)
+        self.texts = ChangeTexts(loop, is_busy)
         self.tail = Tail(self.history, self._channels, self._mark, self.texts.on_dropped, self._wake_all)
         self._watches: set[WatchStream] = set()
         self._opening = 0

@@ -16,7 +16,7 @@ from vaultdb.api.watches import sse
 from vaultdb.api.watches.channel import Channel, Frame, Serialise, Subject
 from vaultdb.api.watches.history import History
 from vaultdb.api.watches.tail import Tail
-from vaultdb.api.watches.texts import Texts
+from vaultdb.api.watches.texts import ChangeTexts
 from vaultdb.clock import NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
@@ -51,7 +51,7 @@ class Hub(Protocol):
 
     tail: Tail
     history: History
-    texts: Texts
+    texts: ChangeTexts
     stopping: bool
 
     def join(self, watch: WatchStream) -> Channel:

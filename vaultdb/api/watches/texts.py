@@ -24,7 +24,7 @@ than this.
 WAKES_PER_TURN = 4
 
 
-class Texts:
+class ChangeTexts:
     """`kept_bytes` and `lent_bytes` together are at most WATCH_TEXT_BYTES_MAX, except for a single change that is
     larger.
     """

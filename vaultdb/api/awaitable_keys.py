@@ -11,7 +11,7 @@ from vaultdb.api.requests.results import ReadResult, WriteResult
 from vaultdb.kv.commands import Command
 
 
-class Service:
+class AwaitableKeys:
     async def read(self: Keys, key: bytes, *, level: Level) -> ReadResult:
         return (await read(self, (key,), level)).result(tells_lease=self.tells_leases)
 
