@@ -155,6 +155,13 @@ class Siblings:
             found = [store.read(key) for key in rest[3]]
             values = [None if one.value is None else store.data[key] for key, one in zip(rest[3], found, strict=True)]
             self._to_api(self.storage, ipc.VALUES, instance_id, batch, store.applied, store.revision, values)
+        elif kind == ipc.SCAN:  # every range is empty here: ranges.py has a storage that scans
+            self._to_api(
+                self.storage, ipc.PAGE, instance_id, batch, store.applied, store.revision, 0, [], False, 0, b""
+            )
+        elif kind == ipc.PAST:
+            busy: list[Any] = [ipc.BUSY_VIEWS, [], None]
+            self._to_api(self.storage, ipc.PAST_IS, instance_id, batch, store.applied, store.revision, *busy)
         elif kind == ipc.STATUS:
             fields = {"applied_index": store.applied, "flushed_index": 0, "revision": store.revision}
             self._to_api(self.storage, ipc.STATUS_IS, instance_id, batch, fields)

@@ -77,7 +77,7 @@ class Storage:
         )
         self._applier.apply(1, [pack([versions.named(versions.NEWEST)])])
         self._applier.write()
-        self._upkeep = Upkeep(engine, lambda: True)
+        self._upkeep = Upkeep(engine, lambda: True, clock=lambda: 0)
 
     def apply(self, stamp_ms: int, proposals: list[list[Any]]) -> None:
         """Apply the next entry, and tell the gateway its results. The time of day is log time."""
@@ -85,12 +85,19 @@ class Storage:
         for instance_id, results in (self._applier.write() or {}).items():
             for part in message_sized(results):
                 self.link.tell(pack([ipc.RESULTS, instance_id, part]))
+        self._keep_up()
         self._requests.answer_reached(monotonic_ns())
 
+    def _keep_up(self) -> None:
+        """Do all that rules of retention and purges need before the next request, so that no test depends on timing."""
+        now_ns = monotonic_ns()
+        self._upkeep.advance(now_ns)
+        while self._upkeep.next_ns <= now_ns:
+            self._upkeep.advance(now_ns)
+
     def advance(self) -> None:
-        """Go on with scans, state hashes and upkeep, and answer questions whose time is over."""
+        """Go on with scans and state hashes, and answer questions whose time is over."""
         self._requests.advance(monotonic_ns())
-        self._upkeep.advance(monotonic_ns())
         if self._requests.busy:
             self._loop.call_soon(self.advance)
 

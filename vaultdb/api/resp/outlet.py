@@ -134,6 +134,7 @@ class Watchings:
                 if watching.is_over and not stream.is_within:
                     return
         finally:
-            self._all.pop(id_, None)
+            if self._all.get(id_) is watching:  # after `end_all`, another watch may have the id
+                del self._all[id_]
             self._outlet.give_up(stream)
             stream.close()

@@ -56,7 +56,6 @@ class ScriptProcess:
         self._answered = 0
         """By the present runner."""
         self._renewing: asyncio.Task[None] | None = None
-        self.stopped_total = 0
 
     async def carry_out(self, jobs: Sequence[Job]) -> list[Outcome]:
         """Also Refused if a job was stopped."""
@@ -155,7 +154,6 @@ class ScriptProcess:
 
     def _fail(self, position: int, reason: str) -> None:
         """Fail the job that has brought its runner down."""
-        self.stopped_total += 1
         if position < len(self._open):
             _, batch, place = self._open[position]
             del self._open[position]
