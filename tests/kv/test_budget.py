@@ -179,3 +179,15 @@ def test_values_of_a_large_delete_are_not_in_memory_at_once(node: Node) -> None:
     fill(node, 100)
     assert node.do(commands.delete([b"%03d" % number for number in range(120)]))[2] == 100
     assert node.store.largest_read <= 64
+
+
+def test_comparisons_that_are_never_reached_are_read_within_bounds(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are read together with the first one. That must neither fail a command, nor go on without a limit."""
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 20_000)
+    fill(node, 15, bytes(1_000))
+    never_reached = [commands.compare_exists(b"%03d" % number) for number in range(15)]
+    command = commands.txn([commands.compare_exists(b"missing"), *never_reached], [commands.op_delete(b"000")])
+    store: Any = node.store
+    store.keys_read = 0
+    assert codes(node.entry(*([number, command] for number in range(100)))) == [""] * 100
+    assert store.keys_read == 100 + 2 * 15

@@ -102,10 +102,14 @@ def test_under_a_rule_all_versions_of_a_key_are_told(node: Node, rows_max: int) 
 def test_a_rule_by_count_does_not_hide_what_the_history_still_has(node: Node) -> None:
     node.rule(Rule(PREFIX, count=1))
     node.rest()
+    for _ in range(30):  # the rule is older than the history
+        node.write({b"a": b""})
     first, second, _ = (node.write({b"b/1": value}) for value in (b"1", b"2", b"3"))
     node.rest()
     assert asking(node).value(b"b/1", first) == [b"1", first]
     assert asking(node).value(b"b/1", second) == [b"2", second]
+    versions = asking(node).ask(ipc.VERSIONS, b"b/1", b"b/1\x00", ipc.NOW)
+    assert [row[2] for row in versions.rows] == [b"3", b"2", b"1"]
 
 
 def test_times_go_back_as_far_as_the_rule(node: Node) -> None:

@@ -13,6 +13,7 @@ from tests.storage.test_digest import digest_of
 from tests.storage.test_history import settings
 from vaultdb import limits
 from vaultdb.clock import NS_PER_S
+from vaultdb.errors import IoFailed
 from vaultdb.kv import retention
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import Changes, Event, Position
@@ -246,7 +247,7 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
 ) -> None:
     """Ten changes of 200 keys are to be kept. No pass is ever due by the clock, and each slice seems to take long."""
     monkeypatch.setattr(upkeep, "_SLICE_ROWS", 50)
-    monkeypatch.setattr(upkeep, "_GROWTH_ROWS_MIN", 100)
+    monkeypatch.setattr(upkeep, "_GROWTH_WEIGHT_MIN", 10_000)
     node = Node(tmp_path)
     node.rule(Rule(b"", **limit))
     node.rest()
@@ -259,6 +260,40 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
         most = max(most, node.engine.retention.extent.rows)
     node.close()
     assert most < 2.5 * 2_000
+
+
+def test_small_writes_make_a_pass_read_little_of_large_values(node: Node) -> None:
+    """Planted bug: the pace counts rows, so that a few hundred short ones hold up storage for a second."""
+    node.rule(Rule(b"a", count=1), Rule(b"b"))
+    node.rest()
+    node.write({b"a%d" % number: bytes(64 * limits.KIB) for number in range(100)})
+    node.now_ns += PASS_INTERVAL_NS
+    node.upkeep.advance(node.now_ns)
+    node.write({b"b%d" % number: b"1" for number in range(700)})
+    node.upkeep.advance(node.now_ns)
+    assert node.upkeep._pass is not None
+    assert 0 < node.upkeep._pass.read_weight < limits.MIB
+
+
+def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the old changes go without the note that they are unknown, and the key seems not to have existed."""
+
+    def refuse(_rows: object) -> None:
+        node.has_room = False
+        raise IoFailed("no space left")
+
+    monkeypatch.setattr(upkeep, "_SLICE_ROWS", 5)
+    node.rule(Rule(b"", count=2))
+    node.rest()
+    for number in range(20):
+        node.write({b"a": b"%d" % number})
+    with monkeypatch.context() as full:
+        full.setattr(node.engine, "amend", refuse)
+        node.upkeep.advance(node.now_ns + PASS_INTERVAL_NS)
+    assert not node.has_room
+    node.has_room = True
+    node.rest(node.check)
+    assert len(node.rows()[b"a"]) == 3
 
 
 def test_without_a_rule_nothing_is_left(node: Node) -> None:

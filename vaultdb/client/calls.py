@@ -205,7 +205,8 @@ class Calls(Generic[V]):
         changes = {key: None if value is None else self.decode(key, value) for key, value in told.changes}
         deleted = frozenset(key for key, value in told.changes if value is None)
         event = Event(told.revision, changes, deleted, told.time_ms)
-        event.by, event.cause = told.by, told.cause
+        if told.by or told.cause:  # without them, it is pickled as in earlier releases
+            event.by, event.cause = told.by, told.cause
         return event
 
     def _level(self, read: Read | None) -> Level:

@@ -20,15 +20,21 @@ class Budget:
     def __init__(self) -> None:
         self.read_bytes = 0
         self._removals = 0
+        self.ahead_bytes = 0
+        """Values that were read before anybody asked for them. This decides no result, only whether that goes on."""
 
     def reset(self) -> None:
         """An entry begins."""
-        self.read_bytes = self._removals = 0
+        self.read_bytes = self._removals = self.ahead_bytes = 0
 
     @property
     def may_read(self) -> bool:
         """Whether `read` would let somebody begin."""
         return self.read_bytes <= limits.ENTRY_READ_BYTES_MAX
+
+    @property
+    def may_read_ahead(self) -> bool:
+        return self.read_bytes + self.ahead_bytes <= limits.ENTRY_READ_BYTES_MAX
 
     def look_for_range(self) -> None:
         self.remove(_RANGE_KEYS_MIN)

@@ -125,9 +125,10 @@ class Draft:
         """Whether they do. Their keys are read a few at a time: one by one, that takes three times as long."""
         for first in range(0, len(compares), READ_KEYS):
             some = compares[first : first + READ_KEYS]
-            if len(some) > 1 and self._budget.may_read:
+            if len(some) > 1 and self._budget.may_read_ahead:
                 keys = [compare[0] for compare in some if compare[0] not in self._read]
                 self._ahead = dict(zip(keys, self._state.versions(keys), strict=True))
+                self._budget.ahead_bytes += sum([len(found[0]) for found in self._ahead.values() if found is not None])
             if not all(_each(self._holds, some, "compare", first)):
                 return False
         return True

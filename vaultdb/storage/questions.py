@@ -106,14 +106,17 @@ class Past:
         return Differences(*about, recall)
 
     def _kept_search(self, kept: KeyHistory, since: int, question: Question, until: int, view: View) -> Search | None:
-        """A search in the changes that a rule keeps, if it tells more than one in the history, or is quicker."""
+        """A search in the changes that a rule keeps, if it tells more than one in the history, or is quicker. A rule
+        by count may keep less than the history does.
+        """
         oldest = self._engine.history.extent.oldest
         match question.what:
             case ipc.VALUE if since <= question.revision:
                 value = KeptValue(kept, question)
-                return value if value.is_known or question.revision < oldest - 1 else None  # beyond a rule's count
+                return value if value.is_known or question.revision < oldest - 1 else None
             case ipc.VERSIONS if since < oldest:
-                return KeptVersions(kept, question, view)
+                versions = KeptVersions(kept, question, view)
+                return versions if versions.unknown_until < oldest else None
             case ipc.KEYS if question.revision < oldest - 1:
                 return KeptRange(kept, question, None, self._present)
             case ipc.DIFFERENCES if question.revision < oldest - 1:

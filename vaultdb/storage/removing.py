@@ -9,17 +9,18 @@ from __future__ import annotations
 import contextlib
 from bisect import bisect_left
 from collections.abc import Iterator
+from itertools import chain
 
 from vaultdb.kv.retention import Rule, ranges
 from vaultdb.storage.engine import Engine
 from vaultdb.storage.layout import MOMENTS, REVISION_MAX, kept_key, kept_range, moment_key, parse_kept_key
-from vaultdb.storage.retention import UNKNOWN
+from vaultdb.storage.retention import UNKNOWN, Extent
 from vaultdb.storage.walks import Row
 from vaultdb.wire.codec import unpack
 
 
 class Removing:
-    """A pass over all changes that are kept under a rule with limits, or under none."""
+    """A pass over all changes that are kept under a rule with limits, or under none. After an error it cannot go on."""
 
     def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int) -> None:
         self._engine = engine
@@ -38,7 +39,7 @@ class Removing:
         """All since the cutoff are kept."""
         self._rest: tuple[bytes, bytes] | None = None
         """Rows of one key that go, but did not end within a slice."""
-        self.read = self.removed = 0
+        self.read_weight = self.removed = 0
 
     def advance(self) -> bool:
         """Do a slice. True: that was all."""
@@ -51,7 +52,7 @@ class Removing:
                 return True
             self._low, self._high, self._rule, self._cutoff = following
         rows, ended = self._engine.take(self._low, self._high, *self._slice)
-        self.read += len(rows)
+        self.read_weight += _weight(rows)
         self._low = self._high if ended else rows[-1][0] + b"\x00"
         self._remove(rows if self._rule is None else self._going(rows, self._rule, ended))
         return False
@@ -117,10 +118,14 @@ class Removing:
     def _remove_oldest(self, low: bytes, high: bytes) -> None:
         with contextlib.closing(self._engine.view_with_history()) as view:
             rows, ended = view.take(low, high, *self._slice, reverse=True)
-        self.read += len(rows)
+        self.read_weight += _weight(rows)
         self._remove(rows)
         self._rest = None if ended else (low, rows[-1][0])
 
     def _remove(self, rows: list[Row]) -> None:
         self._kept.replace(rows)
         self.removed += len(rows)
+
+
+def _weight(rows: list[Row]) -> int:
+    return Extent(len(rows), sum(map(len, chain.from_iterable(rows)))).weight

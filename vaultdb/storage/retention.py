@@ -28,6 +28,8 @@ from vaultdb.wire.codec import pack, packer, unpack
 
 UNKNOWN = pack(None)
 """The row under revision 0 of a key, if it is not known what it was before the next row."""
+ROW_WEIGHT = 128
+"""A row takes about as long as so many bytes, beside its own."""
 _MOMENT_INTERVAL_MS = 1_000
 
 
@@ -48,6 +50,11 @@ class Rows(Protocol):
 class Extent(NamedTuple):
     rows: int = 0
     bytes: int = 0
+
+    @property
+    def weight(self) -> int:
+        """The work of reading or writing these rows, in bytes."""
+        return self.bytes + ROW_WEIGHT * self.rows
 
 
 class Rules(NamedTuple):
@@ -74,8 +81,8 @@ class Retention:
         self._pack = packer()
         extent, complete = db.rows((KEPT_KEY, COMPLETE_KEY))
         self.extent = Extent() if extent is None else Extent(*KEPT_EXTENT.unpack(extent))
-        self.added_total = 0
-        """The rows that writes have added since the database was opened."""
+        self.added_weight = 0
+        """Of the rows that writes have added since the database was opened."""
         self._use(Rules(retention.parsed(rules), {} if complete is None else unpack(complete)))
         self._next_moment_ms = self._moment(REVISION_MAX)[1] + _MOMENT_INTERVAL_MS
 
@@ -132,7 +139,7 @@ class Retention:
 
     def done(self, step: Step) -> None:
         """`step` is written."""
-        self.added_total += step.extent.rows - self.extent.rows
+        self.added_weight += step.extent.weight - self.extent.weight
         self.extent = step.extent
         self._next_moment_ms = step.next_moment_ms
         if step.rules.rules is not self.rules:

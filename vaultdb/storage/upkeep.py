@@ -5,8 +5,9 @@ that was opened when all changes were kept already. From the revision of that vi
 there; a restart in between begins with a new view. What rules no longer keep is removed in passes (removing.py).
 
 All is done in slices of a few milliseconds, and all but purging takes at most a twentieth of the time. That alone would
-let fast writers fill the disk. So a pass also reads _READS_A_ROW rows for each one that is added meanwhile: it is over
-before the rows have grown by a third, and there are never many more than twice as many as the rules keep.
+let fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the write has
+added, which takes about as long as the write did. The pass is then over before the rows have grown by a third, and they
+never take much more than twice the space of what the rules keep.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ PASS_INTERVAL_NS = 60 * NS_PER_S
 _PASS_REST = 9
 """The next pass waits so many times as long as the last one lasted, if that is more."""
 _GROWTH_ONE_IN = 8
-_GROWTH_ROWS_MIN = 50_000
-"""A pass does not wait for its time once the rows have grown by that part, and by so many."""
-_READS_A_ROW = 3
+_GROWTH_WEIGHT_MIN = 8 * limits.MIB
+"""A pass does not wait for its time once the rows have grown by that part, and by that much."""
+_READ_FACTOR = 3
 _PAUSE_NS = NS_PER_S
 """Between two looks whether there is something to do, or room on the disk again."""
 _REST = 19
@@ -64,7 +65,7 @@ class Upkeep:
         """The last one."""
         self._pass_began_ns = self._next_pass_ns = 0
         self._added_before = 0
-        """The rows that writes had added when it began."""
+        """The weight that writes had added when it began."""
         self._removed_before = 0
         """By those before it."""
         self.next_ns = 0
@@ -90,6 +91,8 @@ class Upkeep:
             except IoFailed:
                 if self._room_is_left():
                     raise
+                self.close()  # the work has gone past a slice that was not written, so it begins anew
+                self._next_pass_ns = now_ns
                 return
             self.next_ns = now_ns
             if not self._purges:  # questions wait for these
@@ -108,10 +111,10 @@ class Upkeep:
     def _is_behind(self) -> bool:
         """Whether writes add rows faster than passes by the clock can look at them."""
         kept = self._engine.retention
-        added = kept.added_total - self._added_before
+        added = kept.added_weight - self._added_before
         if self._work is None:
-            return added >= _GROWTH_ROWS_MIN and added * _GROWTH_ONE_IN >= kept.extent.rows
-        return self._work is self._pass and self._pass.read < _READS_A_ROW * added
+            return added >= _GROWTH_WEIGHT_MIN and added * _GROWTH_ONE_IN >= kept.extent.weight
+        return self._work is self._pass and self._pass.read_weight < _READ_FACTOR * added
 
     def close(self) -> None:
         """Let go of the engine."""
@@ -137,7 +140,7 @@ class Upkeep:
         if not self._is_behind and (now_ns < self._next_pass_ns or not kept.extent.rows):
             return None
         self._pass_began_ns, self._next_pass_ns = now_ns, now_ns + PASS_INTERVAL_NS
-        self._added_before, self._removed_before = kept.added_total, self._removed
+        self._added_before, self._removed_before = kept.added_weight, self._removed
         self._pass = Removing(self._engine, _SLICE_ROWS, _SLICE_BYTES)
         return self._pass
 
