@@ -49,8 +49,12 @@ STARTING_GRACE_MS = 3000
 SILENCE_MS_MIN = 60_000
 SILENCE_MS_MAX = WEEK_MS
 REASON_CHARACTERS_MAX = 200
-ALERTS_GATHER_MS = 2_000
-"""Findings that are reported within this time are one message."""
+ALERTS_GATHER_MS = 1_000
+"""Findings that are reported within this time are one message. A frozen node takes the judge 8 s, and its alert is to
+be there within 10 s.
+"""
+ALERTS_GATHER_ENDS_MS = 2_000
+"""The same for ends, which are in no hurry."""
 ALERTS_TOGETHER_MS = 6_000
 """After a fault, the judge has reported all that comes of it: it waits longer with some findings than with others."""
 ALERTS_QUEUED_MAX = 100

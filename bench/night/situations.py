@@ -21,6 +21,7 @@ from bench.night.observers import ALL, MONITOR, WEBHOOK
 from bench.night.site import Site
 from vaultdb.clock import NS_PER_S, monotonic_ns, sleep_ms
 from vaultdb.cluster.authority import Authority
+from vaultdb.health.members import STARTS_MAX
 from vaultdb.limits import KIB
 
 FILLS = 4
@@ -155,14 +156,16 @@ def flapping(site: Site) -> Iterator[Telling]:
     for _ in range(_KILLS):
         site.kill(node)
         site.restart(node)
-        yield Telling(node, rf"node{node} was started \d+ times in the last hour; last end: SIGKILL")
+        starts = site.status(node)["starts"]
+        if starts and starts["last_hour"] > STARTS_MAX:  # after a quiet hour, one more start is no finding
+            yield Telling(node, rf"node{node} was started \d+ times in the last hour; last end: SIGKILL")
         sleep_ms(_KILL_EVERY_MS)
     site.restart_service(node)
 
 
 @situation(
     "a log is damaged while another node is down",
-    also=("node. is down", "Only 3 of 5 voters are up", "node. has lost data and is being rebuilt", "was restarted"),
+    also=("node. is down", "Only 3 of 5 voters are up", "node. has lost data and is being rebuilt", "was (re)?started"),
 )
 def damaged_log(site: Site) -> Iterator[Telling]:
     """The node may be rebuilt by itself, and is as soon as the other one is back."""

@@ -54,7 +54,8 @@ class Digest:
         elif self._due_ns is None:
             newest_ms = max((item.finding.since_ms or 0 for item in self._items[Event.BEGUN]), default=0)
             more_to_come_ms = limits.ALERTS_TOGETHER_MS - max(0, now_ms - newest_ms)
-            self._due_ns = now_ns + max(limits.ALERTS_GATHER_MS, more_to_come_ms) * NS_PER_MS
+            least_ms = limits.ALERTS_GATHER_MS if self._items[Event.BEGUN] else limits.ALERTS_GATHER_ENDS_MS
+            self._due_ns = now_ns + max(least_ms, more_to_come_ms) * NS_PER_MS
 
     def _takes_back_end(self, finding: Finding) -> bool:
         """Whether its end was still to be sent. For the receiver, the finding has never ended."""
