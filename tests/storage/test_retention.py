@@ -275,6 +275,7 @@ def test_small_writes_make_a_pass_read_little_of_large_values(node: Node) -> Non
     assert 0 < node.upkeep._pass.read_weight < limits.MIB
 
 
+@pytest.mark.sources
 def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the old changes go without the note that they are unknown, and the key seems not to have existed."""
 
