@@ -23,8 +23,8 @@ _KEPT_PREFIXES = ("", "register/", "register/1")
 _RULE_ORDERS = (
     ("PUT", ""),
     ("PUT", "&count=20"),
-    ("PUT", "&age_ms=5000"),
-    ("PUT", "&age_ms=9000&count=99"),
+    ("PUT", "&age_ms=60000"),
+    ("PUT", "&age_ms=60000&count=99"),
     ("DELETE", ""),
 )
 
