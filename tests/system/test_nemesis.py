@@ -292,7 +292,7 @@ def test_changed_retention(site: Site) -> None:
 
 
 def consensus_of(site: Site, node: int) -> dict[str, Any]:
-    """What the node's consensus process says of itself. A busy machine may have to be asked several times."""
+    """Returns the status of the node's consensus process. A busy machine may have to be asked several times."""
     found: dict[str, Any] = {}
 
     def answers() -> bool:

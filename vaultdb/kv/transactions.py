@@ -122,7 +122,7 @@ class Draft:
         return total
 
     def all_hold(self, compares: Sequence[commands.Compare]) -> bool:
-        """Whether they do. Their keys are read a few at a time: one by one, that takes three times as long."""
+        """Whether all comparisons hold. Their keys are read a few at a time, which saves a third of the time."""
         for first in range(0, len(compares), READ_KEYS):
             some = compares[first : first + READ_KEYS]
             if len(some) > 1 and self._budget.may_read_ahead:

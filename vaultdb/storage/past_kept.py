@@ -37,7 +37,7 @@ class KeptVersions:
         self.next: Any = None if is_all or not changes else changes[-1].revision - 1
         before = changes[-1].revision - 1 if changes else last
         self.unknown_until = before if is_all and type(kept.at(question.start, before)) is int else -1
-        """What the key was up to this revision is not kept here; -1 if the rows do not end for that reason."""
+        """The rule has dropped the key's changes up to this revision; -1 if the rows end for another reason."""
 
     def advance(self) -> bool:
         return True

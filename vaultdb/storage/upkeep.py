@@ -6,8 +6,8 @@ there; a restart in between begins with a new view. What rules no longer keep is
 
 All is done in slices of a few milliseconds, and all but purging takes at most a twentieth of the time. That alone would
 let fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the write has
-added, which takes about as long as the write did. The pass is then over before the rows have grown by a third, and they
-never take much more than twice the space of what the rules keep.
+added. The pass is then over before the rows have grown by a third, and they never take much more than twice the space
+of what the rules keep.
 """
 
 from __future__ import annotations
