@@ -13,8 +13,9 @@ up without manual help, every acknowledged write must be there, and all nodes mu
 is 0 only then.
 
 With --control, strace makes the fdatasync of the logs succeed without doing anything. The test must then lose writes,
-or else it is useless: exit status 0 means that it did. (Often the nodes themselves notice that they lack what they had
-acknowledged, and refuse to start; then the test starts again from the beginning.)
+or else it is useless: exit status 0 means that it did. The control cuts only under plain load, where all nodes lose the
+same writes and none can tell. After an election or a restart they lose different amounts, notice it themselves and
+refuse to serve, so that the harness never gets to read the keys.
 
 Planted bugs that this test caught (docs/durability.md): a log that is not synced; a log that is truncated beyond what
 RocksDB has flushed. It needs root, loop devices, e2fsprogs and, for the control, strace; otherwise it prints the reason
@@ -61,6 +62,7 @@ ways.
 """
 UP_WITHIN_MS = 60_000
 FRESH_EVERY = 10
+_SITUATIONS = ("under load", "under load", "leader killed", "node absent", "node coming back")
 _POLL_MS = 10
 
 
@@ -117,7 +119,7 @@ class PowerCuts:
         """
         if number % FRESH_EVERY == 0:
             self.begin_anew()
-        if self._generator.random() < 0.25:
+        if not self._is_control and self._generator.random() < 0.25:
             self._cut_while_starting(number)
         start = self._start_and_wait()
         wrong = self._check()
@@ -171,7 +173,7 @@ class PowerCuts:
 
     def _load_and_cut(self) -> tuple[str, float]:
         generator, ledger, cluster = self._generator, self._ledger, self._cluster
-        what = generator.choice(("under load", "under load", "leader killed", "node absent", "node coming back"))
+        what = generator.choice(_SITUATIONS[:1] if self._is_control else _SITUATIONS)
         began_ns = monotonic_ns()
         with self._fake_syncs(), running(ledger), self._power_cut():
             sleep_ms(generator.uniform(200, 1_500))

@@ -35,7 +35,7 @@ def test_nothing_acknowledged_is_lost_in_power_cuts() -> None:
 
 
 def test_the_harness_notices_what_is_lost_when_nothing_is_synced() -> None:
-    """The control: with fsync and fdatasync faked for all nodes acknowledged writes are lost, and it says so."""
+    """The control: when the syncs of all logs are faked, acknowledged writes are lost, and the harness says so."""
     assert measure("bench.power_cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
 
 
