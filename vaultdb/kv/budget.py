@@ -48,7 +48,7 @@ class Budget:
     def read(self, size_bytes: int = 0) -> None:
         """Values of this size were read, or are to be answered; without one: some are about to be."""
         self.read_bytes += size_bytes
-        if not self.may_read:
+        if self.read_bytes > limits.ENTRY_READ_BYTES_MAX:
             raise Failed(TOO_MUCH_AT_ONCE)
 
 

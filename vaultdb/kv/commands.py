@@ -92,7 +92,7 @@ def delete(keys: Sequence[bytes]) -> Command:
 def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op] = ()) -> Command:
     """`then` if all `compares` hold, else `otherwise`: one atomic step, in which each op sees those before it."""
     parts = [*compares, *then, *otherwise]
-    _check_size(len(parts), sum(map(_payload_bytes, parts)))
+    _check_size(len(parts), sum([len(item) for part in parts for item in part if type(item) is bytes]))
     return [TXN, list(compares), list(then), list(otherwise)]
 
 
@@ -283,7 +283,3 @@ def _check_relation(relation: int) -> None:
 def _check_integer(name: str, number: int, least: int) -> None:
     if type(number) is not int or not least <= number <= INTEGER_MAX:
         raise BadRequest(f"{name} is {number!r}; it is an integer from {least} to {INTEGER_MAX}")
-
-
-def _payload_bytes(part: list[Any]) -> int:
-    return sum(len(item) for item in part if type(item) is bytes)

@@ -97,7 +97,7 @@ class Leases:
         `are_all`: the keys are in order, and there are no others between the first and the last. Then one walk finds
         those that are bound, and none is looked up.
         """
-        if not self.may_bind and all(binding_of(versioned) in (None, FREE) for versioned in changes.values()):
+        if not self.may_bind and 4 not in map(len, filter(None, changes.values())):  # none has a binding
             return
         bound = self._bound(list(changes), are_all=are_all)
         moves = []

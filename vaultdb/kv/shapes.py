@@ -95,9 +95,11 @@ def _is_delete(command: list[Any]) -> bool:
 
 
 def _is_transaction(command: list[Any]) -> bool:
-    if len(command) != 4 or not all(type(part) is list for part in command[1:]):
+    if len(command) != 4:
         return False
     _, compares, then, otherwise = command
+    if type(compares) is not list or type(then) is not list or type(otherwise) is not list:
+        return False
     return all(map(_is_compare, compares)) and all(map(_is_op, then)) and all(map(_is_op, otherwise))
 
 
@@ -155,30 +157,38 @@ does not know them refuse them, so those that do must refuse them too until it i
 
 
 def _is_op(op: object) -> bool:
-    if type(op) is not list or len(op) < 2 or type(op[0]) is not int or not _is_key(op[1]):
+    if type(op) is not list or len(op) < 2:
         return False
-    if op[0] == PUT:
-        return len(op) in (3, 5) and type(op[2]) is bytes and (len(op) == 3 or _is_bound(op[3:]))
-    if op[0] in (DELETE, GET, LOOK):
-        return len(op) == 2
-    if op[0] == EXPIRE:
+    kind, key = op[0], op[1]
+    if type(kind) is not int or type(key) is not bytes or not key:
+        return False
+    if len(op) == 2:
+        return kind in _ON_A_KEY
+    if kind == PUT:
+        return type(op[2]) is bytes and (len(op) == 3 or _is_bound(op[3:]))
+    if kind == EXPIRE:
         return len(op) == 3 and _is_integer(op[2], 0, TTL_MS_LAST)
-    return op[0] == INCREMENT and _is_increment(op)
+    return kind == INCREMENT and _is_increment(op)
+
+
+_ON_A_KEY = (DELETE, GET, LOOK)
 
 
 def _is_compare(compare: object) -> bool:
     if type(compare) is not list or len(compare) != 4:
         return False
     key, target, relation, operand = compare
-    if not _is_key(key) or type(target) is not int or not _is_integer(relation, EQUAL, GREATER):
+    if type(key) is not bytes or not key or type(target) is not int or type(relation) is not int:
         return False
-    if target == REVISION:
-        return _is_integer(operand, INTEGER_MIN)
-    if target == VALUE:
-        return type(operand) is bytes
     if target == STATE:
-        return relation == EQUAL and type(operand) is list and all(_is_integer(number, 0) for number in operand)
-    return target == EXISTS and relation == EQUAL and type(operand) is bool
+        if relation != EQUAL or type(operand) is not list:
+            return False
+        return _is_integer(operand[0], 0) if len(operand) == 1 else all(_is_integer(number, 0) for number in operand)
+    if target == EXISTS:
+        return relation == EQUAL and type(operand) is bool
+    if not EQUAL <= relation <= GREATER:
+        return False
+    return _is_integer(operand, INTEGER_MIN) if target == REVISION else target == VALUE and type(operand) is bytes
 
 
 def _is_bound(bound: list[Any]) -> bool:

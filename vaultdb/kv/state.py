@@ -82,10 +82,16 @@ class State:
         """Of each key in turn; few are in memory at once."""
         for at in range(0, len(keys), READ_KEYS):
             part = keys[at : at + READ_KEYS]
-            stored_keys = [key for key in part if key not in self.changes]
-            stored = dict(zip(stored_keys, self._store.read(stored_keys), strict=True)) if stored_keys else {}
-            for key in part:
-                yield stored[key] if key in stored else self.changes[key]
+            yield from map(self.read_all(part).__getitem__, part)
+
+    def read_all(self, keys: Sequence[bytes]) -> dict[bytes, Versioned | None]:
+        """For up to READ_KEYS keys."""
+        changes = self.changes
+        stored_keys = [key for key in keys if key not in changes]
+        found = dict(zip(stored_keys, self._store.read(stored_keys), strict=True)) if stored_keys else {}
+        if len(stored_keys) < len(keys):
+            found.update({key: changes[key] for key in keys if key in changes})
+        return found
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
         found = self._data.over(self._stored_keys_in, start, end, limit)

@@ -41,7 +41,8 @@ class Draft:
         self._budget = budget
         self._room_bytes = answer_bytes_max
         self._read_bytes = 0
-        self._read: dict[bytes, Versioned | None] = {}
+        self._seen: dict[bytes, Versioned | None] = {}
+        """Keys that were read or changed, as they are now."""
         self._ahead: dict[bytes, Versioned | None] = {}
         """Read together with others, and not asked for yet: the budget counts a value only when it is."""
         self._changes: dict[bytes, Versioned | None] = {}
@@ -64,20 +65,20 @@ class Draft:
     def put(self, key: bytes, value: bytes, ttl_ms: int = 0, lease: int = 0) -> None:
         revision = self._state.revision + 1
         if ttl_ms:
-            self._changes[key] = (value, revision, self._state.clock_ms + ttl_ms, 0)
+            self._changes[key] = self._seen[key] = (value, revision, self._state.clock_ms + ttl_ms, 0)
         elif lease:
             if lease not in self._leases_seen:
                 self._leases.require(lease)
                 self._leases_seen.add(lease)
-            self._changes[key] = (value, revision, 0, lease)
+            self._changes[key] = self._seen[key] = (value, revision, 0, lease)
         else:
-            self._changes[key] = (value, revision)
+            self._changes[key] = self._seen[key] = (value, revision)
 
     def delete(self, key: bytes) -> int:
         """How many keys there were: 0 or 1."""
         if self._get(key) is None:
             return 0
-        self._changes[key] = None
+        self._changes[key] = self._seen[key] = None
         return 1
 
     def expire(self, key: bytes, ttl_ms: int) -> int:
@@ -86,7 +87,9 @@ class Draft:
         if versioned is None:
             return 0
         value, revision = versioned[0], versioned[1]
-        self._changes[key] = (value, revision, self._state.clock_ms + ttl_ms, 0) if ttl_ms else (value, revision)
+        self._changes[key] = self._seen[key] = (
+            (value, revision, self._state.clock_ms + ttl_ms, 0) if ttl_ms else (value, revision)
+        )
         self._has_renewals = True
         return 1
 
@@ -116,9 +119,9 @@ class Draft:
             raise _out_of_range(key, present, delta, least, most)
         value, revision = b"%d" % total, self._state.revision + 1
         if versioned is not None and len(versioned) == 4:
-            self._changes[key] = (value, revision, versioned[2], versioned[3])
+            self._changes[key] = self._seen[key] = (value, revision, versioned[2], versioned[3])
         else:
-            self._changes[key] = (value, revision)
+            self._changes[key] = self._seen[key] = (value, revision)
         return total
 
     def all_hold(self, compares: Sequence[commands.Compare]) -> bool:
@@ -126,8 +129,8 @@ class Draft:
         for first in range(0, len(compares), READ_KEYS):
             some = compares[first : first + READ_KEYS]
             if len(some) > 1 and self._budget.may_read_ahead:
-                keys = [compare[0] for compare in some if compare[0] not in self._read]
-                self._ahead = dict(zip(keys, self._state.versions(keys), strict=True))
+                keys = [compare[0] for compare in some if compare[0] not in self._seen]
+                self._ahead = self._state.read_all(keys)
                 self._budget.ahead_bytes += sum([len(found[0]) for found in self._ahead.values() if found is not None])
             if not all(_each(self._holds, some, "compare", first)):
                 return False
@@ -167,13 +170,13 @@ class Draft:
         return {key: new for key, new in self._changes.items() if key not in renewed}
 
     def _get(self, key: bytes) -> Versioned | None:
-        if key in self._changes:
-            return self._changes[key]
-        if key not in self._read:
-            self._budget.read()
-            versioned = self._read[key] = self._ahead[key] if key in self._ahead else self._state.read(key)
-            self._charge(0 if versioned is None else len(versioned[0]))
-        return self._read[key]
+        if key in self._seen:
+            return self._seen[key]
+        self._budget.read()
+        versioned = self._seen[key] = self._ahead[key] if key in self._ahead else self._state.read(key)
+        if versioned is not None:
+            self._charge(len(versioned[0]))
+        return versioned
 
     def _charge(self, size_bytes: int) -> None:
         """If a command is too much even for an entry of its own, no retry helps."""

@@ -3,7 +3,7 @@
 tell    over what the connection has chosen; no key is touched
 plan    as one read, or as one command of the state machine, which answers it. A plan may decline, by None, where
         `act` or `ask` is there too
-act     over a view of its keys
+act     over a view of its keys. A view can also carry out a plan, which takes four times as long
 ask     over the node, for whatever is no matter of a few keys
 """
 
@@ -140,11 +140,11 @@ class Command:
 
     def carry_out(self, arguments: Arguments, view: View) -> Reply:
         """Carry out a command that concerns keys only. Raises Refusal, Rejected or TimeWanted."""
+        if self.act is not None:
+            return self.act(view, arguments)
         plan = self.plan_of(arguments)
-        if plan is not None:
-            return view.carry_out(plan)
-        assert self.act is not None, "a command whose plan may decline has another way beside it"
-        return self.act(view, arguments)
+        assert plan is not None, "a command whose plan may decline has another way beside it"
+        return view.carry_out(plan)
 
     def _request(self, arguments: Arguments) -> Arguments:
         return [self.name.encode(), *arguments]

@@ -39,6 +39,8 @@ State = tuple[int, ...]
 
 
 class View:
+    count_subscribers: Callable[[bytes], int] = staticmethod(lambda _: 0)
+
     def __init__(
         self,
         found: Mapping[bytes, Versioned | None],
@@ -56,7 +58,6 @@ class View:
         self._changes: dict[bytes, Item | None] = {}
         self._renewed: set[bytes] = set()
         """Those of them whose value is as it was, and was not written."""
-        self.count_subscribers: Callable[[bytes], int] = lambda _: 0
 
     def get(self, key: bytes) -> Item | None:
         if key in self._changes:
@@ -65,8 +66,8 @@ class View:
         return None if found is None else Item(found[0], 0, *found[2:])
 
     def value(self, key: bytes) -> bytes | None:
-        item = self.get(key)
-        return None if item is None else item.value
+        item = self._changes[key] if key in self._changes else self._found[key]
+        return None if item is None else item[0]
 
     def ttl_ms(self, item: Item) -> int | None:
         """The time that it has left; None: it does not expire by itself. Raises TimeWanted."""
@@ -90,7 +91,7 @@ class View:
 
     def delete(self, key: bytes) -> bool:
         """Whether it was there."""
-        if self.get(key) is None:
+        if self.value(key) is None:
             return False
         self._changes[key] = None
         return True
@@ -117,8 +118,8 @@ class View:
     def _operate(self, kind: int, key: bytes, *operands: Any) -> Any:
         """The result of one operation of a transaction."""
         if kind == commands.GET:
-            item = self.get(key)
-            return None if item is None else [item.value, 0]
+            value = self.value(key)
+            return None if value is None else [value, 0]
         if kind == commands.DELETE:
             return int(self.delete(key))
         if kind == commands.INCREMENT:

@@ -18,6 +18,7 @@ from vaultdb.errors import Rejected
 from vaultdb.kv import commands
 
 _SEEDS = 1 << 31
+_TIME = Wanted(time=True)
 _NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 _READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
 
@@ -29,7 +30,7 @@ class Runner:
     def carry_out(self, job: Job) -> Outcome:
         step = _Step(job)
         try:
-            answers = [encode(self._answer(step, list(request)), job.protocol) for request in job.requests]
+            answers = [encode(self._answer(step, request), job.protocol) for request in job.requests]
             if sum(map(len, answers)) > limits.REDIS_ANSWER_BYTES_MAX:
                 return Refused(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes")
             return Done(answers, step.view.transaction())
@@ -55,11 +56,10 @@ class _Step:
         self.view = View(job.found, job.wall_ms, job.log_ms, job.in_use)
         self.protocol = job.protocol
         self.is_read_only = False
-        self.wanted = Wanted(time=True)
+        self.wanted = _TIME
         """What was missing, if something was."""
         self._listed = job.listed
         self._seed = job.seed
-        self._time = [b"%d" % (job.wall_ms // 1_000), b"%d" % (job.wall_ms % 1_000 * 1_000)]
 
     def next_seed(self) -> int:
         self._seed = (self._seed + 1) % _SEEDS
@@ -82,7 +82,8 @@ class _Step:
     def carry_out(self, command: Command, arguments: list[bytes]) -> Reply:
         """Raises NotNow or TimeWanted."""
         if command.name == "time":
-            return self._time
+            seconds, ms = divmod(self.view.wall_ms, 1_000)
+            return [b"%d" % seconds, b"%d" % (ms * 1_000)]
         if command.name in ("ping", "echo"):
             return arguments[0] if arguments else simple("PONG")
         if command.name == "keys":
@@ -94,10 +95,10 @@ class _Step:
             return _NOT_ALLOWED
         try:
             keys = command.keys_of(arguments)
-            for key in keys:
-                commands.check_key(key)
-            if missing := [key for key in keys if key not in self._found]:
-                self.wanted = Wanted(keys=missing)
+            if not all(map(self._found.__contains__, keys)):  # those that were read have been checked
+                for key in keys:
+                    commands.check_key(key)
+                self.wanted = Wanted(keys=[key for key in keys if key not in self._found])
                 raise NotNow
             return command.carry_out(arguments, self.view)
         except (Refusal, Rejected) as fault:

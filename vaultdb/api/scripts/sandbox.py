@@ -108,11 +108,13 @@ class Sandbox:
             raise ScriptFault(_NO_ARGUMENTS)
         words = []
         for argument in arguments:
-            word = text_of(argument, "%.17g")
+            word = argument if type(argument) is bytes else text_of(argument, "%.17g")
             if word is None:
                 raise ScriptFault(_ARGUMENTS)
             words.append(word)
         reply = self._carry_out(words)
+        if type(reply) in (bytes, int):
+            return reply
         if isinstance(reply, Raw) and reply.startswith(b"-"):
             raise ScriptFault(reply[1:-2].decode(errors="replace"))
         return self._lua_of(reply)

@@ -9,6 +9,8 @@ from lupa import lua51
 
 Lua = lua51.LuaRuntime
 
+_KINDS = {type(None): "nil", bool: "boolean", bytes: "string", int: "number", float: "number"}
+
 
 class ScriptFault(Exception):
     """Raised for what a script did wrong. The text becomes the Lua error."""
@@ -16,15 +18,7 @@ class ScriptFault(Exception):
 
 def kind_of(value: Any) -> str:
     """The Lua type of a value that came from Lua."""
-    if value is None:
-        return "nil"
-    if isinstance(value, bool):
-        return "boolean"
-    if isinstance(value, bytes):
-        return "string"
-    if isinstance(value, int | float):
-        return "number"
-    return str(lua51.lua_type(value))
+    return _KINDS.get(type(value)) or str(lua51.lua_type(value))
 
 
 def length_of_array(items: Iterable[tuple[Any, Any]]) -> tuple[int, int] | None:

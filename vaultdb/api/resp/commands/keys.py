@@ -16,6 +16,10 @@ def _delete(arguments: Arguments) -> Change:
     return Change(commands.delete(arguments), lambda result: result.keys)
 
 
+def _delete_in(view: View, arguments: Arguments) -> Reply:
+    return sum(map(view.delete, arguments))
+
+
 def _exist(arguments: Arguments) -> Look:
     return Look(arguments, lambda values: sum(found is not None for found in values.found))
 
@@ -101,8 +105,8 @@ _OBJECT = Parts(
 _MEMORY = Parts("memory", {"USAGE key [SAMPLES count]": _usage})
 
 COMMANDS = (
-    command("del key+", "Delete keys", group="generic", writes=True, plan=_delete),
-    command("unlink key+", "Delete keys", group="generic", writes=True, plan=_delete),
+    command("del key+", "Delete keys", group="generic", writes=True, plan=_delete, act=_delete_in),
+    command("unlink key+", "Delete keys", group="generic", writes=True, plan=_delete, act=_delete_in),
     command("exists key+", "How many of the keys there are", group="generic", plan=_exist),
     command("touch key+", "How many of the keys there are", group="generic", plan=_exist),
     command("type key", "The kind of a value", group="generic", act=_type),

@@ -86,7 +86,9 @@ def _former(result: WriteResult) -> Reply:
     return None if found is None else found[0]
 
 
-def _set_and_keep_ttl(view: View, arguments: Arguments) -> Reply:
+def _set_in(view: View, arguments: Arguments) -> Reply:
+    if (plan := _set(arguments)) is not None:
+        return view.carry_out(plan)
     key, value = arguments[:2]
     condition, returns, *_ = _set_options(arguments)
     former = view.get(key)
@@ -237,9 +239,10 @@ def float_of(text: bytes, fault: str = NOT_A_FLOAT) -> Decimal:
 
 
 COMMANDS = (
-    _command("get key", "The value of a key", plan=lambda keys: Look(keys, lambda values: _values(values)[0])),
+    _command("get key", "The value of a key",
+        plan=lambda keys: Look(keys, lambda values: _values(values)[0]), act=lambda view, keys: view.value(keys[0])),
     _command(f"set key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]",
-        "Set a key, with conditions and a ttl", writes=True, plan=_set, act=_set_and_keep_ttl),
+        "Set a key, with conditions and a ttl", writes=True, plan=_set, act=_set_in),
     _command("setnx key value", "Set a key that is missing", writes=True, plan=_set_all_if_missing),
     _command("setex key seconds value", "Set a key for some seconds", writes=True, plan=_set_for("setex", b"EX")),
     _command("psetex key milliseconds value", "Set a key for some milliseconds",
