@@ -26,9 +26,9 @@ BEAT_INTERVAL_MS = 250
 """A main loop must come round at least this often, idle or not."""
 SHARED_BYTES = 512 * 1024
 """The least memory that the processes of a node share (wire/applied.py, wire/lease.py)."""
-_CACHE_BYTES_PER_MARK = 128
-"""Keys share marks of changes. With some four marks for each entry of the api's cache, a write seldom voids another
-key's entry.
+_CACHE_BYTES_PER_MARK = 256
+"""Keys share marks of changes. With a mark for so many bytes of the api's cache, a write voids at most one or two
+entries of other keys, on average.
 """
 _STARTS_AT = 48
 """Where the supervisor tells in this memory how often the node was started; wire/applied.py has the words before."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import mmap
+import tracemalloc
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -10,7 +11,7 @@ from zlib import crc32
 
 import pytest
 
-from vaultdb.api.node.read_cache import ENTRY_BYTES, ReadCache
+from vaultdb.api.node.read_cache import ReadCache
 from vaultdb.api.requests.results import Values
 from vaultdb.supervision import SHARED_BYTES, shared_bytes
 from vaultdb.wire.applied import AppliedTable, Held
@@ -51,6 +52,9 @@ class Node:
         self.index = 0
         self.acknowledged = 0
         self.hits = 0
+        self.begun: list[tuple[list[bytes], Held[Any]]] = []
+        """Reads of which the cache knew a part."""
+        self.answered_at = 0
         self.storage.begin(0, 0)
 
     def state(self, index: int) -> dict[bytes, bytes | None]:
@@ -81,8 +85,22 @@ class Node:
         key = self.rng.choice(KEYS)
         value = self.state(self.index).get(key)
         self.cache.put([key], self.index, [None if value is None else [value, 1]])
+        self.answered_at = self.index
+
+    def complete_reads(self) -> None:
+        """The known part of a read may only be joined with an answer of storage if both are of one state."""
+        keys = self.rng.sample(KEYS, 2)
+        held = self.cache.held(keys, 0, 0)
+        if held is not None and len(held.missing) < len(keys):
+            self.begun = [*self.begun[-5:], (keys, held)]
+        for keys, held in self.begun:
+            if self.cache.is_still(held, keys, self.answered_at):
+                for place in {0, 1}.difference(held.missing):
+                    found = held.found[place]
+                    assert (found and found[0]) == self.state(self.answered_at).get(keys[place])
 
     def read_all(self) -> None:
+        self.complete_reads()
         for count in range(1, len(KEYS) + 1):
             keys = self.rng.sample(KEYS, count)
             values = self.cache.values(keys, 0, 0)
@@ -123,12 +141,13 @@ def no_floor(table: AppliedTable, index: int, revision: int) -> None:
     table._words[1] = index
 
 
-def without_marks(
-    table: AppliedTable, entries: dict[bytes, tuple[int, Any, int]], keys: list[bytes], *_: int
-) -> Held[Any]:
-    missing = [place for place, key in enumerate(keys) if key not in entries]
-    found = [entries[key][1] if key in entries else None for key in keys]
-    return Held(found, missing, table._words[2], table._words[1])
+def without_marks(table: AppliedTable, entries: dict[bytes, Any], keys: list[bytes], *_: int) -> Held[Any] | None:
+    found = [entries[key] for key in keys]
+    return Held([entry[1] for entry in found], [], table._words[2], table._words[1]) if all(found) else None
+
+
+def unchanged_by_marks_alone(table: AppliedTable, keys: list[bytes], since: int, _: int) -> bool:
+    return all(table._words[table.place_of(crc32(key))] <= since for key in keys)
 
 
 @pytest.mark.parametrize(
@@ -137,6 +156,7 @@ def without_marks(
         ("changed", position_first),
         ("begin", no_floor),
         ("held", without_marks),
+        ("are_unchanged", unchanged_by_marks_alone),
     ],
 )
 def test_planted_bugs_are_found(monkeypatch: pytest.MonkeyPatch, name: str, bug: object) -> None:
@@ -169,36 +189,64 @@ def test_a_storage_process_that_died_while_it_moved_the_position_says_nothing(ta
     assert cache.values([b"k"], 0, 0) is not None
 
 
-def test_it_keeps_what_is_used_within_its_bytes(table: AppliedTable) -> None:
-    cache = ReadCache(table, 100 * ENTRY_BYTES)
-    for number in range(1_000):
-        cache.put([b"%d" % number], 10, [None])
-        assert cache.values([b"0"], 0, 0) is not None
-        assert len(cache) <= 102
-    cache.put([b"large"], 10, [[b"x" * 10 * ENTRY_BYTES, 1]])
-    assert cache.values([b"large"], 0, 0) is None
+def kept(cache: ReadCache, keys: list[bytes]) -> int:
+    return sum(cache.values([key], 0, 0) is not None for key in keys)
 
 
-def test_a_value_that_grows_counts_with_its_new_size(table: AppliedTable) -> None:
-    """Planted bug: a key that is kept already is not counted again, and a thousand counters become a thousand texts."""
-    capacity_bytes = 100 * ENTRY_BYTES
-    cache = ReadCache(table, capacity_bytes)
-    for number in range(100):
-        for value in (b"", b"x" * 3 * ENTRY_BYTES):
-            cache.put([b"%d" % number], 10, [[value, 1]])
-    assert 1 < len(cache) * 3 * ENTRY_BYTES <= capacity_bytes
+@pytest.mark.parametrize("value_bytes", [0, 100, 3_000])
+def test_it_stays_within_its_bytes(table: AppliedTable, value_bytes: int) -> None:
+    """Planted bug: the unpacked entries keep the room that they had while there were few packed ones."""
+    capacity_bytes = 1 << 21
+    tracemalloc.start()
+    try:
+        cache = ReadCache(table, capacity_bytes)
+        for number in range(20_000):
+            key = b"%d" % number
+            for value in (b"", b"x" * value_bytes):  # a value that grows counts with its new size
+                cache.put([key], 10, [[value, 1_000 + number]])
+                cache.values([key], 0, 0)
+            assert tracemalloc.get_traced_memory()[0] + cache._packed.size_bytes < 1.15 * capacity_bytes
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_value_that_is_too_large_is_not_kept_and_leaves_no_old_one(table: AppliedTable) -> None:
+    cache = ReadCache(table, 1 << 20)
+    cache.put([b"k"], 10, [[b"small", 1]])
+    assert kept(cache, [b"k"]) == 1
+    table.changed([b"k"], 11, 6)
+    cache.put([b"k"], 11, [[b"x" * 40_000, 6]])
+    assert kept(cache, [b"k"]) == 0
 
 
 def test_a_pass_over_all_keys_leaves_what_is_read_all_the_time(table: AppliedTable) -> None:
-    """Planted bug: the least recently used entry leaves first, so a scan empties the cache."""
-    cache = ReadCache(table, 1_000 * ENTRY_BYTES)
+    """Planted bug: every new key is accepted, so a scan empties the cache."""
+    cache = ReadCache(table, 1 << 19)
     often = [b"%d" % number for number in range(500)]
-    for key in often:
-        cache.put([key], 10, [None])
-        assert cache.values([key], 0, 0) is not None
+    cache.put(often, 10, [None] * len(often))
     for number in range(100_000):
-        cache.put([b"once %d" % number], 10, [None])
-    assert all(cache.values([key], 0, 0) is not None for key in often)
+        cache.put([b"once %d" % number], 10, [[b"x" * 100, 1]])
+    assert kept(cache, often) == len(often)
+
+
+def test_a_full_cache_takes_the_keys_that_are_read_now(table: AppliedTable) -> None:
+    """Planted bug: a full cache accepts nothing."""
+    cache, generator = ReadCache(table, 1 << 19), Random(1)
+    for keys in ([b"old %d" % number for number in range(10_000)], [b"new %d" % number for number in range(2_000)]):
+        for key in generator.choices(keys, k=40_000):
+            if not kept(cache, [key]):
+                cache.put([key], 10, [[b"x" * 100, 1]])
+    assert kept(cache, keys) > 0.95 * len(keys)
+
+
+def test_a_key_that_changes_all_the_time_pushes_out_no_others(table: AppliedTable) -> None:
+    """Planted bug: each new value of a key is a new record."""
+    cache = ReadCache(table, 1 << 19)
+    others = [b"%d" % number for number in range(500)]
+    cache.put(others, 10, [None] * len(others))
+    for number in range(20_000):
+        cache.put([b"price"], 10, [[b"x" * (90 + number % 20), 1]])
+    assert kept(cache, others) == len(others)
 
 
 def test_a_write_seldom_voids_the_entries_of_other_keys() -> None:
@@ -214,14 +262,12 @@ def test_a_write_seldom_voids_the_entries_of_other_keys() -> None:
     assert sum(cache.values([key], 0, 0) is None for key in keys) < 100
 
 
-def test_keys_that_have_room_are_all_kept(table: AppliedTable) -> None:
-    """Planted bug: two halves take turns, and keys with half of the bytes push each other out."""
-    cache = ReadCache(table, 1_000 * ENTRY_BYTES)
-    keys = [b"%d" % number for number in range(980)]
-    for _ in range(2):
-        for key in keys:
-            cache.put([key], 10, [None])
-    assert all(cache.values([key], 0, 0) is not None for key in keys)
+def test_keys_that_have_room_are_kept(table: AppliedTable) -> None:
+    """A value of 100 bytes takes 170 with its key of 16. Few keys find all slots of their set in use."""
+    cache = ReadCache(table, 1 << 22)
+    keys = [b"key:%012d" % number for number in range((1 << 22) // 170)]
+    cache.put(keys, 10, [[b"x" * 100, 1]] * len(keys))
+    assert kept(cache, keys) > 0.96 * len(keys)
 
 
 class Interrupted:

@@ -53,6 +53,12 @@ def test_a_healthy_answer_is_read_in_full() -> None:
     assert (storage.name, storage.pid, storage.memory_bytes, storage.restarts) == ("storage", 4022, 6_200_000, 0)
 
 
+def test_hits_in_the_cache_of_the_api_count_too() -> None:
+    answer = status(2, leader_id=2, term=7)
+    answer["api"]["cached_reads"] = 25
+    assert read_status(answer).cache_hits == 1_000
+
+
 def test_no_field_of_any_type_breaks_the_reading() -> None:
     """Guards: a null or odd field anywhere becomes None and never an exception; what is read is finite UTF-8 JSON."""
     for path in places(with_members(status(1), member(1), member(5, role="learner"))):

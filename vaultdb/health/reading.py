@@ -199,6 +199,7 @@ class NodeStatus:
     keys_exact: bool
     """The estimate is none."""
     cache_hits: int | None
+    """In the caches of the api and of storage."""
     cache_misses: int | None
     api_incarnation: int | str | None
     writes_total: int | None
@@ -227,6 +228,7 @@ def read_status(raw: object) -> NodeStatus:
         raise ValueError("the answer is not a node's status")
     consensus, storage, api = (_object(raw.get(part)) for part in ("consensus", "storage", "api"))
     cache = _object(storage.get("cache"))
+    hits = _count(cache.get("hits"))
     degraded = raw.get("degraded")
     incarnation = api.get("incarnation")
     membership = _object(consensus.get("membership"))
@@ -269,7 +271,7 @@ def read_status(raw: object) -> NodeStatus:
         flushed_index=_count(storage.get("flushed_index")),
         keys_estimate=_count(storage.get("keys_estimate")),
         keys_exact=storage.get("keys_exact") is True,
-        cache_hits=_count(cache.get("hits")),
+        cache_hits=None if hits is None else hits + (_count(api.get("cached_reads")) or 0),
         cache_misses=_count(cache.get("misses")),
         api_incarnation=incarnation if isinstance(incarnation, int) else _text(incarnation),
         writes_total=_count(api.get("writes_total")),

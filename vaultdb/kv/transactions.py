@@ -87,9 +87,8 @@ class Draft:
         if versioned is None:
             return 0
         value, revision = versioned[0], versioned[1]
-        self._changes[key] = self._seen[key] = (
-            (value, revision, self._state.clock_ms + ttl_ms, 0) if ttl_ms else (value, revision)
-        )
+        renewed: Versioned = (value, revision, self._state.clock_ms + ttl_ms, 0) if ttl_ms else (value, revision)
+        self._changes[key] = self._seen[key] = renewed
         self._has_renewals = True
         return 1
 

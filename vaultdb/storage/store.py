@@ -34,8 +34,12 @@ class CachedStore:
         cache: Cache,
         beat: Callable[[], None] = lambda: None,
         applied: AppliedTable | None = None,
+        api_caches: bool = False,
     ) -> None:
-        """`applied`: by which the api knows what has changed."""
+        """`applied`: by which the api knows what has changed. `api_caches`: it keeps what it has read, so a second copy
+        here would never be asked for.
+        """
+        self._api_caches = api_caches
         self._engine = engine
         self._cache = cache
         self._beat = beat
@@ -47,23 +51,26 @@ class CachedStore:
     def position(self) -> Position:
         return self._engine.position()
 
-    def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
-        """Values in the order asked. What is cached costs RocksDB nothing."""
+    def read(self, keys: Sequence[bytes], keeps: bool = True) -> list[Versioned | None]:
+        """Values in the order asked. What is cached costs RocksDB nothing. `keeps`: the others are cached too."""
         found, missing = self._cache.lookup(keys)
         if missing:
-            missing_keys = [keys[place] for place in missing]
+            missing_keys = keys if len(missing) == len(keys) else [keys[place] for place in missing]
             stored = self._asked(self._engine.read, missing_keys)
-            self._cache.take_over(dict(zip(missing_keys, stored, strict=True)))
+            if keeps:
+                self._cache.take_over(dict(zip(missing_keys, stored, strict=True)))
+            if missing_keys is keys:
+                return stored
             for place, versioned in zip(missing, stored, strict=True):
                 found[place] = versioned
         return found
 
     def read_within(self, bytes_max: int, keys: Sequence[bytes]) -> list[Versioned | None]:
-        """As `read`, for as many of the first keys as have room in a message of this size; always for one."""
+        """Read for the api: as many of the first keys as have room in a message of this size, and always one."""
         found: list[Versioned | None] = []
         count = _FIRST_KEYS
         while len(found) < len(keys):
-            for versioned in self.read(keys[len(found) : len(found) + count]):
+            for versioned in self.read(keys[len(found) : len(found) + count], not self._api_caches):
                 bytes_max -= _FRAMING_BYTES if versioned is None else _FRAMING_BYTES + len(versioned[0])
                 if bytes_max < 0 and found:
                     return found

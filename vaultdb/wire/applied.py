@@ -111,16 +111,21 @@ class AppliedTable:
         """How long a sync of the log takes while the disk is slow; else 0."""
         return self._words[_SYNC]
 
-    def place_of(self, key: bytes) -> int:
-        """Of its mark, for `held`."""
-        return _MARKS + crc32(key) % self._groups
+    def place_of(self, checksum: int) -> int:
+        """Of the mark of a key with this CRC-32, for `held`."""
+        return _MARKS + checksum % self._groups
 
     def held(
-        self, entries: Mapping[bytes, tuple[int, T, int]], keys: Sequence[bytes], min_index: int, min_revision: int
+        self,
+        entries: Mapping[bytes, tuple[int, T, int] | None],
+        keys: Sequence[bytes],
+        min_index: int,
+        min_revision: int,
+        needs_all: bool,
     ) -> Held[T] | None:
         """The current values of those keys that have a current entry. The entry of a key has the index at which it was
-        read, its value there, and the place of its mark. None if nothing is certain, or if this node has not reached
-        `min_index` and `min_revision`.
+        read, its value there, and the place of its mark; `entries` gives None for other keys. None if nothing is
+        certain, if this node has not reached `min_index` and `min_revision`, or if `needs_all` and a key is missing.
         """
         words = self._words
         turn, index, revision, floor = words[_TURN], words[_INDEX], words[_REVISION], words[_FLOOR]
@@ -129,18 +134,28 @@ class AppliedTable:
         found: list[T | None] = []
         missing = []
         for key in keys:
-            entry = entries.get(key)
+            entry = entries[key]
             if entry is not None:
                 read_at, one, place = entry
                 if words[place] <= read_at <= index and floor <= read_at:
                     found.append(one)
                     continue
+            if needs_all:
+                return None
             missing.append(len(found))
             found.append(None)
         return Held(found, missing, revision, index) if words[_TURN] == turn else None  # looked at last
 
+    def are_unchanged(self, keys: Iterable[bytes], since: int, until: int) -> bool:
+        """Whether it is certain that the keys have the same values at both of these indexes."""
+        words, marks, groups = self._words, self._marks, self._groups
+        turn = words[_TURN]
+        if turn & 1 or not words[_FLOOR] <= since <= until <= words[_INDEX]:
+            return False
+        return max([marks[checksum % groups] for checksum in map(crc32, keys)]) <= since and words[_TURN] == turn
+
     def follow(self, key: bytes) -> Followed:
-        return Followed(self._words, _MARKS + crc32(key) % self._groups)
+        return Followed(self._words, self.place_of(crc32(key)))
 
 
 class Followed:

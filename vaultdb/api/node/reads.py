@@ -133,7 +133,8 @@ class Reads:
         self._question_resend_ns = (settings.leader_wait_ms + 1_000) * NS_PER_MS
         """By then, consensus has refused a question for which it found no leader."""
         self._applied = applied
-        self._cache = None if applied is None or not settings.cache_bytes else ReadCache(applied, settings.cache_bytes)
+        cache_bytes = settings.cache_capacity_bytes
+        self._cache = None if applied is None or not cache_bytes else ReadCache(applied, cache_bytes)
         self._lease = lease
         self._flush_soon = flush_soon
         self.readiness = Readiness(lambda: self.probe(deadline_after_ms(READY_TIMEOUT_MS)), lambda: self.failed)
@@ -372,20 +373,20 @@ class Reads:
         values: Sequence[Versioned | None],
     ) -> None:
         """Take the values of the first keys, as many as fit into a message. The rest is asked for again, and so are
-        reads of which a part was known, but of an earlier state.
+        reads of which a part was known, but has changed since.
         """
         if not applied_index and index.age_ms is None:  # consensus was not asked for an index
             self._fail([search.read for search in searches], self.no_state)
             return
         ended: list[tuple[Read, Values]] = []
         again: list[Read] = []
-        begin = 0
+        begin, cache = 0, self._cache
         for read, keys, held in searches:
             found = values[begin : begin + len(keys)]
             begin += len(keys)
-            if self._cache is not None and found:
-                self._cache.put(keys, applied_index, found)
-            if len(found) == len(keys) and held is not None and held.index == applied_index:
+            if cache is not None:
+                cache.put(keys, applied_index, found)
+            if held and cache and len(found) == len(keys) and cache.is_still(held, read.keys, applied_index):
                 for place, versioned in zip(held.missing, found, strict=True):
                     held.found[place] = versioned
                 found = held.found

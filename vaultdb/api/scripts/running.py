@@ -30,7 +30,7 @@ class Runner:
     def carry_out(self, job: Job) -> Outcome:
         step = _Step(job)
         try:
-            answers = [encode(self._answer(step, request), job.protocol) for request in job.requests]
+            answers = [encode(self._answer(step, [*request]), job.protocol) for request in job.requests]
             if sum(map(len, answers)) > limits.REDIS_ANSWER_BYTES_MAX:
                 return Refused(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes")
             return Done(answers, step.view.transaction())
