@@ -16,6 +16,7 @@ import socket
 import statistics
 from collections.abc import Sequence
 from contextlib import ExitStack
+from itertools import cycle, islice
 from pathlib import Path
 
 from bench.budget import Work
@@ -43,13 +44,13 @@ REQUESTS = {
 }
 
 
-def ask(port: int, requests: Sequence[bytes], connections: int) -> None:
+def ask(ports: Sequence[int], requests: Sequence[bytes], connections: int) -> None:
     """Sends requests and reads the answers. All answers must be small and report success, so that each arrives in one
-    piece.
+    piece. The connections go to the ports in turn.
     """
     left = iter(requests)
     selector = selectors.DefaultSelector()
-    clients = [socket.create_connection(("127.0.0.1", port), timeout=10) for _ in range(connections)]
+    clients = [socket.create_connection(("127.0.0.1", port), timeout=10) for port in islice(cycle(ports), connections)]
     for client in clients:
         selector.register(client, selectors.EVENT_READ)
         client.sendall(next(left))
@@ -72,7 +73,7 @@ def cpu_us(cluster: LocalCluster, request: bytes, requests: int, connections: in
     """Returns the processor time of the api process per request."""
     pids = [cluster.pids(0)["api"]]
     before = Work.of(pids)
-    ask(cluster.ports(0)["native" if request.startswith(b"*") else "http"], [request] * requests, connections)
+    ask([cluster.ports(0)["native" if request.startswith(b"*") else "http"]], [request] * requests, connections)
     return Work.of(pids).less(before).cpu_us / requests
 
 

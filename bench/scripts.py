@@ -20,7 +20,7 @@ from bench.api_cpu import ask
 from bench.cluster import LocalCluster
 from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns, sleep_ms
 
-CLIENTS = (1, 64)
+CLIENTS = ((1, "the leader"), (1, "a follower"), (64, "the leader"), (64, "a follower"), (64, "all nodes"))
 COMPARE_AND_DELETE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 HARMFUL = {
     "no script": "",
@@ -36,9 +36,9 @@ def encoded(*words: str) -> bytes:
     return b"*%d\r\n%b" % (len(words), b"".join(b"$%d\r\n%b\r\n" % (len(word), word.encode()) for word in words))
 
 
-def rates(port: int, clients: int, count: int) -> tuple[float, float]:
+def rates(ports: list[int], clients: int, count: int) -> tuple[float, float]:
     """Returns how many SETs and how many scripts finish in a second."""
-    name = redis.Redis(port=port).script_load(COMPARE_AND_DELETE)
+    name = redis.Redis(port=ports[0]).script_load(COMPARE_AND_DELETE)
     keys = [f"lock:{number}" for number in range(count)]
     found = []
     for requests in (
@@ -46,7 +46,7 @@ def rates(port: int, clients: int, count: int) -> tuple[float, float]:
         [encoded("EVALSHA", name, "1", key, "token") for key in keys],
     ):
         begun_ns = monotonic_ns()
-        ask(port, requests, clients)
+        ask(ports, requests, clients)
         found.append(count * NS_PER_S / (monotonic_ns() - begun_ns))
     return found[0], found[1]
 
@@ -93,16 +93,18 @@ def main() -> int:
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with LocalCluster(options.nodes) as cluster:
-        port = cluster.ports(cluster.leader())["native"]
-        print(f"{'':24}{'SET/s':>10}{'scripts/s':>12}{'ratio':>8}")
-        for clients in CLIENTS:
+        ports = [cluster.ports(node)["native"] for node in range(options.nodes)]
+        port = ports[cluster.leader()]
+        places = {"the leader": [port], "a follower": [ports[cluster.leader() - 1]], "all nodes": ports}
+        print(f"{'clients':24}{'SET/s':>10}{'scripts/s':>12}{'ratio':>8}")
+        for clients, place in CLIENTS:
             rounds = [
-                rates(port, clients, max(options.requests * clients // 64, options.requests // 8))
+                rates(places[place], clients, max(options.requests * clients // 64, options.requests // 8))
                 for _ in range(options.rounds)
             ]
             sets, scripts = map(statistics.median, zip(*rounds, strict=True))
             ratio = statistics.median(two / one for one, two in rounds)
-            print(f"{clients:3} clients{'':13}{sets:10.0f}{scripts:12.0f}{ratio:8.2f}", flush=True)
+            print(f"{clients:2} at {place:18}{sets:10.0f}{scripts:12.0f}{ratio:8.2f}", flush=True)
         print(f"\n{'99th percentile':24}{'GET, ms':>10}{'SET, ms':>12}")
         for name, script in HARMFUL.items():
             get_ms, set_ms = p99s_ms(port, script, options.seconds)
