@@ -262,6 +262,24 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     assert most < 2.5 * 2_000
 
 
+def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: each purge makes the pass begin with the first key again."""
+    monkeypatch.setattr(upkeep, "_SLICE_ROWS", 10)
+    node.rule(Rule(b"", count=1))
+    node.rest()
+    for value in range(5):
+        node.write({b"%03d" % number: b"%d" % value for number in range(100)})
+    for _ in range(60):
+        node.write({limits.PURGE_KEY: b"secret"})
+        slices = 0
+        while slices < 3:
+            node.now_ns = max(node.now_ns, node.upkeep.next_ns)
+            node.upkeep.advance(node.now_ns)
+            slices += not node.engine.purges
+    assert max(map(len, node.rows().values())) == 2
+    node.check()
+
+
 def test_small_writes_make_a_pass_read_little_of_large_values(node: Node) -> None:
     """Planted bug: the pace counts rows, so that a few hundred short ones hold up storage for a second."""
     node.rule(Rule(b"a", count=1), Rule(b"b"))

@@ -13,24 +13,29 @@ from itertools import chain
 
 from vaultdb.kv.retention import Rule, ranges
 from vaultdb.storage.engine import Engine
-from vaultdb.storage.layout import MOMENTS, REVISION_MAX, kept_key, kept_range, moment_key, parse_kept_key
+from vaultdb.storage.layout import MOMENTS, REVISION_MAX, kept_from, kept_key, kept_range, moment_key, parse_kept_key
 from vaultdb.storage.retention import UNKNOWN, Extent
 from vaultdb.storage.walks import Row
 from vaultdb.wire.codec import unpack
+
+_Range = tuple[bytes, bytes, Rule | None, int]
+"""(low, high, rule, cutoff): what was before the revision `cutoff` is not kept."""
 
 
 class Removing:
     """A pass over all changes that are kept under a rule with limits, or under none. After an error it cannot go on."""
 
-    def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int) -> None:
+    def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
+        """The pass begins at the key `first`, and comes round to the keys before it at the end."""
         self._engine = engine
         self._slice = slice_rows, slice_bytes
         self._kept = engine.retention
-        self._ranges = self._find_ranges()
+        self._ranges = self._find_ranges(kept_from(first))
         self._low, self._high, self._cutoff = b"", b"", 0
         self._rule: Rule | None = None
         self._key = b""
         """The one that the last row belongs to."""
+        self._first = first
         self._changes = 0
         """So many of it are kept so far."""
         self._going_from: bytes | None = None
@@ -40,6 +45,11 @@ class Removing:
         self._rest: tuple[bytes, bytes] | None = None
         """Rows of one key that go, but did not end within a slice."""
         self.read_weight = self.removed = 0
+
+    @property
+    def reached(self) -> bytes:
+        """The key with which another pass can take over."""
+        return self._key or self._first
 
     def advance(self) -> bool:
         """Do a slice. True: that was all."""
@@ -60,8 +70,17 @@ class Removing:
     def close(self) -> None:
         """There is nothing to let go of."""
 
-    def _find_ranges(self) -> Iterator[tuple[bytes, bytes, Rule | None, int]]:
-        """(low, high, rule, cutoff): what was before the revision `cutoff` is not kept."""
+    def _find_ranges(self, first: bytes) -> Iterator[_Range]:
+        for low, high, rule, cutoff in self._kept_ranges():
+            if first < high:
+                yield max(low, first), high, rule, cutoff
+        for low, high, rule, cutoff in self._kept_ranges() if self._first else ():
+            if low < first:
+                yield low, min(high, first), rule, cutoff
+        oldest = min((since or 0 for since in self._kept.complete.values()), default=REVISION_MAX)
+        yield MOMENTS, moment_key(oldest), None, 0
+
+    def _kept_ranges(self) -> Iterator[_Range]:
         rules = {rule.prefix: rule for rule in self._kept.rules}
         clock_ms = self._engine.position().clock_ms
         for start, end, prefix in ranges(rules):
@@ -73,8 +92,6 @@ class Removing:
                 self._kept.is_complete(prefix, self._kept.revision_at(clock_ms - rule.age_ms))
             if rule.age_ms or rule.count:
                 yield *kept_range(start, end), rule, self._kept.complete[prefix] or 0
-        oldest = min((since or 0 for since in self._kept.complete.values()), default=REVISION_MAX)
-        yield MOMENTS, moment_key(oldest), None, 0
 
     def _going(self, rows: list[Row], rule: Rule, ended: bool) -> list[Row]:
         """Those of the rows that go now. Decides where the pass goes on."""
