@@ -13,9 +13,9 @@ up without manual help, every acknowledged write must be there, and all nodes mu
 is 0 only then.
 
 With --control, strace makes the fdatasync of the logs succeed without doing anything. The test must then lose writes,
-or else it is useless: exit status 0 means that it did. The control cuts only under plain load, where all nodes lose the
-same writes and none can tell. After an election or a restart they lose different amounts, notice it themselves and
-refuse to serve, so that the harness never gets to read the keys.
+or else it is useless: exit status 0 means that it did. The control cuts only under plain load, where the nodes usually
+lose the same writes, so none can tell. After an election or a restart they often lose different amounts, notice it
+themselves and refuse to serve, so that the harness never gets to read the keys.
 
 Planted bugs that this test caught (docs/durability.md): a log that is not synced; a log that is truncated beyond what
 RocksDB has flushed. It needs root, loop devices, e2fsprogs and, for the control, strace; otherwise it prints the reason

@@ -18,6 +18,8 @@ import subprocess
 import threading
 from pathlib import Path
 
+import psutil
+
 from bench.budget import Work
 from bench.cluster import ROOT, LocalCluster
 from vaultdb.clock import NS_PER_S, monotonic_ns
@@ -101,6 +103,10 @@ class Measurement:
         writing.join()
         return total / seconds, spent
 
+    def memory_bytes(self) -> int:
+        pids = [pid for node in range(self._cluster.nodes) for pid in self._cluster.pids(node).values()]
+        return sum(psutil.Process(pid).memory_full_info().pss for pid in pids)
+
     def _write(self, stopping: threading.Event) -> None:
         writer = Client(self._addresses[0])
         while not stopping.wait(WRITES_EVERY_S):
@@ -130,6 +136,7 @@ def main() -> int:
             }
             costs = ", ".join(f"{name} {us:.1f} us" for name, us in spent.items())
             print(f"{command}: {rate:,.0f}/s of {options.keys:,} keys; processor time of one: {costs}", flush=True)
+            print(f"memory of all nodes (sum of PSS): {measurement.memory_bytes() / 1e6:,.0f} MB", flush=True)
     return 0
 
 

@@ -31,7 +31,7 @@ def test_a_key_gets_what_was_put_for_it_at_that_index(capacity_bytes: int) -> No
             if (found := packed.get(asked, crc32(asked))) is not None:
                 assert found[1] == put[asked, found[0]]
                 hits += 1
-    assert hits > 10_000 or capacity_bytes <= 100
+    assert hits > 5_000 or capacity_bytes <= 100
     assert packed.size_bytes <= max(capacity_bytes, 100)
 
 

@@ -239,6 +239,16 @@ def test_a_full_cache_takes_the_keys_that_are_read_now(table: AppliedTable) -> N
     assert kept(cache, keys) > 0.95 * len(keys)
 
 
+def test_a_full_cache_takes_keys_that_are_always_read_in_the_same_order(table: AppliedTable) -> None:
+    """Planted bug: each refused key becomes the candidate of its set, so two of one set keep each other out."""
+    cache = ReadCache(table, 1 << 20)
+    cache.put([b"old %d" % number for number in range(10_000)], 10, [[b"x" * 100, 1]] * 10_000)
+    keys = [b"new %d" % number for number in range(1_000)]
+    for _ in range(100):
+        cache.put(keys, 10, [[b"x" * 100, 1]] * len(keys))
+    assert kept(cache, keys) > 0.99 * len(keys)
+
+
 def test_a_key_that_changes_all_the_time_pushes_out_no_others(table: AppliedTable) -> None:
     """Planted bug: each new value of a key is a new record."""
     cache = ReadCache(table, 1 << 19)

@@ -204,6 +204,7 @@ def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> Non
         else:
             temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="vaultdb-demo-"))
             configuration, path = replace(options, data_dir=temporary).load()
+            configuration = memory.fitted(configuration, nodes=len(configuration.nodes))
             console.print(f"No cluster is running, so one is started on {temporary}.")
             start_detached(configuration, path, setting.parts())
             stack.callback(stop_cluster, record.find(configuration))

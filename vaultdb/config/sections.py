@@ -154,7 +154,7 @@ class DiskSettings:
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 32 * limits.MIB
-    """Of values that transactions read, and of all that are read where the api has no cache. Keys count too."""
+    """Caches the values that transactions read. If the api has no cache, it also holds those that clients read."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     memtable_bytes: Bytes = 32 * limits.MIB
     flush_interval_ms: Ms = 10_000

@@ -37,7 +37,7 @@ class CachedStore:
         api_caches: bool = False,
     ) -> None:
         """`applied`: by which the api knows what has changed. `api_caches`: it keeps what it has read, so a second copy
-        here would never be asked for.
+        here would seldom be asked for.
         """
         self._api_caches = api_caches
         self._engine = engine

@@ -5,30 +5,33 @@ were ever added, which tells whether it is still there. An index finds it: the c
 slots, and each slot has a position and one byte of the checksum. Keys are compared in full, so a collision can cost a
 miss, but never gives a wrong value. (The design is that of MICA's cache mode.)
 
-A key that would push out another one is accepted only when it comes for the second time within a while. So a pass over
-all keys, each read once, does not replace those that are read all the time.
+A key that would push out another one is accepted only if it is its set's *candidate*, which it may have become when it
+was refused before. So a pass over all keys, each read once, does not replace those that are read all the time.
 """
 
 from __future__ import annotations
 
 import mmap
+from random import Random
 from struct import Struct
 from zlib import crc32
 
 from vaultdb.api.requests.results import Versioned
 
 _HEAD = Struct("<HIIQQ")
-"""The bytes of the key, those that the record may use, and those of the value (or _MISSING; or with _BOUND); the
-revision of the value, and the index at which it was read. Key, value and binding follow.
+"""Begins each record: the size of the key, of the record's space and of the value, the revision of the value, and the
+index at which it was read. The key and the value follow.
 """
 _HEAD_BYTES = _HEAD.size
 _BINDING = Struct("<QQ")
 """Deadline and lease."""
 _BOUND = 1 << 30
+"""Added to the size of the value if a _BINDING follows it."""
 _MISSING = 1 << 31
+"""Stands for the size of the value if there is no such key."""
 _WAYS = 8
 _BYTES_PER_SLOT = 96
-"""Of the capacity. With values of 100 bytes, two thirds of the slots are then in use."""
+"""The index has a slot for so many bytes of the capacity. Values of 100 bytes then use two thirds of the slots."""
 _INDEX_BYTES_PER_SET = 9 * _WAYS + 4
 _TAGS = [bytes([tag]) for tag in range(256)]
 _NOWHERE = (-1, 0, 0, 0, 0, 0)
@@ -41,8 +44,9 @@ class PackedValues:
         self._sets = sets = capacity_bytes // (_WAYS * _BYTES_PER_SLOT) + 1
         self._tags = _memory(sets * _WAYS)
         self._positions = memoryview(_memory(8 * sets * _WAYS)).cast("Q")
-        self._last_asked = memoryview(_memory(4 * sets)).cast("I")
-        """For each set, the checksum of the last new key."""
+        self._candidates = memoryview(_memory(4 * sets)).cast("I")
+        """The checksum of each set's candidate."""
+        self._chance = Random(0)
         self._ring_bytes = max(capacity_bytes - sets * _INDEX_BYTES_PER_SET, 1)
         self._ring = _memory(self._ring_bytes)
         self._oldest = self._next = self._ring_bytes
@@ -108,15 +112,12 @@ class PackedValues:
         oldest = position + size_bytes - ring_bytes
         if slot < 0:
             number = checksum % self._sets
-            is_back = self._last_asked[number] == checksum
-            self._last_asked[number] = checksum
-            if oldest > self._oldest and not is_back:
+            positions = self._positions[number * _WAYS : (number + 1) * _WAYS]
+            if self._candidates[number] != checksum and (oldest > self._oldest or min(positions) >= self._oldest):
+                if self._chance.getrandbits(1):  # if it always did, two keys that take turns would never get in
+                    self._candidates[number] = checksum
                 return -1
-            positions = self._positions[number * _WAYS : (number + 1) * _WAYS].tolist()
-            replaced = min(positions)
-            if replaced >= self._oldest and not is_back:
-                return -1
-            slot = number * _WAYS + positions.index(replaced)
+            slot = number * _WAYS + positions.tolist().index(min(positions))
             self._tags[slot] = checksum >> 24
         self._positions[slot] = position
         self._next, self._oldest = position + size_bytes, max(self._oldest, oldest)

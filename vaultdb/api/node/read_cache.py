@@ -2,7 +2,7 @@
 has applied tells whether they are still current (wire/applied.py).
 
 All values are kept packed (packed_values.py). Some are also kept as objects, which are several times as quick to read.
-These may use the memory that the packed ones do not need yet, and always a sixteenth of all.
+These have a sixteenth of the memory, and borrow what the packed ones do not need yet, up to 64 MiB in all.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _UNPACKED_BYTES_MAX = 64 * limits.MIB
 _UNPACKED_ENTRY_BYTES = 360
 """The approximate size of an unpacked entry, not counting its key and value."""
 _RENEWED_AFTER = 32
-"""The unpacked entries are chosen anew when so many times their size has been read without them."""
+"""The unpacked entries are dropped, and so chosen anew, once reads have unpacked this many times their capacity."""
 
 _Entry = tuple[int, Versioned | None, int]
 """The index of the state that was read, what was found (None: no such key), and the place of the key's mark."""
@@ -38,7 +38,7 @@ class _Unpacked(dict[bytes, _Entry | None]):
         self._table = table
         self._capacity_bytes = self._size_bytes = 0
         self._passed_bytes = 0
-        """Of entries that were read and had no room."""
+        """The size of the entries that were unpacked for a read, and not kept."""
 
     def __missing__(self, key: bytes) -> _Entry | None:
         checksum = crc32(key)
@@ -54,8 +54,7 @@ class _Unpacked(dict[bytes, _Entry | None]):
         else:
             self._passed_bytes += size_bytes
             if self._passed_bytes > _RENEWED_AFTER * self._capacity_bytes:
-                self.clear()
-                self._size_bytes = self._passed_bytes = 0
+                self._begin_anew()
         return entry
 
     def forget(self, keys: Sequence[bytes]) -> None:
@@ -63,11 +62,17 @@ class _Unpacked(dict[bytes, _Entry | None]):
             if (entry := self.pop(key, None)) is not None:
                 self._size_bytes -= _entry_bytes(key, entry[1])
 
-    def fit(self, capacity_bytes: int) -> None:
-        self._capacity_bytes = capacity_bytes
-        while self._size_bytes > capacity_bytes:
-            key, entry = self.popitem()
-            self._size_bytes -= _entry_bytes(key, entry and entry[1])
+    def fit(self, room_bytes: int) -> None:
+        """Stay within this room. Python returns memory to the system only in large pieces, so all entries are dropped
+        at once. The capacity is a power of two, so that this happens only a few times.
+        """
+        self._capacity_bytes = 1 << max(room_bytes, 1).bit_length() - 1
+        if self._size_bytes > self._capacity_bytes:
+            self._begin_anew()
+
+    def _begin_anew(self) -> None:
+        self.clear()
+        self._size_bytes = self._passed_bytes = 0
 
 
 def _entry_bytes(key: bytes, versioned: Versioned | None) -> int:

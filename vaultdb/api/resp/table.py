@@ -3,7 +3,8 @@
 tell    over what the connection has chosen; no key is touched
 plan    as one read, or as one command of the state machine, which answers it. A plan may decline, by None, where
         `act` or `ask` is there too
-act     over a view of its keys. A view can also carry out a plan, which takes four times as long
+act     over a view of its keys. On a view, `act` is always used if there is one. Otherwise the view carries out the
+        plan, which is slower
 ask     over the node, for whatever is no matter of a few keys
 """
 
@@ -143,7 +144,7 @@ class Command:
         if self.act is not None:
             return self.act(view, arguments)
         plan = self.plan_of(arguments)
-        assert plan is not None, "a command whose plan may decline has another way beside it"
+        assert plan is not None, "a command whose plan may decline has an `act`"
         return view.carry_out(plan)
 
     def _request(self, arguments: Arguments) -> Arguments:
