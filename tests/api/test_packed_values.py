@@ -18,7 +18,7 @@ def versioned_of(generator: Random) -> Any:
 
 @pytest.mark.parametrize("capacity_bytes", [1, 100, 700, 5_000, 100_000])
 def test_a_key_gets_what_was_put_for_it_at_that_index(capacity_bytes: int) -> None:
-    """Planted bugs: records count as there after the ring has come round; keys are not compared."""
+    """Planted bug: keys are not compared."""
     generator, packed = Random(capacity_bytes), PackedValues(capacity_bytes)
     keys = [generator.randbytes(generator.randint(1, 12)) for _ in range(capacity_bytes // 50 + 3)]
     put: dict[tuple[bytes, int], Any] = {}
@@ -33,6 +33,18 @@ def test_a_key_gets_what_was_put_for_it_at_that_index(capacity_bytes: int) -> No
                 hits += 1
     assert hits > 5_000 or capacity_bytes <= 100
     assert packed.size_bytes <= max(capacity_bytes, 100)
+
+
+def test_a_value_that_looks_like_a_record_is_not_taken_for_the_one_that_it_overwrote() -> None:
+    """Planted bug: a record counts as there after the ring has come round."""
+    packed = PackedValues(700)
+    packed.put(b"a", 1, (b"x" * 10, 1))
+    packed.put(b"k", 1, (b"true", 1))
+    lookalike = packed._ring[: packed._next % packed._ring_bytes].replace(b"true", b"fake").partition(b"a")[2]
+    for _ in range(20):  # until it is accepted; it fits only at the beginning
+        packed.put(b"b", 2, (lookalike.ljust(590), 2))
+    assert packed.get(b"b", crc32(b"b")) is not None
+    assert packed.get(b"k", crc32(b"k")) is None
 
 
 def test_keys_with_one_checksum_keep_their_own_values() -> None:
