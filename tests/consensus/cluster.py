@@ -117,6 +117,8 @@ class Member:
     disk_busy_ms: float = 0.0
     sync_ms: int = 0
     """How long a sync takes: it ends in the first step after that, with all that was submitted by then."""
+    turn_ms: int = 0
+    """How long each turn seems to take."""
     disk_free_bytes: int = 1 << 40
     link_packets: dict[NodeId, Packets] = field(default_factory=dict)
     """As the kernel would count them; none: it does not."""
@@ -162,6 +164,7 @@ class Member:
                 is_read=lambda: self.is_read,
                 lease=self.lease,
                 recent_starts=lambda: self.recent_starts,
+                clock=lambda: self.turn_ms and self.cluster.now_ns + self.turn_ms * NS_PER_MS,
             ),
             Drawn(
                 instance_id=self.cluster.rng.getrandbits(62),

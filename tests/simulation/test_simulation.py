@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from statistics import median
+from typing import Any
 
 import pytest
 import structlog
@@ -15,6 +16,8 @@ from tests.simulation.cluster import Cluster, SimulationFailed, run_seed
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
 from tests.simulation.runner import Outcome, outcomes, quiet
+from vaultdb.consensus.requests import group_commit
+from vaultdb.consensus.requests.group_commit import GroupCommit
 
 
 @pytest.fixture(autouse=True)
@@ -47,6 +50,24 @@ def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int
     assert figures["undecided_keys"] == 0
     faults = {name for name in figures if name.startswith("fault_")}
     assert len(faults) >= 16, f"some faults never happened: {sorted(faults)}"
+
+
+@pytest.mark.sources
+def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulated turns take no time, so leaders do not wait otherwise. Here they wait for two origins, and for long."""
+    waits, decisions = GroupCommit.waits, Counter[bool]()
+
+    def with_slow_turns(self: GroupCommit, *arguments: Any) -> bool:
+        self.took(group_commit.WAIT_NS_MAX)
+        decision = waits(self, *arguments)
+        decisions[decision] += 1
+        return decision
+
+    monkeypatch.setattr(GroupCommit, "waits", with_slow_turns)
+    monkeypatch.setattr(group_commit, "_ORIGINS_MIN", 2)
+    for seed in range(1, 7):
+        run_seed(seed)
+    assert decisions[True] > 30
 
 
 def test_every_node_tells_its_status() -> None:

@@ -84,6 +84,7 @@ class Driver:
         self._received = interfaces.received
         self._scrub = interfaces.scrub
         self._lease = interfaces.lease
+        self._clock = interfaces.clock
         self._logger = logger("consensus")
         self._begin_log()
         self._make_membership(node, interfaces, drawn)
@@ -332,6 +333,7 @@ class Driver:
         self._follow_membership()
         leads_quorum = self._availability.leads_quorum
         self._change_membership(now_ns, leads_quorum=leads_quorum)
+        entries_before = self._placement.entries_total
         proposes = self._place_proposals(now_ns, boot_ns, leads_quorum=leads_quorum)
         self._reads.turn(now_ns, boot_ns, may_ask=not self._admission.is_silenced)
         self._raft.clock(boot_ns // 1_000)
@@ -349,6 +351,8 @@ class Driver:
             self.on_durable(completions)
             self._obey_all(now_ns, boot_ns)
             self._send()
+        if self._placement.entries_total > entries_before:
+            self._placement.group_commit.took(self._clock() - now_ns)
         self._wakes_at_ns = self._next_wake(boot_ns, proposes=proposes)
 
     def _next_wake(self, boot_ns: int, *, proposes: bool) -> int | None:
@@ -356,7 +360,7 @@ class Driver:
             self._tell_commit_at_ns = None
         elif self._tell_commit_at_ns is None:
             self._tell_commit_at_ns = boot_ns + _COMMIT_PATIENCE_NS
-        due_ns = self._time.due_ns() if proposes else None
+        due_ns = (self._placement.group_commit.wakes_at_ns or self._time.due_ns()) if proposes else None
         times_ns = (due_ns, self._tell_commit_at_ns, self._steps.wakes_at_ns(boot_ns))
         return min((time_ns for time_ns in times_ns if time_ns is not None), default=None)
 
@@ -546,6 +550,8 @@ class Driver:
         """Propose what waits, or else an entry without commands, if one is due. False: the core is full."""
         if self._led_from[0] != self._raft.term:  # elected in this very turn, which may have brought others' entries
             self._time.appended(self._raft.unwritten, self._raft.term, boot_ns)
+        if self._placement.waits_for_more(boot_ns):
+            return True
         stamp_ms, due_ns = self._time.now_ms(boot_ns), self._time.due_ns()
         term = self._raft.term
         behind_ms = self._time_of_day.behind_ms(self._admission.in_use, term, stamp_ms, self._wall_ms)

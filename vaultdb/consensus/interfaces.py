@@ -144,7 +144,7 @@ class Interfaces:
     recent_starts: Callable[[], int] = int
     """How often the node was started in the last hour, and its processes again."""
     clock: Callable[[], int] = int
-    """Monotonic nanoseconds, for figures only: nothing is decided by them."""
+    """Monotonic nanoseconds, to measure how long things take. Nothing that matters to safety is decided by them."""
     keys: PeerKeys | None = None
     """Where nodes have some."""
     lease: Lease | None = None

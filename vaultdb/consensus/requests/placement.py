@@ -24,6 +24,7 @@ from vaultdb.consensus.peers.format import (
     Item,
 )
 from vaultdb.consensus.requests.answers import Answers
+from vaultdb.consensus.requests.group_commit import GroupCommit
 from vaultdb.consensus.requests.proposals import Proposal, Proposals
 from vaultdb.consensus.requests.stages import Stages
 from vaultdb.errors import Busy, InsufficientStorage, Rejected, Unavailable
@@ -76,6 +77,7 @@ class Placement:
         self._pause = (0, 0)
         """(term, until when): nothing is forwarded to the leader of that term."""
         self.entries_total = 0
+        self.group_commit = GroupCommit()
 
     def __len__(self) -> int:
         return len(self._proposals)
@@ -118,6 +120,16 @@ class Placement:
                     self._proposals.refused((instance_id, batch), item.term)
 
     # Decisions: one of these in every turn.
+
+    def waits_for_more(self, boot_ns: int) -> bool:
+        """This node leads a quorum: whether the proposals should wait for others, to share an entry with them."""
+        origins, size_bytes = set(), self._proposals.parked_bytes
+        if size_bytes:
+            origins.add(self._id)
+        for taken in self._forwarded:
+            origins.add(taken.origin)
+            size_bytes += len(taken.payload)
+        return self.group_commit.waits(origins, size_bytes, self._raft.commit_index, boot_ns)
 
     def propose(self, stamp_ms: int, behind_ms: int | None = None) -> bool:
         """This node leads a quorum: all waiting proposals go into the log. Returns whether there were any. `behind_ms`
@@ -195,7 +207,9 @@ class Placement:
             self._refuse(own, error)
             return False
         self.entries_total += 1
-        for origin in {proposal.origin for proposal in taken} - {self._id}:
+        origins = {proposal.origin for proposal in taken}
+        self.group_commit.proposed(origins, index)
+        for origin in origins - {self._id}:
             self._raft.await_commit(origin)
         self._proposals.sent(own, term)
         self._stages.sent(own)
@@ -247,6 +261,7 @@ class Placement:
 
     def leadership_changed(self) -> None:
         self._queued_bytes.clear()
+        self.group_commit.leadership_changed()
 
     def committed(self, commit_index: int, entries: Callable[[int, int], list[Entry]], now_ns: int) -> bool:
         """Look through newly committed entries for our own proposals, and for terms that decide the others' fate.

@@ -1,0 +1,104 @@
+"""The leader waits for the proposals of other nodes only where that pays, and never for long."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.consensus.cluster import PAYLOAD, Cluster, Member
+from vaultdb.clock import NS_PER_MS
+from vaultdb.consensus.requests.group_commit import WAIT_NS_MAX
+from vaultdb.wire.codec import pack
+
+_batches = itertools.count(1)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Five nodes, whose leader has seen that an entry takes it 3 ms."""
+    made = Cluster(5, tmp_path)
+    leader = made.elect()
+    leader.turn_ms = 3
+    in_turn(made, [leader] * 30)
+    yield made
+    made.close()
+
+
+def in_turn(cluster: Cluster, members: Iterable[Member], payload: bytes = PAYLOAD) -> list[int]:
+    """Lets each propose, a millisecond after the one before. Returns the number of new entries after each."""
+    leader = cluster.leader()
+    assert leader is not None
+    before, counts = leader.raft.last_index, []
+    for member in members:
+        member.propose(next(_batches), payload=payload)
+        cluster.step(1)
+        counts.append(leader.raft.last_index - before)
+    return counts
+
+
+def all_at_once(cluster: Cluster) -> None:
+    for member in cluster.members:
+        member.propose(next(_batches))
+    for _ in range(14):
+        cluster.step(1)
+        if not any(member.driver.is_waiting for member in cluster.members):
+            return
+    pytest.fail("the proposals were not committed")
+
+
+def crowded(cluster: Cluster) -> Member:
+    """Returns the leader, right after all nodes had writes under way."""
+    all_at_once(cluster)
+    leader = cluster.leader()
+    assert leader is not None
+    return leader
+
+
+def test_nodes_that_wrote_together_share_the_next_entry(cluster: Cluster) -> None:
+    """Planted bug: the leader never waits."""
+    crowded(cluster)
+    for _ in range(3):
+        assert in_turn(cluster, cluster.members) == [0, 0, 0, 0, 1]
+
+
+def test_a_client_that_writes_alone_through_all_nodes_never_waits(cluster: Cluster) -> None:
+    """Planted bug: the leader waits for all nodes that have written lately."""
+    assert in_turn(cluster, cluster.members * 2) == [*range(1, 11)]
+
+
+def test_the_wait_ends_if_the_others_send_nothing_and_is_not_repeated(cluster: Cluster) -> None:
+    leader = crowded(cluster)
+    before = leader.raft.last_index
+    assert in_turn(cluster, [leader]) == [0]
+    for _ in range(WAIT_NS_MAX // NS_PER_MS):
+        assert leader.driver.wakes_at_ns is not None
+        cluster.step(1)
+    assert leader.raft.last_index == before + 1
+    cluster.step(12)
+    assert in_turn(cluster, [leader] * 2) == [1, 2]
+
+
+def test_a_quick_leader_does_not_wait(cluster: Cluster) -> None:
+    leader = crowded(cluster)
+    leader.turn_ms = 0
+    for _ in range(40):
+        all_at_once(cluster)
+    assert in_turn(cluster, cluster.members) == [1, 2, 3, 4, 5]
+
+
+def test_large_proposals_do_not_wait(cluster: Cluster) -> None:
+    crowded(cluster)
+    assert in_turn(cluster, cluster.members, pack([[1, [1, [b"k", bytes(100_000)]]]])) == [1, 2, 3, 4, 5]
+
+
+def test_proposals_that_wait_when_the_leader_dies_are_committed_once(cluster: Cluster) -> None:
+    leader, follower = crowded(cluster), cluster.follower()
+    before = follower.committed_batches()
+    assert in_turn(cluster, [follower]) == [0]
+    leader.kill()
+    cluster.elect()
+    cluster.run(200)
+    assert [origin for origin, _ in follower.committed_batches()[len(before) :]] == [follower.node.id]
