@@ -263,10 +263,12 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
 
 
 def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: each purge makes the pass begin with the first key again."""
+    """Planted bug: each purge makes the pass begin with the first key again, or with the same long history."""
     monkeypatch.setattr(upkeep, "_SLICE_ROWS", 10)
-    node.rule(Rule(b"", count=1))
+    node.rule(Rule(b"", count=1), Rule(b"050 long", count=100))
     node.rest()
+    for value in range(100):
+        node.write({b"050 long": b"%d" % value})
     for value in range(5):
         node.write({b"%03d" % number: b"%d" % value for number in range(100)})
     for _ in range(60):
@@ -276,7 +278,7 @@ def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monke
             node.now_ns = max(node.now_ns, node.upkeep.next_ns)
             node.upkeep.advance(node.now_ns)
             slices += not node.engine.purges
-    assert max(map(len, node.rows().values())) == 2
+    assert max(len(rows) for key, rows in node.rows().items() if key != b"050 long") == 2
     node.check()
 
 

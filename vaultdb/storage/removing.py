@@ -13,7 +13,16 @@ from itertools import chain
 
 from vaultdb.kv.retention import Rule, ranges
 from vaultdb.storage.engine import Engine
-from vaultdb.storage.layout import MOMENTS, REVISION_MAX, kept_from, kept_key, kept_range, moment_key, parse_kept_key
+from vaultdb.storage.layout import (
+    KEPT_END,
+    MOMENTS,
+    REVISION_MAX,
+    kept_from,
+    kept_key,
+    kept_range,
+    moment_key,
+    parse_kept_key,
+)
 from vaultdb.storage.retention import UNKNOWN, Extent
 from vaultdb.storage.walks import Row
 from vaultdb.wire.codec import unpack
@@ -26,16 +35,17 @@ class Removing:
     """A pass over all changes that are kept under a rule with limits, or under none. After an error it cannot go on."""
 
     def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
-        """The pass begins at the key `first`, and comes round to the keys before it at the end."""
+        """The pass begins at `first`, which an earlier one has `reached`, and comes round to the rows before it."""
         self._engine = engine
         self._slice = slice_rows, slice_bytes
         self._kept = engine.retention
-        self._ranges = self._find_ranges(kept_from(first))
+        self._ranges = self._find_ranges(first)
         self._low, self._high, self._cutoff = b"", b"", 0
         self._rule: Rule | None = None
         self._key = b""
         """The one that the last row belongs to."""
-        self._first = first
+        self._first = self.reached = first
+        """Where another pass can take over: always between two keys."""
         self._changes = 0
         """So many of it are kept so far."""
         self._going_from: bytes | None = None
@@ -45,11 +55,6 @@ class Removing:
         self._rest: tuple[bytes, bytes] | None = None
         """Rows of one key that go, but did not end within a slice."""
         self.read_weight = self.removed = 0
-
-    @property
-    def reached(self) -> bytes:
-        """The key with which another pass can take over."""
-        return self._key or self._first
 
     def advance(self) -> bool:
         """Do a slice. True: that was all."""
@@ -64,21 +69,34 @@ class Removing:
         rows, ended = self._engine.take(self._low, self._high, *self._slice)
         self.read_weight += _weight(rows)
         self._low = self._high if ended else rows[-1][0] + b"\x00"
+        self._note_progress(None if ended else rows[-1][0])
         self._remove(rows if self._rule is None else self._going(rows, self._rule, ended))
         return False
 
     def close(self) -> None:
         """There is nothing to let go of."""
 
+    def _note_progress(self, last_row: bytes | None) -> None:
+        """`last_row`: of this slice, unless its range has ended. A pass that takes over begins that row's key again,
+        but not if this one did too: one long history must not hold up all other keys.
+        """
+        if self._high > KEPT_END:  # the moments
+            self.reached = self.reached if last_row else b""
+        elif last_row is None:
+            self.reached = self._high
+        else:
+            key, _ = parse_kept_key(last_row)
+            self.reached = kept_from(key + b"\x00" if kept_from(key) == self._first else key)
+
     def _find_ranges(self, first: bytes) -> Iterator[_Range]:
         for low, high, rule, cutoff in self._kept_ranges():
             if first < high:
                 yield max(low, first), high, rule, cutoff
+        oldest = min((since or 0 for since in self._kept.complete.values()), default=REVISION_MAX)
+        yield MOMENTS, moment_key(oldest), None, 0
         for low, high, rule, cutoff in self._kept_ranges() if self._first else ():
             if low < first:
                 yield low, min(high, first), rule, cutoff
-        oldest = min((since or 0 for since in self._kept.complete.values()), default=REVISION_MAX)
-        yield MOMENTS, moment_key(oldest), None, 0
 
     def _kept_ranges(self) -> Iterator[_Range]:
         rules = {rule.prefix: rule for rule in self._kept.rules}

@@ -63,7 +63,7 @@ class Upkeep:
         self._work: _Work | None = None
         self._pass: Removing | None = None
         """The last one."""
-        self._first_key = b""
+        self._first_row = b""
         """Of the next pass. If each purge made it begin at the start, it might never reach the last keys."""
         self._pass_began_ns = self._next_pass_ns = 0
         self._added_before = 0
@@ -78,7 +78,7 @@ class Upkeep:
         rules, purges = self._engine.retention.rules, self._engine.purges
         if self._rules is not rules or self._purges is not purges:
             if self._pass is not None and self._work is self._pass:
-                self._first_key = self._pass.reached
+                self._first_row = self._pass.reached
             self.close()  # a copy of the present values could bring back one that is to be purged
             self._rules, self._purges, self._next_pass_ns = rules, purges, now_ns
         elif now_ns < self.next_ns and not self._is_behind:
@@ -145,8 +145,8 @@ class Upkeep:
             return None
         self._pass_began_ns, self._next_pass_ns = now_ns, now_ns + PASS_INTERVAL_NS
         self._added_before, self._removed_before = kept.added_weight, self._removed
-        self._pass = Removing(self._engine, _SLICE_ROWS, _SLICE_BYTES, self._first_key)
-        self._first_key = b""
+        self._pass = Removing(self._engine, _SLICE_ROWS, _SLICE_BYTES, self._first_row)
+        self._first_row = b""
         return self._pass
 
     @property
