@@ -8,11 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.consensus.cluster import PAYLOAD, Cluster, Member
+from tests.consensus.cluster import Cluster, Member
 from vaultdb.clock import NS_PER_MS
 from vaultdb.consensus.requests.group_commit import WAIT_NS_MAX
 from vaultdb.wire.codec import pack
 
+ONE = pack([[1, [1, [b"k", b"v"]]]])
+SEVERAL = pack([[number, [1, [b"k", b"v"]]] for number in range(4)])
 _batches = itertools.count(1)
 
 
@@ -27,21 +29,21 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made.close()
 
 
-def in_turn(cluster: Cluster, members: Iterable[Member], payload: bytes = PAYLOAD) -> list[int]:
+def in_turn(cluster: Cluster, members: Iterable[Member], payload: bytes = SEVERAL, queued: bool = False) -> list[int]:
     """Lets each propose, a millisecond after the one before. Returns the number of new entries after each."""
     leader = cluster.leader()
     assert leader is not None
     before, counts = leader.raft.last_index, []
     for member in members:
-        member.propose(next(_batches), payload=payload)
+        member.propose(next(_batches), payload=payload, queued=queued)
         cluster.step(1)
         counts.append(leader.raft.last_index - before)
     return counts
 
 
-def all_at_once(cluster: Cluster) -> None:
+def all_at_once(cluster: Cluster, payload: bytes = SEVERAL) -> None:
     for member in cluster.members:
-        member.propose(next(_batches))
+        member.propose(next(_batches), payload=payload)
     for _ in range(14):
         cluster.step(1)
         if not any(member.driver.is_waiting for member in cluster.members):
@@ -87,6 +89,18 @@ def test_a_quick_leader_does_not_wait(cluster: Cluster) -> None:
     for _ in range(40):
         all_at_once(cluster)
     assert in_turn(cluster, cluster.members) == [1, 2, 3, 4, 5]
+
+
+def test_a_few_clients_do_not_wait_for_each_other(cluster: Cluster) -> None:
+    """Planted bug: origins alone count, so that quick clients are slowed to the pace of a slow one."""
+    all_at_once(cluster, ONE)
+    assert in_turn(cluster, cluster.members, ONE) == [1, 2, 3, 4, 5]
+
+
+def test_queued_proposals_do_not_wait(cluster: Cluster) -> None:
+    """One client can have many under way, and would wait for its own next ones."""
+    crowded(cluster)
+    assert in_turn(cluster, cluster.members, queued=True) == [1, 2, 3, 4, 5]
 
 
 def test_large_proposals_do_not_wait(cluster: Cluster) -> None:

@@ -65,6 +65,7 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
 
     monkeypatch.setattr(GroupCommit, "waits", with_slow_turns)
     monkeypatch.setattr(group_commit, "_ORIGINS_MIN", 2)
+    monkeypatch.setattr(group_commit, "_COMMANDS_MIN", 0)
     for seed in range(1, 7):
         run_seed(seed)
     assert decisions[True] > 30

@@ -2,7 +2,7 @@
 
 It obeys Ready (persist, then send, then report), passes requests to those who look after them (`placement` the
 proposals, `reads` the read indexes, `administration` the members), decides who is listened to (`admission`) and streams
-committed entries to storage. It reads no clock and owns no socket: `process.py` does. One turn of the loop is:
+committed entries to storage. It owns no clock and no socket: `process.py` does. One turn of the loop is:
 `pass_ticks`, hand in everything that arrived (`on_*`), then `turn`.
 """
 

@@ -1,4 +1,4 @@
-"""Keeps values in one block of memory, at a quarter of the size that small ones take as Python objects.
+"""Keeps values in one block of memory, at a third of the size that small ones take as Python objects.
 
 The records follow each other in a ring, so the newest overwrite the oldest. A record's *position* counts all bytes that
 were ever added, which tells whether it is still there. An index finds it: the checksum of a key chooses a set of _WAYS

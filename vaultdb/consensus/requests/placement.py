@@ -123,13 +123,9 @@ class Placement:
 
     def waits_for_more(self, boot_ns: int) -> bool:
         """This node leads a quorum: whether the proposals should wait for others, to share an entry with them."""
-        origins, size_bytes = set(), self._proposals.parked_bytes
-        if size_bytes:
-            origins.add(self._id)
-        for taken in self._forwarded:
-            origins.add(taken.origin)
-            size_bytes += len(taken.payload)
-        return self.group_commit.waits(origins, size_bytes, self._raft.commit_index, boot_ns)
+        proposals = [(self._id, one.queued, one.payload) for one in self._proposals.parked(limits.ENTRY_BATCH_BYTES)]
+        proposals += [(one.origin, one.queued, one.payload) for one in self._forwarded]
+        return self.group_commit.waits(proposals, self._raft.commit_index, boot_ns)
 
     def propose(self, stamp_ms: int, behind_ms: int | None = None) -> bool:
         """This node leads a quorum: all waiting proposals go into the log. Returns whether there were any. `behind_ms`
@@ -207,9 +203,8 @@ class Placement:
             self._refuse(own, error)
             return False
         self.entries_total += 1
-        origins = {proposal.origin for proposal in taken}
-        self.group_commit.proposed(origins, index)
-        for origin in origins - {self._id}:
+        self.group_commit.proposed([(one.origin, one.queued, one.payload) for one in taken], index)
+        for origin in {proposal.origin for proposal in taken} - {self._id}:
             self._raft.await_commit(origin)
         self._proposals.sent(own, term)
         self._stages.sent(own)
