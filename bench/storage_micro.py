@@ -56,7 +56,7 @@ def main() -> None:
 def measure(path: Path, keys_count: int, value_bytes: int) -> None:
     keys = [b"key/%012d" % number for number in range(keys_count)]
     value = random.Random(1).randbytes(value_bytes)
-    settings = StorageSettings(cache_bytes=64 * limits.MIB)
+    settings = StorageSettings()
     engine = Engine(path, settings)
     cache = Cache(settings.cache_bytes)
     store = CachedStore(engine, cache)

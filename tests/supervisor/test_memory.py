@@ -15,7 +15,7 @@ from vaultdb.supervisor.memory import fitted
 
 def caches(loaded: Config) -> int:
     storage = loaded.storage
-    return storage.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes + loaded.api.cache_capacity_bytes
+    return storage.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes + loaded.api.cache_bytes
 
 
 def write(path: Path, text: object) -> None:
@@ -42,7 +42,7 @@ def test_caches_take_half_of_what_the_cgroup_allows(cgroup: str, file: str, tmp_
     for nodes in (1, 4):
         found = fitted(production, nodes, tmp_path)
         assert GIB // 2 // nodes - 4 <= caches(found) <= GIB // 2 // nodes
-        assert found.api.cache_capacity_bytes > found.storage.block_cache_bytes > found.storage.memtable_bytes > MIB
+        assert found.api.cache_bytes > found.storage.block_cache_bytes > found.storage.memtable_bytes > MIB
     unbounded = config.load(defaults.PRODUCTION, environment={}, overrides=["supervisor.caches_percent=0"])
     assert fitted(unbounded, 1, tmp_path) == unbounded
 
@@ -61,16 +61,3 @@ def test_caches_take_half_of_a_small_machine(tmp_path: Path) -> None:
     """Planted bug: only a cgroup has a limit."""
     write(tmp_path / "proc/meminfo", f"MemTotal:       {GIB // 1024} kB\nMemFree:        5 kB")
     assert GIB // 2 - 4 <= caches(fitted(config.load(defaults.PRODUCTION, environment={}), 1, tmp_path)) <= GIB // 2
-
-
-@pytest.mark.parametrize(
-    ("memory_gib", "nodes", "setting", "expected_mib"),
-    [(100, 1, [], 2048), (100, 4, [], 512), (8, 5, [], 112), (100, 1, ["api.cache_bytes=0"], 0),
-     (100, 1, [f"api.cache_bytes={64 * MIB}"], 64)],
-)  # fmt: skip
-def test_the_cache_of_the_api_follows_the_machine_unless_it_is_set(
-    memory_gib: int, nodes: int, setting: list[str], expected_mib: int, tmp_path: Path
-) -> None:
-    write(tmp_path / "proc/meminfo", f"MemTotal:       {memory_gib * GIB // 1024} kB")
-    local = config.load(defaults.LOCAL, environment={}, overrides=setting)
-    assert fitted(local, nodes, tmp_path).api.cache_capacity_bytes == expected_mib * MIB

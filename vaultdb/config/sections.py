@@ -153,7 +153,7 @@ class DiskSettings:
 
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
-    cache_bytes: Bytes = 32 * limits.MIB
+    cache_bytes: Bytes = 64 * limits.MIB
     """Caches the values that transactions read. If the api has no cache, it also holds those that clients read."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     memtable_bytes: Bytes = 32 * limits.MIB
@@ -181,21 +181,14 @@ class ApiSettings:
     body_timeout_ms: Ms = 10_000
     """Headers, and then the body, must have arrived within this."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
-    cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] | None = None
-    """Of values that this process answers without asking storage; 0: it always asks. If it is not set, it follows the
-    memory of the machine (supervisor/memory.py).
-    """
+    cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
+    """Of values that this process answers without asking storage; 0: it always asks."""
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
     """HTTP requests that take at least as long are logged, with the time of each stage; 0: none is."""
     idle_timeout_ms: Ms = 400_000
     """An HTTP connection without a request is closed after this time. Load balancers keep theirs for up to 350 s by
     default, and lose a request that they send just as a node closes the connection.
     """
-
-    @property
-    def cache_capacity_bytes(self) -> int:
-        """The default is enough for 700,000 values of 100 bytes."""
-        return 112 * limits.MIB if self.cache_bytes is None else self.cache_bytes
 
 
 @dataclass(frozen=True, config=STRICT)

@@ -134,7 +134,7 @@ class StorageProcess:
         self._node = node
         self._engine = engine
         self._cache = Cache(settings.cache_bytes)
-        api_caches = applied is not None and node.config.api.cache_capacity_bytes > 0
+        api_caches = applied is not None and node.config.api.cache_bytes > 0
         store = CachedStore(engine, self._cache, beat, applied, api_caches)
         self._machine = Machine(store)
         self._tell_commands = tell_commands

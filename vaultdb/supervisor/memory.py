@@ -11,23 +11,12 @@ from vaultdb import limits
 from vaultdb.config import Config
 
 _CGROUPS = "sys/fs/cgroup"
-_API_CACHES_PERCENT = 2
-"""The share of the memory that the api caches of all nodes on a machine take together, unless their size is set."""
-
-
-def sized(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """`config` with a size for the api's cache, on a machine that has `nodes` nodes."""
-    if config.api.cache_bytes is not None:
-        return config
-    share_bytes = (limit_bytes(root) or 0) * _API_CACHES_PERCENT // 100 // nodes
-    return replace(config, api=replace(config.api, cache_bytes=max(share_bytes, config.api.cache_capacity_bytes)))
 
 
 def fitted(config: Config, nodes: int, root: Path = Path("/")) -> Config:
     """`config` with smaller caches, if those of `nodes` nodes would take more than `supervisor.caches_percent` of the
     limit. They all shrink by the same factor.
     """
-    config = sized(config, nodes, root)
     limit, wanted = limit_bytes(root), caches_bytes(config)
     storage, api = config.storage, config.api
     if limit is None or config.supervisor.caches_percent == 0:
@@ -47,14 +36,14 @@ def fitted(config: Config, nodes: int, root: Path = Path("/")) -> Config:
             block_cache_bytes=smaller(storage.block_cache_bytes),
             memtable_bytes=smaller(storage.memtable_bytes),
         ),
-        api=replace(api, cache_bytes=api.cache_capacity_bytes and smaller(api.cache_capacity_bytes)),
+        api=replace(api, cache_bytes=api.cache_bytes and smaller(api.cache_bytes)),
     )
 
 
 def caches_bytes(config: Config) -> int:
     """Of one node."""
     storage = config.storage
-    return storage.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes + config.api.cache_capacity_bytes
+    return storage.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes + config.api.cache_bytes
 
 
 def limit_bytes(root: Path = Path("/")) -> int | None:

@@ -68,7 +68,7 @@ class Supervisor:
         if node.config.cluster.auto_rebuild and "replace" in mains:
             slot = self._slots[REBUILD] = Slot(REBUILD, mains["rejoin"], RestartPolicy(REBUILD, self._settings))
             self._rebuilding = Rebuilding(node, slot, mains["replace"], mains["rejoin"])
-        self._shared = mmap.mmap(-1, shared_bytes(node.config.api.cache_capacity_bytes))
+        self._shared = mmap.mmap(-1, shared_bytes(node.config.api.cache_bytes))
         self._log = logs.logger("supervisor")
         self._state = "running"
         self._reason: str | None = None

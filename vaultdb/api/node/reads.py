@@ -133,8 +133,7 @@ class Reads:
         self._question_resend_ns = (settings.leader_wait_ms + 1_000) * NS_PER_MS
         """By then, consensus has refused a question for which it found no leader."""
         self._applied = applied
-        cache_bytes = settings.cache_capacity_bytes
-        self._cache = None if applied is None or not cache_bytes else ReadCache(applied, cache_bytes)
+        self._cache = None if applied is None or not settings.cache_bytes else ReadCache(applied, settings.cache_bytes)
         self._lease = lease
         self._flush_soon = flush_soon
         self.readiness = Readiness(lambda: self.probe(deadline_after_ms(READY_TIMEOUT_MS)), lambda: self.failed)
