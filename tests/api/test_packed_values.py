@@ -1,4 +1,4 @@
-"""Packed values: whatever is overwritten or collides, a key never gets anything but what was put for it."""
+"""A key only ever returns a value that was stored for it, even after collisions and overwritten records."""
 
 from __future__ import annotations
 
