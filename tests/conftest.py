@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from pathlib import Path
@@ -18,6 +19,9 @@ import pytest
 from vaultdb import logs
 from vaultdb.config import LoggingSettings, load
 from vaultdb.supervisor.ownership import make_private_dir
+
+# A fork must not collect the garbage of earlier tests: closing a RocksDB waits for threads that a fork does not have.
+os.register_at_fork(after_in_child=gc.freeze)
 
 
 def pytest_configure() -> None:

@@ -49,7 +49,7 @@ def test_the_clients_are_told_whom_to_believe(tls_server: ApiServer, monkeypatch
     with pytest.raises(BadRequest, match="speaks TLS: write https://"), Client(f"http://{address}") as plain:
         plain.get("b")
     monkeypatch.delenv("VAULTDB_CACERT")
-    with pytest.raises(Unavailable, match="is not accepted"), Client(f"https://{address}", timeout_s=0.5) as stranger:
+    with pytest.raises(Unavailable, match="is not accepted"), Client(f"https://{address}") as stranger:
         stranger.get("b")
 
 

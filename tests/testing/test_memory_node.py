@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import pickle
 import subprocess
 import sys
@@ -20,7 +19,7 @@ from vaultdb.testing import MemoryNode
 
 pytest_plugins = ["vaultdb.testing.plugin"]
 
-GIVE_UP_S = 0.05
+GIVE_UP_S = 0.5
 """For calls that fail at any speed."""
 
 
@@ -133,15 +132,39 @@ def test_a_node_can_be_closed_while_clients_connect() -> None:
 
 
 def test_another_process_is_told_why_it_cannot_connect(vault: Client[bytes]) -> None:
-    """Planted bug: its name is looked up, or a fork waits for a thread that it does not have."""
-    child = os.fork()
-    if not child:
-        try:
-            vault.using(timeout_s=GIVE_UP_S).get("a")
-        except Unavailable as error:
-            os._exit("another process" not in str(error))
-        os._exit(2)
-    assert os.waitpid(child, 0)[1] == 0
-    program = f"import pickle; pickle.loads({pickle.dumps(vault.using(timeout_s=GIVE_UP_S))!r}).get('a')"
+    """Planted bug: its name is looked up."""
+    program = f"import pickle; pickle.loads({pickle.dumps(vault.using(timeout_s=1))!r}).get('a')"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "in another process" in done.stderr
+
+
+FORKS = f"""
+import gc, os, signal
+from vaultdb import Client, errors
+from vaultdb.testing import MemoryNode
+
+gc.disable()
+with MemoryNode() as node, Client(node.address) as client:
+    client.put("a", b"of a node that is garbage in the fork")
+with MemoryNode() as node, Client(node.address, timeout_s=1) as client:
+    client.put("a", b"1")
+    if child := os.fork():
+        print(os.waitpid(child, 0)[1], client.get("a"), flush=True)
+    else:
+        signal.alarm({PATIENCE_S:.0f})
+        gc.collect()
+        for call in (lambda: client.get("a"), lambda: node.advance(1)):
+            try:
+                call()
+            except errors.Unavailable as error:
+                print("in another process" in str(error), flush=True)
+os._exit(0)
+"""
+
+
+def test_a_fork_never_waits_for_the_threads_of_its_parent() -> None:
+    """The fork collects garbage, uses the node and leaves the `with`. Planted bugs: a closed node leaves its
+    database to the garbage collector; `advance` or `close` waits for the node's thread.
+    """
+    done = subprocess.run([sys.executable, "-c", FORKS], stdout=subprocess.PIPE, text=True, check=True)
+    assert done.stdout.splitlines() == ["True", "True", "0 b'1'"]

@@ -78,7 +78,9 @@ class MemoryNode:
         self.close()
 
     def close(self) -> None:
-        """End the node with its data. Clients can no longer reach it. Idempotent."""
+        """End the node with its data. Clients can no longer reach it. Idempotent. In a fork, this does nothing."""
+        if os.getpid() != self._pid:
+            return
         with self._door:
             if in_memory.nodes.pop(self.address, None) is None:
                 return
@@ -134,7 +136,9 @@ class MemoryNode:
         task.add_done_callback(self._accepting.discard)
 
     def _do(self, action: Callable[[], T]) -> T:
-        """Have the thread of the node do something. Raises Unavailable if the node is closed."""
+        """Have the thread of the node do something. Raises Unavailable if the node is closed, or in a fork."""
+        if os.getpid() != self._pid:
+            raise Unavailable(f"the in-memory node {self.address} is in another process")
         if self._loop.is_closed():
             raise Unavailable(f"the in-memory node {self.address} is closed")
 

@@ -5,6 +5,7 @@ a real node, and a log that commits every proposal at once.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -14,7 +15,7 @@ from vaultdb import versions
 from vaultdb.api.requests import cluster_requests
 from vaultdb.clock import monotonic_ns, wall_ms
 from vaultdb.config import StorageSettings
-from vaultdb.errors import ChangeRefused
+from vaultdb.errors import BrokenInvariant, ChangeRefused
 from vaultdb.kv.machine import Machine
 from vaultdb.storage.applier import Applier
 from vaultdb.storage.cache import Cache
@@ -60,7 +61,7 @@ class Storage:
         self._loop = loop
         self.link = Link(loop, self._take)
         with tempfile.TemporaryDirectory(prefix="vdb") as directory:
-            engine = Engine(Path(directory), settings, in_memory=True)
+            self._engine = engine = Engine(Path(directory), settings, in_memory=True)
         store = CachedStore(engine, Cache(settings.cache_bytes))
         counters = Counters()
         self.machine = Machine(store)
@@ -102,8 +103,13 @@ class Storage:
             self._loop.call_soon(self.advance)
 
     def close(self) -> None:
+        """Close the database now. If the garbage collector did it in a fork, RocksDB would wait forever for threads
+        that the fork does not have.
+        """
         self._requests.close()
         self._upkeep.close()
+        with contextlib.suppress(BrokenInvariant):  # rocksdict closes, then reports that it cannot sync files in memory
+            self._engine.close()
 
     def _take(self, message: Any) -> None:
         if self._requests.take(ipc.API, message, monotonic_ns()):
