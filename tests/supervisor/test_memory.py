@@ -61,3 +61,24 @@ def test_caches_take_half_of_a_small_machine(tmp_path: Path) -> None:
     """Planted bug: only a cgroup has a limit."""
     write(tmp_path / "proc/meminfo", f"MemTotal:       {GIB // 1024} kB\nMemFree:        5 kB")
     assert GIB // 2 - 4 <= caches(fitted(config.load(defaults.PRODUCTION, environment={}), 1, tmp_path)) <= GIB // 2
+
+
+@pytest.mark.parametrize(
+    ("memory_gib", "nodes", "settings", "expected_mib"),
+    [
+        (100, 1, [], 2048),
+        (100, 4, [], 512),
+        (8, 5, [], 64),
+        (100, 1, ["api.cache_bytes=0"], 0),
+        (100, 1, [f"api.cache_bytes={64 * MIB}"], 64),
+        (100, 1, ["api.cache_percent=0"], 64),
+        (100, 1, ["api.cache_percent=1", f"api.cache_bytes={64 * MIB}"], 1024),
+    ],
+)
+def test_the_cache_of_the_api_follows_the_machine_unless_its_size_is_set(
+    memory_gib: int, nodes: int, settings: list[str], expected_mib: int, tmp_path: Path
+) -> None:
+    write(tmp_path / "proc/meminfo", f"MemTotal:       {memory_gib * GIB // 1024} kB")
+    found = fitted(config.load(defaults.LOCAL, environment={}, overrides=settings), nodes, tmp_path)
+    assert found.api.cache_bytes == expected_mib * MIB
+    assert fitted(found, 1, tmp_path) == found

@@ -63,7 +63,7 @@ def node(
             mine = configuration.node(node_id)
         parts = setting.parts()
         logs.configure(mine.config.logging, node=mine.name, process="supervisor")
-        if configuration is not given:
+        if configuration != memory.grown(given, nodes=1):
             logs.logger("supervisor").info(
                 "the caches are smaller than configured, to fit into the cgroup's memory",
                 cache_bytes=configuration.storage.cache_bytes,

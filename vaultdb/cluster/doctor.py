@@ -190,6 +190,7 @@ def _open_files(config: Config, chosen: Sequence[NodeConfig]) -> Check:
 
 
 def _memory(config: Config, nodes: int) -> Check:
+    config = memory.grown(config, nodes)
     caches, limit = nodes * memory.caches_bytes(config), memory.limit_bytes()
     if limit is None:
         return Check("memory", Verdict.OK, f"the caches take up to {caches >> 20:,} MiB")

@@ -80,6 +80,8 @@ def load(
     for origin, dotted, value in _assignments(os.environ if environment is None else environment, overrides):
         origins[dotted] = origin
         faults += _assign(tree, origin, dotted.split("."), value)
+    if isinstance(api := tree.get("api"), dict) and "cache_bytes" in api:
+        api.setdefault("cache_percent", 0)
     if data_dir is not None:
         tree["data_dir"], origins["data_dir"] = data_dir, "--data"
     if not _is_unicode(tree["data_dir"]):  # the database takes no such path

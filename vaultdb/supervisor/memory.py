@@ -13,10 +13,18 @@ from vaultdb.config import Config
 _CGROUPS = "sys/fs/cgroup"
 
 
+def grown(config: Config, nodes: int, root: Path = Path("/")) -> Config:
+    """`config` with the size that `api.cache_percent` gives to the api's cache of each of `nodes` nodes."""
+    api = config.api
+    share_bytes = (limit_bytes(root) or 0) * api.cache_percent // 100 // nodes
+    return replace(config, api=replace(api, cache_bytes=max(api.cache_bytes, share_bytes), cache_percent=0))
+
+
 def fitted(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """`config` with smaller caches, if those of `nodes` nodes would take more than `supervisor.caches_percent` of the
-    limit. They all shrink by the same factor.
+    """Like `grown`, but with smaller caches if those of `nodes` nodes would take more than
+    `supervisor.caches_percent` of the limit. They all shrink by the same factor.
     """
+    config = grown(config, nodes, root)
     limit, wanted = limit_bytes(root), caches_bytes(config)
     storage, api = config.storage, config.api
     if limit is None or config.supervisor.caches_percent == 0:
