@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from ipaddress import ip_address
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -105,7 +104,7 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     if member.host in _WILDCARDS:
         raise BadRequest(f"the new member's host {member.host!r} is no address at which the others could reach it")
     others = [known.host for known in roster.members.values()]
-    if _is_loopback(member.host) and others and not any(map(_is_loopback, others)):
+    if hosts.is_loopback(member.host) and others and not any(map(hosts.is_loopback, others)):
         raise BadRequest(
             f"the new member's host {member.host!r} is reached from its own machine only, and the members are not on"
             " loopback: say at which host they reach it (node --join takes --host)"
@@ -120,13 +119,6 @@ def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roste
     if key is not None and roster.versions.peers >= PEERS_WITH_KEYS:
         member = member._replace(keys=(key,))
     return node, member
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> Change:
