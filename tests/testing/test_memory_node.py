@@ -35,6 +35,14 @@ def test_time_passes_only_when_the_test_says_so(vault: Client[bytes], vault_node
         assert [next(changes).deleted for _ in range(2)] == [{"quote"}, {"order"}]
 
 
+def test_a_copy_of_an_event_still_tells_the_cause(vault: Client[bytes], vault_node: MemoryNode) -> None:
+    vault.put("quote", b"1", ttl_s=1)
+    with vault.watch() as changes:
+        vault_node.advance(1)
+        copy = next(changes)._replace(time_ms=0)
+    assert (copy.time_ms, copy.cause) == (0, "ttl_over")
+
+
 def test_all_that_is_due_expires_at_once(vault: Client[bytes], vault_node: MemoryNode) -> None:
     """Planted bug: one entry of the log, which expires only so many."""
     vault.put_many({str(key): b"" for key in range(2 * limits.EXPIRIES_PER_ENTRY + 1)}, ttl_s=1)

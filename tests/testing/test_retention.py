@@ -8,7 +8,8 @@ import pytest
 
 from vaultdb import Client
 from vaultdb.client import RetentionRule
-from vaultdb.errors import BadRequest, Compacted, NotFound
+from vaultdb.client.blocking_connections import Connection
+from vaultdb.errors import BadRequest, Compacted, NotFound, Unknown
 from vaultdb.testing import MemoryNode
 
 HISTORY = 50
@@ -45,6 +46,24 @@ def test_rules_are_set_listed_and_removed(client: Client[bytes]) -> None:
         client.set_retention("x", age_s=1)
     with pytest.raises(BadRequest, match="count"):
         client.set_retention("x", count=0)
+
+
+def test_a_removal_whose_answer_was_lost_succeeds(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the second try raises NotFound."""
+    client.set_retention("risk/")
+    ask, lost = Connection.ask, list[object]()
+
+    def lose_the_first_answer(connection: Connection, data: bytes, timeout_s: float) -> object:
+        reply = ask(connection, data, timeout_s)
+        if data.startswith(b"DELETE") and not lost:
+            lost.append(reply)
+            raise Unknown("the connection broke")
+        return reply
+
+    monkeypatch.setattr(Connection, "ask", lose_the_first_answer)
+    client.remove_retention("risk/")
+    assert lost
+    assert client.retention() == []
 
 
 def test_a_quiet_key_keeps_its_past_beside_a_loud_one(client: Client[bytes]) -> None:

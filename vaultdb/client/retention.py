@@ -8,7 +8,7 @@ from vaultdb.client.calls import Calls
 from vaultdb.client.requests import Answer, Past, integer_of, key_of, seconds_of
 from vaultdb.client.steps import Steps
 from vaultdb.client.values import RetentionRule
-from vaultdb.errors import BadRequest
+from vaultdb.errors import BadRequest, NotFound
 
 _ROUTE = "/retention"
 
@@ -30,8 +30,15 @@ def set_rule(calls: Calls[Any], prefix: str, age_s: float | None, count: int | N
     return calls.read(Past(_ROUTE, query, method="PUT"))
 
 
-def remove_rule(calls: Calls[Any], prefix: str) -> Steps[Answer]:
-    return calls.read(Past(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"))
+def remove_rule(calls: Calls[Any], prefix: str) -> Steps[None]:
+    """If the answer to one try is lost, the next one finds no rule. That is no error if there was one before."""
+    request = Past(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE")
+    existed = prefix in [rule.prefix for rule in (yield from rules(calls))]
+    try:
+        yield from calls.read(request)
+    except NotFound:
+        if not existed:
+            raise
 
 
 def purge(calls: Calls[Any], key: str) -> Steps[Answer]:

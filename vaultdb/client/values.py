@@ -50,6 +50,12 @@ class Event(_Event[V]):
     by: str | None = None
     cause: str | None = None
 
+    def _replace(self, **fields: Any) -> Self:
+        """As for any named tuple, and `by` and `cause` are kept."""
+        event = super()._replace(**fields)
+        event.__dict__.update(self.__dict__)
+        return event
+
 
 class Version(NamedTuple, Generic[V]):
     """One change of a key."""
