@@ -245,6 +245,15 @@ class LocalCluster(Cluster):
     def status(self, node: int) -> dict[str, Any]:
         return self.request(node, "GET", "/status").json
 
+    def full_status(self, node: int) -> dict[str, Any]:
+        """Like `status`, but asks again if consensus or storage was too slow to describe itself."""
+        deadline_ns = deadline_after_ms(PATIENCE_MS)
+        while True:
+            found = self.status(node)
+            if (found["consensus"] and found["storage"]) or ms_until(deadline_ns) <= 0:
+                return found
+            sleep_ms(_POLL_MS)
+
     def digests(self, *, among: Sequence[int] | None = None, within_ms: float = PATIENCE_MS) -> dict[str, Any]:
         """Waits until `among` (default: all nodes) have the same digest at the same applied index, and returns it."""
         asked = range(self.nodes) if among is None else among

@@ -203,7 +203,7 @@ class State:
 
     def __init__(self, cluster: EncryptedCluster) -> None:
         self.pids = [cluster.pids(node) for node in range(NODES)]
-        self.terms = {cluster.status(node)["term"] for node in range(NODES)}
+        self.terms = {cluster.full_status(node)["term"] for node in range(NODES)}
         self.logs = [(cluster.directory / f"node{node}" / f"node{node}.log").read_bytes() for node in range(NODES)]
 
     def memory_mb(self) -> int:

@@ -163,8 +163,13 @@ class Administrator:
         self.wait_until(lambda: self.row(node) is None and not self.members()["joint"], f"the removal of node{node}")
 
     def transfer(self, node: int) -> None:
-        """Transfers the leadership to the node. Raises Unavailable if the leader did not or could not hand over."""
-        reply = self.ask(self.present[0], "POST", "/cluster/leader", {"id": self.id_of(node)})
+        """Transfers the leadership to the node. Raises Unavailable if the leader did not or could not hand over. A
+        node that stalls misses its turn, so it gets three.
+        """
+        for _ in range(3):
+            reply = self.ask(self.present[0], "POST", "/cluster/leader", {"id": self.id_of(node)})
+            if b"not taken over in time" not in reply.body:
+                break
         if reply.status != 200:
             raise Unavailable(f"no transfer to node{node}: {reply.status} {reply.body.decode()}")
 

@@ -251,7 +251,8 @@ class PowerCuts:
         return self._commands[-1].poll() not in (None, 0)
 
     def _snapshots_received(self) -> int:
-        counters = [self._cluster.status(node)["consensus"]["counters"] for node in range(self._nodes)]
+        assert isinstance(self._cluster, LocalCluster), "only VaultDB has these counters"
+        counters = [self._cluster.full_status(node)["consensus"]["counters"] for node in range(self._nodes)]
         return sum(counter["snapshots_received_total"] for counter in counters)
 
     # Starts.

@@ -51,7 +51,7 @@ def timings(election_ms: int) -> dict[str, str]:
 def isolate_and_return(cluster: SeparateNodes, writer: Writer, timeout_ms: int, timeouts: int = TIMEOUTS) -> Round:
     """Runs one round. `timeout_ms` is the longest election timeout. Returns with all nodes in one term."""
     leader = cluster.leader()
-    term = cluster.status(leader)["term"]
+    term = cluster.full_status(leader)["term"]
     away = (leader + 1) % cluster.nodes
     writer.nodes = [node for node in range(cluster.nodes) if node != away]
     cluster.partitions.cut(*cluster.partitions.around(away))
@@ -63,7 +63,7 @@ def isolate_and_return(cluster: SeparateNodes, writer: Writer, timeout_ms: int, 
     calm_ms = writer.longest_gap_ms(healed_ns - window_ms * NS_PER_MS, healed_ns)
     gap_ms = writer.longest_gap_ms(healed_ns, healed_ns + window_ms * NS_PER_MS)
     leader_after = cluster.leader()
-    return Round(calm_ms, gap_ms, leader_after != leader, cluster.status(leader_after)["term"] - term)
+    return Round(calm_ms, gap_ms, leader_after != leader, cluster.full_status(leader_after)["term"] - term)
 
 
 def campaign(nodes: int, rounds: int, election_ms: int, rate: float, *, pre_vote: bool) -> Result:

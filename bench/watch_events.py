@@ -270,7 +270,7 @@ class Trouble:
             cluster.restart(node)
         if kind == "away":
             sleep_ms(_SETTLE_MS)
-            self.snapshots += cluster.status(node)["consensus"]["counters"]["snapshots_received_total"]
+            self.snapshots += cluster.full_status(node)["consensus"]["counters"]["snapshots_received_total"]
 
 
 def campaign(revisions: int, watchers: int, seed: int, nodes: int) -> Result:

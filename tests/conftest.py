@@ -14,6 +14,7 @@ import os
 import signal
 from pathlib import Path
 
+import hypothesis
 import pytest
 
 from vaultdb import logs
@@ -22,6 +23,10 @@ from vaultdb.supervisor.ownership import make_private_dir
 
 # A fork must not collect the garbage of earlier tests: closing a RocksDB waits for threads that a fork does not have.
 os.register_at_fork(after_in_child=gc.freeze)
+
+# By default, Hypothesis fails an example that takes 200 ms, as any may on a busy machine.
+hypothesis.settings.register_profile("patient", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+hypothesis.settings.load_profile("patient")
 
 
 def pytest_configure() -> None:

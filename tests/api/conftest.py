@@ -25,7 +25,7 @@ class ServerLane:
 @pytest.fixture(scope="session")
 def server() -> Iterator[ApiServer]:
     """One real api process for all tests that do not stop it; body_timeout_ms is short, for slow senders."""
-    server = ApiServer("body_timeout_ms = 600", "connections_max = 200")
+    server = ApiServer("body_timeout_ms = 4000", "connections_max = 200")
     try:
         yield server.wait_until_up()
     finally:
@@ -36,7 +36,7 @@ def server() -> Iterator[ApiServer]:
 def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
     """The same, speaking TLS."""
     files = made_certificates(tmp_path_factory.mktemp("keys"))
-    server = ApiServer("body_timeout_ms = 600", "connections_max = 200", security=files)
+    server = ApiServer("body_timeout_ms = 4000", "connections_max = 200", security=files)
     try:
         yield server.wait_until_up()
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import mmap
 from typing import Any
 
@@ -721,6 +722,14 @@ async def test_a_burst_does_not_wait_for_long_turns(node: Node) -> None:
     await asyncio.gather(*writes)
 
 
+@pytest.fixture
+def _slow_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For reads, time passes only when they look at the clock, so that a busy machine ends no wait."""
+    monkeypatch.setattr("vaultdb.api.node.reads.monotonic_ns", itertools.count(monotonic_ns(), 50_000).__next__)
+    monkeypatch.setattr("vaultdb.api.node.gathering.GATHER_NS", 0)
+
+
+@pytest.mark.usefixtures("_slow_clock")
 @scripted
 async def test_reads_wait_for_the_question_under_way(node: Node) -> None:
     """Promise: one question for all that came meanwhile. Where its answer takes long, they are not held up by it."""

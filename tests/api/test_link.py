@@ -119,8 +119,7 @@ def test_answers_come_while_sending(directory: str) -> None:
         for round_ in range(500):
             assert harness.link.try_send(b"q")
             assert harness.link.try_send(b"q")
-            while not router.poll(1000):
-                pytest.fail("the question did not arrive")
+            assert router.poll(int(1000 * TIMEOUT_S)), "the question did not arrive"
             sockets.try_send(router, ipc.API, b"a")
             harness.link.try_send(b"q")
             await harness.until(lambda expected=round_ + 1: len(harness.messages) == expected)  # type: ignore[misc]

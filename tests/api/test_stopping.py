@@ -100,6 +100,7 @@ def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(
     could learn that nobody takes it.
     """
     monkeypatch.setattr(tls_listener, "_FAREWELL_S", PATIENCE_S)
+    monkeypatch.setattr("vaultdb.api.http.connections.FAREWELL_MS", 1_000 * PATIENCE_S)
     files: dict[str, Any] = {**made_certificates(tmp_path)}
     security = SecuritySettings(**files)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import math
 import os
@@ -70,10 +71,19 @@ def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.Monkey
     Planted bug: a call is counted from when it is begun.
     """
     monkeypatch.setattr(measuring, "UNDER_WAY_MAX", 1)
+    monkeypatch.setattr(measuring, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
     with Bench(Stalling(201), "b/", plan()) as bench:
         client: Any = bench._client
-        bench._runner.get_loop().call_later(0.1, lambda: client._goes_on.set())
+
+        async def go_on_later() -> None:
+            while not client._waiting:
+                await asyncio.sleep(0)
+            await asyncio.sleep(0.105)
+            client._goes_on.set()
+
+        going_on = bench._runner.get_loop().create_task(go_on_later())
         durations = bench._runner.run(bench._run("put", 0.2)).kinds["put"]
+        assert going_on.done()
     assert durations.longest_ns >= 99 * NS_PER_MS
     assert durations.percentile_ms(75) >= 49
 
@@ -95,7 +105,8 @@ def test_what_could_not_begin_has_failed() -> None:
     assert durations.percentile_ms(90) == math.inf
 
 
-def test_failures_are_counted_by_their_code() -> None:
+def test_failures_are_counted_by_their_code(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(measuring, "monotonic_ns", itertools.count(0, 10_000).__next__)
     with Bench(Stalling(1), "b/", plan(rate=None, seconds=0.01)) as bench:
         kinds = bench.measure("mixed").kinds
     assert kinds["mixed-get"].failed.keys() == {"unavailable"}
@@ -134,6 +145,7 @@ def test_the_workloads_of_ycsb(address: str, monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.system
 def test_a_cluster_is_measured_and_left_as_it_was(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
+    monkeypatch.setattr(measuring, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
     others = {"a": b"1", "vaultdb-bench": b"2", "vaultdb-bench/zz": b"3"}
     with Client(address) as client:
         client.put_many(others)

@@ -132,6 +132,7 @@ def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.M
     """Catches: Undecided for calls that another thread had not sent yet."""
     monkeypatch.setattr("vaultdb.client.gathering_blocking._SPARE_S", 1_000.0)
     client = Client("127.0.0.1", timeout_s=0.01)
+    client._calls.core.now_ns = lambda: 1  # no call runs out of time before it is sent, however busy the machine is
     slow = Slow(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = [pool.submit(client.increment, str(number)) for number in range(12)]

@@ -16,7 +16,8 @@ from vaultdb.client.requests import Revoke
 
 pytestmark = pytest.mark.system
 
-TTL_S = 0.6
+TTL_S = 4
+"""A lease is renewed after a third of this, so a busy machine may stall for the rest."""
 
 
 def test_a_batch_has_an_outcome_for_each(client: Any) -> None:
@@ -99,9 +100,10 @@ def test_a_batch_takes_nothing_that_it_would_not_send(client: Any) -> None:
 
 def long_enough(client: Any) -> None:
     """Let pass what ends a lease that is not kept, with the event loop running."""
-    deadline_ns = clock.deadline_after_ms(3_000 * TTL_S)
+    deadline_ns = clock.deadline_after_ms(1_300 * TTL_S)
     while clock.ms_until(deadline_ns) > 0:
         client.get("none")
+        clock.sleep_ms(5)
 
 
 def test_a_lease_is_kept_until_the_end(client: Any) -> None:

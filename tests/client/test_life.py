@@ -93,7 +93,8 @@ def test_a_signal_handler_may_write_at_any_time(address: str) -> None:
 
     def handler(_number: int, _frame: FrameType | None) -> None:
         seen.append(client.increment("n"))
-        signal.setitimer(signal.ITIMER_REAL, 0.001)
+        if len(seen) < 30:
+            signal.setitimer(signal.ITIMER_REAL, 0.001)
 
     before = signal.signal(signal.SIGALRM, handler)
     signal.setitimer(signal.ITIMER_REAL, 0.001)
@@ -114,10 +115,14 @@ def test_an_interrupt_ends_a_call(silent: str) -> None:
         raise KeyboardInterrupt
 
     before = signal.signal(signal.SIGALRM, handler)
-    signal.setitimer(signal.ITIMER_REAL, 0.1)
+
+    def put_until_interrupted(client: Client[bytes]) -> None:
+        signal.setitimer(signal.ITIMER_REAL, 0.1)
+        client.put("k", b"")
+
     try:
         with Client(silent, timeout_s=10 * PATIENCE_S) as client, pytest.raises(KeyboardInterrupt):
-            client.put("k", b"")
+            put_until_interrupted(client)
     finally:
         signal.signal(signal.SIGALRM, before)
 

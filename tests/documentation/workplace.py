@@ -178,6 +178,8 @@ class Workplace:
                 shutil.rmtree(self.cluster.directory / f"node{node}")
         if "rebuild" in line and self.cluster.leader() == 3:
             self.cluster.launch("transfer", "node0")
+        if line.endswith("launcher.py status") and self._runs:
+            wait_until(lambda: not self.cluster.launch("status", is_checked=False).returncode, "an election is over")
         if "promote" in line:
             wait_until(lambda: "caught up" in self.cluster.launch("members").stdout, "the learner has caught up")
 

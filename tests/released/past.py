@@ -48,7 +48,7 @@ def wait_for_rules(cluster: LocalCluster, nodes: range) -> None:
     """Until all changes are kept that the rules name."""
 
     def are_complete() -> bool:
-        kept = [cluster.status(node)["storage"].get("retention", {}) for node in nodes]
+        kept = [cluster.full_status(node)["storage"].get("retention", {}) for node in nodes]
         return not any(one.get("rules_incomplete") for one in kept)
 
     cluster.digests(among=nodes)

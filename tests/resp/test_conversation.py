@@ -541,13 +541,14 @@ def test_a_node_that_stops_answers_what_it_has_got() -> None:
         busy, idle = Client(node, connections), Client(node, connections)
         node.is_slow = True
         await busy.ask(("SET", "a", 1), ("GET", "a"))
+        left_ns = monotonic_ns()
         connections.leave()
         for _ in range(2):
             assert not busy.client.is_closed
             node.answer()
             await turns()
         assert replies_of(busy.client.got) == [b"OK", b"1"]
-        connections.sweep(monotonic_ns())
+        connections.sweep(left_ns)
         assert not idle.client.is_closed, "its client may just have sent something"
         connections.sweep(monotonic_ns() + 10**10)
         assert busy.client.is_closed

@@ -30,7 +30,8 @@ PARTS = st.sampled_from([b"", b"x", b".5", b" ", b"\xff"])
 NUMBERS = st.sampled_from(
     ["0", "1", "2", "-1", "-3", "5", "100", "x", "", "9223372036854775807", "-9223372036854775808"]
 )
-TIMES = st.sampled_from(["1000", "5000", "100000", "0", "-1", "x", "1.5"])
+TTLS = ("1000", "5000", "100000")
+TIMES = st.sampled_from([*TTLS, "0", "-1", "x", "1.5"])
 DATES = st.sampled_from(["1", "in a year", "0", "x"])
 TIMED = ("ttl", "pttl", "expiretime", "pexpiretime")
 """Their answers depend on the moment."""
@@ -148,7 +149,14 @@ def ports(node: LocalCluster) -> Iterator[tuple[int, int]]:
 
 def compare(ports: tuple[int, int], requests: list[Request], *, is_pipelined: bool) -> None:
     in_a_year = wall_ms() // 1_000 + 365 * 86_400
-    requests = [tuple(in_a_year if word == "in a year" else word for word in request) for request in requests]
+
+    def timeless(word: Any, place: int) -> Any:
+        """Keeps the answers independent of the clocks: no key expires during the test, and no two ttls are equal."""
+        if word in TTLS:
+            return 1_000 * int(word) + 100_003 * place
+        return in_a_year if word == "in a year" else word
+
+    requests = [tuple(timeless(word, place) for word in request) for place, request in enumerate(requests)]
     answers = []
     for port in ports:
         wire = Wire(port)

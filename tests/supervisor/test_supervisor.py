@@ -25,7 +25,7 @@ pytestmark = pytest.mark.system
 
 LONG_MS = 600_000
 """No test waits for this."""
-SILENCE_MS = 1_000
+SILENCE_MS = 4_000
 """A process that works beats every 20 ms, and on a busy machine too within this."""
 
 

@@ -69,7 +69,7 @@ def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None
         victim = follower_of(cluster)
         other = next(node for node in range(NODES) if node != victim)
         writer.nodes = [node for node in range(NODES) if node != victim]
-        before = cluster.status(victim)["consensus"]["membership"]
+        before = cluster.full_status(victim)["consensus"]["membership"]
         cluster.kill(victim)
         damage(cluster, victim, part)
         cluster.launch("restart", f"node{victim}", is_checked=False)
@@ -84,7 +84,7 @@ def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None
         assert any(path.read_bytes().startswith(b"\x5a" * 100) for path in (aside / part).iterdir())
     log_ids = [
         {row["id"]: row["incarnation"] for row in membership["members"]}
-        for membership in (before, cluster.status(victim)["consensus"]["membership"])
+        for membership in (before, cluster.full_status(victim)["consensus"]["membership"])
     ]
     assert log_ids[0][victim] != log_ids[1][victim], "the node has the identity of the log that it lost"
 

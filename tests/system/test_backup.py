@@ -39,7 +39,7 @@ def other() -> Iterator[LocalCluster]:
 
 
 def cluster_id_of(cluster: LocalCluster, node: int = 0) -> str:
-    found: str = cluster.status(node)["consensus"]["membership"]["cluster_id"]
+    found: str = cluster.full_status(node)["consensus"]["membership"]["cluster_id"]
     return found
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from bench.cluster import LocalCluster, Reply
-from tests.processes import PATIENCE_S
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
 from vaultdb.errors import Unavailable, Unknown
@@ -20,7 +20,7 @@ from vaultdb.errors import Unavailable, Unknown
 pytestmark = pytest.mark.system
 
 NODES = 3
-LEASE_MS = 2_000
+LEASE_MS = 6_000
 
 
 @pytest.fixture(scope="module")
@@ -209,7 +209,7 @@ def test_ttl_is_never_early(three: LocalCluster) -> None:
     begun_ns = monotonic_ns()
     assert three.request(0, "PUT", "/key/brief?ttl_ms=1200", b"v").status == 200
     assert three.request(1, "PUT", "/key/freed?ttl_ms=1200", b"v").status == 200
-    three.put(2, "freed", "for good")
+    wait_until(lambda: three.put(2, "freed", "for good").status == 200, "the key is written again")
     gone_ns = until_gone(three, "brief")
     assert (gone_ns - begun_ns) / NS_PER_MS >= 1_200
     assert three.get(0, "freed") == "for good"

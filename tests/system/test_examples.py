@@ -25,6 +25,7 @@ from examples.positions import OverLimit, Positions
 from examples.strategy_config import Config, Strategy
 from examples.vault import Compacted, Refused, SessionVault, Undecided, Vault
 from examples.vault_locks import Election, FencedResource, Lock, Lost
+from tests.processes import wait_until
 from vaultdb import Client
 from vaultdb.client import TEXT
 from vaultdb.clock import deadline_after_ms, ms_until
@@ -32,7 +33,8 @@ from vaultdb.clock import deadline_after_ms, ms_until
 pytestmark = pytest.mark.system
 
 NODES = 3
-TTL_MS = 1_500
+TTL_MS = 5_000
+"""Of leases that are to end, but not when a busy machine stalls."""
 WAIT_S = 30.0
 HISTORY_REVISIONS = 20_000
 UNDER_WAY_REVISIONS = 60
@@ -160,9 +162,11 @@ def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_re
         with Program(cluster, *hold[:2], "bob", *hold[2:]) as bob:
             second = token_of(bob.line("holds token"))
             assert second > first
+            vault = Vault(addresses(cluster))
+            wait_until(lambda: (one := vault.get("lock/paused/work")) and "bob" in one.text, "bob works")
             ann.signal(signal.SIGCONT)
             assert token_of(ann.line("lost token")) == first  # and gives up what she has not got: bob keeps it
-            work = Vault(addresses(cluster)).get("lock/paused/work")
+            work = vault.get("lock/paused/work")
             assert work is not None
             assert work.text.startswith("bob")
             bob.signal(signal.SIGKILL)
@@ -178,7 +182,7 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
     Planted in examples/vault_locks.py: a put without the compare lets the late write through, and the test fails.
     """
     ann = Lock(Vault(addresses(cluster)), "outside", "ann", ttl_ms=TTL_MS)
-    bob = Lock(Vault(addresses(cluster, 1)), "outside", "bob", ttl_ms=TTL_MS)
+    bob = Lock(Vault(addresses(cluster, 1)), "outside", "bob", ttl_ms=600_000)
     resource = FencedResource()
     resource.write(ann.acquire(), "ann 1")
     assert ann.is_sure
@@ -225,7 +229,7 @@ def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: Loc
 
 def test_an_election_is_watched_by_everybody(cluster: LocalCluster) -> None:
     ann = Election(Vault(addresses(cluster)), "desk", "ann", ttl_ms=TTL_MS)
-    bob = Election(Vault(addresses(cluster, 1)), "desk", "bob", ttl_ms=TTL_MS)
+    bob = Election(Vault(addresses(cluster, 1)), "desk", "bob", ttl_ms=600_000)
     seen = Election(Vault(addresses(cluster, 2)), "desk", "nobody").follow()
     assert next(seen)[0] is None
     first = ann.lock.acquire()

@@ -82,7 +82,7 @@ def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: Hosts) -> N
         assert shared.put(0, "key", f"{faults}").status == 200
         wait_until(partial(holds, shared, 2, f"{faults}"), "node2 to have what node0 wrote", LONG_MS)
         wait_until(partial(has_faults, shared, 0, faults), f"node0 to know of {faults} wrong addresses", LONG_MS)
-        ports = {row["id"]: row["peer_port"] for row in shared.status(2)["consensus"]["membership"]["members"]}
+        ports = {row["id"]: row["peer_port"] for row in shared.full_status(2)["consensus"]["membership"]["members"]}
         assert ports == {node: shared.ports(node)["peer"] for node in range(shared.nodes)}
 
 
@@ -126,7 +126,7 @@ def holds(cluster: Hosts, node: int, value: str) -> bool:
 
 
 def has_faults(cluster: Hosts, node: int, count: int) -> bool:
-    return len(cluster.status(node)["consensus"]["address_faults"]) == count
+    return len(cluster.full_status(node)["consensus"]["address_faults"]) == count
 
 
 def says(cluster: Hosts, node: int, words: str) -> bool:

@@ -105,7 +105,7 @@ def assert_it_does_not_vote(admin: Administrator, node: int) -> None:
     """`node` has lost what it promised: it says so, and with it alone the third node elects nobody."""
     cluster = admin.cluster
     wait_until(lambda: is_admitted(cluster, node) is False, f"node{node}'s insight")
-    assert cluster.status(node)["consensus"]["notice"], "the node does not say why"
+    assert cluster.full_status(node)["consensus"]["notice"], "the node does not say why"
     leader = admin.leader()
     (third,) = {*cluster.founders} - {leader, node}
     admin.writer.nodes = [third]

@@ -39,7 +39,7 @@ def cluster() -> Iterator[SeparateNodes]:
 
 
 def figures(cluster: SeparateNodes, node: int) -> dict[str, Any]:
-    found: dict[str, Any] = cluster.status(node)["consensus"]
+    found: dict[str, Any] = cluster.full_status(node)["consensus"]
     return found
 
 

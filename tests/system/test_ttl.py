@@ -44,7 +44,7 @@ def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
             for quarter in range(1, 4):
                 sleep_ms(max(0.0, TTL_MS * quarter / 4 - (monotonic_ns() - sent_ns) / NS_PER_MS))
                 leader = cluster.leader()
-                term = cluster.status(leader)["term"]
+                term = cluster.full_status(leader)["term"]
                 kill_now(cluster.pids(leader), "consensus")
                 # It is soon back, and may be elected again.
                 wait_until(partial(_leads_in_another_term, cluster, term), "a leader of another term")

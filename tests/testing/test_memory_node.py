@@ -154,14 +154,14 @@ from vaultdb.testing import MemoryNode
 gc.disable()
 with MemoryNode() as node, Client(node.address) as client:
     client.put("a", b"of a node that is garbage in the fork")
-with MemoryNode() as node, Client(node.address, timeout_s=1) as client:
+with MemoryNode() as node, Client(node.address) as client:
     client.put("a", b"1")
     if child := os.fork():
         print(os.waitpid(child, 0)[1], client.get("a"), flush=True)
     else:
         signal.alarm({PATIENCE_S:.0f})
         gc.collect()
-        for call in (lambda: client.get("a"), lambda: node.advance(1)):
+        for call in (lambda: client.using(timeout_s=1).get("a"), lambda: node.advance(1)):
             try:
                 call()
             except errors.Unavailable as error:
