@@ -165,21 +165,32 @@ def test_after_kill_9_the_replay_gives_the_same_state(node: StorageNode) -> None
         of_another_node(put(b"key%d" % (number % 50), bytes(number % 200)), commands.delete([b"key%d" % (number % 7)]))
         for number in range(20_000)
     ]
+
+    def apply(begin: int, end: int) -> int:
+        """Returns the flushed index."""
+        for first in range(begin, end, 500):
+            node.consensus.stream(first + 1, entries[first : min(first + 500, end)])
+        return node.consensus.expect_applied(end) if begin < end else end
+
+    def kill_and_replay(begin: int, end: int) -> int:
+        """Returns the index that has survived."""
+        flushed = apply(begin, end)
+        before = node.api.digest()
+        assert before[0] == end
+        node.kill()
+        applied, durable = node.start()
+        assert flushed <= applied == durable <= end
+        apply(applied, end)
+        assert node.api.digest() == before
+        return applied
+
     node.start()
-    for first in range(0, len(entries) - 500, 500):
-        node.consensus.stream(first + 1, entries[first : first + 500])
-    node.consensus.expect_applied(len(entries) - 500)
-    node.api.digest()
-    node.consensus.stream(len(entries) - 499, entries[-500:])
-    flushed = node.consensus.expect_applied(len(entries))
-    before = node.api.digest()
-    assert before[0] == len(entries)
-    node.kill()
-    applied, durable = node.start()
-    assert flushed <= applied == durable < len(entries), "the unflushed end is gone"
-    node.consensus.stream(applied + 1, entries[applied:])
-    node.consensus.expect_applied(len(entries))
-    assert node.api.digest() == before
+    kill_and_replay(0, 19_500)  # several memtables, of which the last may just have been flushed
+    assert node.child is not None
+    node.child.terminate()
+    node.child.communicate()
+    node.start()
+    assert kill_and_replay(19_500, 20_000) == 19_500, "the unflushed end is gone"
 
 
 def test_a_clean_stop_leaves_nothing_to_replay(node: StorageNode) -> None:
