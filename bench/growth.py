@@ -283,7 +283,7 @@ def measure(share: float) -> list[Growth]:
     """Measures everything at its usual size, and then everything at ten times that, since a large store is part of the
     test.
     """
-    with LocalCluster(1) as cluster:
+    with LocalCluster(1, settings={"api.cache_percent": "0"}) as cluster:  # the cache must fit into CAP_BYTES
         site = Site(cluster)
         usual, large = (
             [site.cost(kind.work, max(1, int(kind.usual * share)) * times) for kind in KINDS] for times in (1, TIMES)

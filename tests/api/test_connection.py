@@ -351,3 +351,18 @@ def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(reque
             return re.sub(b"date: .*", b"", conversation.client.got)
 
     assert asyncio.run(answers(are_known=True)) == asyncio.run(answers(are_known=False))
+
+
+def test_a_node_without_memory_does_not_blame_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: 400, "this is not HTTP/1.1", which no client tries at another node."""
+
+    def no_memory(*_: object) -> None:
+        raise MemoryError
+
+    async def story() -> None:
+        with Conversation(lambda _: OK) as conversation:
+            conversation.say(PUT)
+            assert conversation.client.got.startswith(b"HTTP/1.1 503 ")
+
+    monkeypatch.setattr("vaultdb.api.http.connection.HttpConnection.on_body", no_memory)
+    asyncio.run(story())

@@ -7,7 +7,7 @@ import re
 import httptools
 
 from vaultdb import limits
-from vaultdb.errors import BadRequest, HeadersTooLarge, NotImplementedYet, Rejected
+from vaultdb.errors import BadRequest, HeadersTooLarge, NotImplementedYet, Rejected, Unavailable
 
 METHODS = "DELETE, GET, HEAD, OPTIONS, POST, PUT"
 
@@ -90,6 +90,8 @@ def rejection(error: httptools.HttpParserError, data: bytes) -> Rejected:
     """
     if isinstance(error.__context__, Rejected):
         return error.__context__
+    if isinstance(error.__context__, MemoryError):
+        return Unavailable("this node has no memory left for the request")
     if isinstance(error, httptools.HttpParserInvalidURLError):
         return BadRequest(f"path and query must begin with / and be percent-encoded, é as %C3%A9: {error}")
     if isinstance(error, httptools.HttpParserInvalidMethodError) and (line := _REQUEST_LINE.match(data)):
