@@ -164,7 +164,7 @@ class Administrator:
 
     def transfer(self, node: int) -> None:
         """Transfers the leadership to the node. Raises Unavailable if the leader did not or could not hand over. A
-        node that stalls misses its turn, so it gets three.
+        node that stalls may miss its turn, so it gets three attempts.
         """
         for _ in range(3):
             reply = self.ask(self.present[0], "POST", "/cluster/leader", {"id": self.id_of(node)})

@@ -66,13 +66,14 @@ def test_caches_take_half_of_a_small_machine(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("memory_gib", "nodes", "settings", "expected_mib"),
     [
-        (100, 1, [], 2048),
-        (100, 4, [], 512),
+        (100, 1, [], 512),
+        (100, 8, [], 256),
         (8, 5, [], 64),
         (100, 1, ["api.cache_bytes=0"], 0),
         (100, 1, [f"api.cache_bytes={64 * MIB}"], 64),
         (100, 1, ["api.cache_percent=0"], 64),
-        (100, 1, ["api.cache_percent=1", f"api.cache_bytes={64 * MIB}"], 1024),
+        (100, 8, ["api.cache_percent=1", f"api.cache_bytes={64 * MIB}"], 128),
+        (100, 1, ["api.cache_percent=1", f"api.cache_bytes={GIB}"], 1024),
     ],
 )
 def test_the_cache_of_the_api_follows_the_machine_unless_its_size_is_set(

@@ -34,7 +34,7 @@ pytestmark = pytest.mark.system
 
 NODES = 3
 TTL_MS = 5_000
-"""Of leases that are to end, but not when a busy machine stalls."""
+"""For leases that should expire, but not just because a busy machine stalls."""
 WAIT_S = 30.0
 HISTORY_REVISIONS = 20_000
 UNDER_WAY_REVISIONS = 60

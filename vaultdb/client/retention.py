@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from vaultdb.client.calls import Calls
+from vaultdb.client.core import Tries
 from vaultdb.client.requests import Answer, Past, integer_of, key_of, seconds_of
 from vaultdb.client.steps import Steps
 from vaultdb.client.values import RetentionRule
@@ -31,13 +32,13 @@ def set_rule(calls: Calls[Any], prefix: str, age_s: float | None, count: int | N
 
 
 def remove_rule(calls: Calls[Any], prefix: str) -> Steps[None]:
-    """If the answer to one try is lost, the next one finds no rule. That is no error if there was one before."""
-    request = Past(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE")
-    existed = prefix in [rule.prefix for rule in (yield from rules(calls))]
+    """If the answer to one attempt is lost, the next one finds no rule. That is not an error if the rule existed."""
+    removal, tries = Past(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"), Tries(calls.core, calls.timeout_s)
+    before: Any = (yield from calls.core.located(Past(_ROUTE, {}), tries))[0].told
     try:
-        yield from calls.read(request)
+        yield from calls.core.located(removal, tries)
     except NotFound:
-        if not existed:
+        if all(rule["prefix"] != prefix for rule in before["rules"]):
             raise
 
 

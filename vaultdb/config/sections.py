@@ -182,10 +182,12 @@ class ApiSettings:
     """Headers, and then the body, must have arrived within this."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """Of values that this process answers without asking storage; 0: it always asks."""
+    """Of values that this process answers without asking storage; 0: it always asks. If you do not set it, this is
+    the minimum, and `cache_percent` applies.
+    """
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
-    """The caches of the nodes that are started together grow to this share of the machine's memory, if that is more
-    than `cache_bytes`. A configuration that sets only `cache_bytes` gets exactly that size.
+    """The caches of the nodes that are started together share this much of the machine's memory, or of their cgroup's
+    limit. That gives each at most 512 MiB. A configuration that sets only `cache_bytes` gets exactly that size.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
     """HTTP requests that take at least as long are logged, with the time of each stage; 0: none is."""

@@ -11,12 +11,14 @@ from vaultdb import limits
 from vaultdb.config import Config
 
 _CGROUPS = "sys/fs/cgroup"
+_SHARE_BYTES_MAX = 512 * limits.MIB
+"""Even with few keys, the tables that find them take an eighth of a cache's size."""
 
 
 def grown(config: Config, nodes: int, root: Path = Path("/")) -> Config:
     """`config` with the size that `api.cache_percent` gives to the api's cache of each of `nodes` nodes."""
     api = config.api
-    share_bytes = (limit_bytes(root) or 0) * api.cache_percent // 100 // nodes
+    share_bytes = min((limit_bytes(root) or 0) * api.cache_percent // 100 // nodes, _SHARE_BYTES_MAX)
     return replace(config, api=replace(api, cache_bytes=max(api.cache_bytes, share_bytes), cache_percent=0))
 
 
