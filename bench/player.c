@@ -65,10 +65,10 @@ static uint64_t now_ns(void) {
   return now.tv_sec * 1000000000ull + now.tv_nsec;
 }
 
-// Durations are kept with six binary digits, which is exact to 1.6 %.
+// Durations are kept with seven binary digits, which is exact to 1.6 %.
 static unsigned step_of(uint64_t ns) {
   if (ns < 64) return ns;
-  int digits = 58 - __builtin_clzll(ns);
+  int digits = 57 - __builtin_clzll(ns);
   return (digits << 6) + (ns >> digits);
 }
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 import socketserver
+import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from bench.cluster import ROOT
 from bench.player import Request, RequestTape, compile_player
 
 pytestmark = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
@@ -125,3 +127,14 @@ def test_a_wrong_value_is_a_fault(program: Path, server: Server, protocol: str, 
 def test_a_server_that_hangs_up_is_no_figure(program: Path, server: Server) -> None:
     with pytest.raises(OSError, match="closed the connection"):
         tape(program, "redis", "unheard of").play([server.server_address[1]])
+
+
+def test_durations_are_exact_to_two_percent(tmp_path: Path) -> None:
+    """Planted bug: they are stored with one binary digit fewer than they are read with, and come out too long."""
+    durations_ns = [int(1.07**power) for power in range(400)]
+    shown = "".join(f'printf("%.9f ", step_ms(step_of({ns}ull)));' for ns in durations_ns)
+    source = tmp_path / "durations.c"
+    source.write_text(f'#define main play\n#include "player.c"\n#undef main\nint main(void) {{ {shown} }}\n')
+    subprocess.run(["cc", "-I", ROOT / "bench", "-o", tmp_path / "durations", source], check=True)
+    found_ms = map(float, subprocess.check_output(tmp_path / "durations").split())
+    assert [ms * 1e6 for ms in found_ms] == pytest.approx(durations_ns, rel=0.016)
