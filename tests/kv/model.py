@@ -52,8 +52,8 @@ class State:
     data: dict[bytes, Item] = field(default_factory=dict)
     leases: dict[int, Lease] = field(default_factory=dict)
     sessions: dict[bytes, Session] = field(default_factory=dict)
-    touched: dict[bytes, None] = field(default_factory=dict)
-    """Keys that this command has written or removed."""
+    touched: dict[bytes, bool] = field(default_factory=dict)
+    """Keys that this command has written or removed (True) or only renewed (False), in the order of their first use."""
 
 
 def _weight(kept: tuple[int, bytes, list[Any]]) -> int:
@@ -171,7 +171,7 @@ class Model:
         except Fails as failed:
             self.state = before
             return [FAILED, self.revision, 0, failed.args[0]]
-        touched = list(self.state.touched)
+        touched = [key for key, is_written in self.state.touched.items() if is_written]
         self._record(touched, 3 if command[0] == c.LEASE_REVOKE else 0)
         return [DONE, self.revision, len(touched), body]
 
@@ -242,6 +242,7 @@ class Model:
             if item is not None:
                 (ttl,) = operands
                 state.data[key] = Item(item.value, item.revision, self.clock + ttl if ttl else 0)
+                state.touched.setdefault(key, False)
             return int(item is not None)
         if kind == c.DELETE:
             if item is None:
@@ -266,9 +267,9 @@ class Model:
                 raise Fails("out_of_range")
             old = item or Item(b"", 0)
             state.data[key] = Item(str(total).encode(), revision, old.deadline, old.lease)
-            state.touched[key] = None
+            state.touched[key] = True
             return total
-        state.touched[key] = None
+        state.touched[key] = True
         return 1 if kind == c.DELETE else None
 
     def _holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:

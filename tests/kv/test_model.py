@@ -325,3 +325,12 @@ def test_they_agree_with_the_newest_commands(examples: int) -> None:
 def test_replicas_agree_while_expiry_is_behind(monkeypatch: pytest.MonkeyPatch, examples: int) -> None:
     monkeypatch.setattr(limits, "EXPIRIES_PER_ENTRY", 2)
     _run(SlowExpiry, examples)
+
+
+def test_a_key_that_is_renewed_and_then_written_has_the_place_of_its_renewal() -> None:
+    """In the event of its transaction. Random commands seldom get there."""
+    replicas = WithNewestCommands()
+    replicas.start()
+    renew_and_write = [[c.EXPIRE, b"n", 1], [c.PUT, b"a", b""], [c.PUT, b"n", b""]]
+    replicas.entry(0, [([c.PUT, [b"n", b"1"]], None), ([c.TXN, [], renew_and_write, []], None)])
+    assert replicas.eager.store.events[-1][2] == [b"n", b"", b"a", b""]
