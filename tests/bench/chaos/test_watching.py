@@ -36,7 +36,6 @@ def test_values_that_are_no_text_are_told_alike() -> None:
         for name in VAULTDB:
             key = f"binary/{name}"
             watching = loop.create_task(told(name, address, 3 * (len(found) + 1)))
-            loop.run_until_complete(asyncio.sleep(0.2))
             for method, body in (("PUT", b"\xff\x00"), ("PUT", b"text"), ("DELETE", None)):
                 assert node.request(0, method, f"/key/{key}", body).status == 200
             frames = [frame for one in loop.run_until_complete(watching) for frame in one.frames]
