@@ -36,7 +36,7 @@ class Versions(NamedTuple):
 FIRST = Versions(peers=3, log=2, database=2, commands=2)
 """The versions of a program that names none, and of a cluster that uses nothing newer."""
 OLDEST = FIRST
-NEWEST = FIRST._replace(peers=4, commands=4)
+NEWEST = FIRST._replace(peers=4, commands=5)
 
 PEERS_WITH_KEYS = 4
 """From this version of `peers` on the roster has the members' public keys, and nodes tell each other theirs."""
@@ -50,6 +50,9 @@ change.
 
 COMMANDS_WITH_RETENTION = 4
 """From this version of `commands` on storage keeps what the rules of retention name, and purges keys."""
+
+COMMANDS_WITH_NUMBERS = 5
+"""From this version of `commands` on, transactions can compare values as decimal numbers."""
 
 
 def named(versions: Versions) -> dict[str, int]:
