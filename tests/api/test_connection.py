@@ -14,6 +14,7 @@ import pytest
 from tests.api.conversation import Client, Conversation, turns
 from tests.api.keys import StoreKeys
 from vaultdb import limits
+from vaultdb.api.http.connection import PIECE_BYTES, PIPELINED_MAX
 from vaultdb.api.http.connections import HttpConnections
 from vaultdb.api.http.handler import Handler
 from vaultdb.api.http.request import Request
@@ -216,6 +217,56 @@ def test_a_client_that_sends_ahead_is_read_no_further() -> None:
             assert conversation.client.is_read
             asked.answer()
             assert conversation.client.statuses == [200, 200]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("replies", ["by returning", "within the call", "later"])
+def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
+    """Each batch has its own turn of the event loop, and the socket is not read before the last one."""
+    bodies = [b"%04d" % number for number in range(2_000)]
+    handled: list[bytes] = []
+
+    def handle(request: Request) -> Response | None:
+        if not request.is_whole:
+            request.connection.receive(request, BatchPlan(None))
+            return None
+        handled.append(request.body)
+        if replies == "within the call":
+            request.connection.reply(request, OK)
+        elif replies == "later":
+            asyncio.get_running_loop().call_soon(request.connection.reply, request, OK)
+        return OK if replies == "by returning" else None
+
+    async def story() -> None:
+        batch_max = PIPELINED_MAX + PIECE_BYTES // len(PUT)
+        with Conversation(handle) as conversation:
+            conversation.say(b"".join(PUT.replace(b"1\r\n\r\nv", b"4\r\n\r\n" + body) for body in bodies))
+            assert len(handled) <= batch_max
+            for _ in range(2 * len(bodies)):
+                assert len(conversation.connection._requests) <= batch_max
+                assert not conversation.client.is_read or len(handled) >= len(bodies) - 1
+                await asyncio.sleep(0)
+            assert handled == bodies
+            assert conversation.client.statuses == [200] * len(bodies)
+            assert (conversation.client.is_read, conversation.client.is_closed) == (True, False)
+
+    asyncio.run(story())
+
+
+def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
+    async def story() -> None:
+        handled: list[Request] = []
+
+        def handle(request: Request) -> Response:
+            handled.append(request)
+            return OK
+
+        with Conversation(handle) as conversation:
+            conversation.say(GET * 500 + GET.replace(b"Host", b"Connection: close\r\nHost") + PUT * 500)
+            await turns()
+            assert conversation.client.statuses == [200] * len(handled) == [200] * 501
+            assert conversation.client.is_closed
 
     asyncio.run(story())
 

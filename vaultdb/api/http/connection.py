@@ -3,6 +3,9 @@
 There is no timer per request: a connection has at most one deadline, and a sweep over all connections runs several
 times a second. A connection that is refused while its client still sends is closed late, its input discarded, so that
 no reset overtakes the refusal.
+
+A client may pipeline any number of requests. They are parsed in batches, one per turn of the event loop, and the socket
+is not read until the parser has caught up, so the rest waits in the client.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from vaultdb.api.requests.checks import BodyLimit
 from vaultdb.api.requests.responses import HeaderList
 from vaultdb.certificates import shown_name
 from vaultdb.clock import NS_PER_MS, monotonic_ns
-from vaultdb.errors import BadRequest, BodyTimeout, Busy, Rejected, TooLarge, Unavailable
+from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 
 if TYPE_CHECKING:
     from vaultdb.api.http.connections import HttpConnections
@@ -34,7 +37,9 @@ LINGER_BYTES_MAX = 16 * limits.MIB
 MESSAGE_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
 """The size limit of a request on the wire: headers, and the body with its chunked framing."""
 PIPELINED_MAX = 128
-"""The number of requests that may wait for their turn on one connection."""
+"""Parsing pauses when this many requests of a connection are waiting for their turn."""
+PIECE_BYTES = 4 * limits.KIB
+"""The parser cannot be interrupted, so it gets this much at a time."""
 REFUSED_CONNECTIONS_MAX = 64
 """The number of connections over the maximum that still get an answer. Any more are cut off."""
 _NEVER = 1 << 63
@@ -50,6 +55,10 @@ class HttpConnection(asyncio.Protocol):
         self._parser: Any = httptools.HttpRequestParser(self)
         self._requests: deque[Request] = deque()
         """Requests without an answer, in their order. The last one may still be arriving."""
+        self._unparsed = b""
+        """The bytes that were received after PIPELINED_MAX was reached."""
+        self._next_batch: asyncio.Handle | None = None
+        self._is_proceeding = False
         self.deadline_ns = _NEVER
         self._in_head = False
         self._in_message = False
@@ -104,27 +113,17 @@ class HttpConnection(asyncio.Protocol):
             if self._discarded_bytes > LINGER_BYTES_MAX:
                 self.transport.abort()
             return
+        if self._unparsed:  # TLS may deliver what it has decrypted although reading is paused
+            self._unparsed += data
+            return
         is_alone = not (self._requests or self._in_message or self._room or self._badge or self._shared.is_leaving)
         if is_alone and (known := self._shared.known_requests.find(data)) is not None:
             self._repeat(*known)
             return
-        self._message_bytes += len(data)
-        try:
-            self._parse(data)
-            if self._in_message:
-                self._check_arriving()
-            elif is_alone and len(self._requests) == 1 and self._requests[0].keep_alive:
-                self._requests[0].data = data
-        except Rejected as error:
-            self._refuse(error)
-        except httptools.HttpParserError as error:
-            is_first = self._message_bytes == len(data)
-            if is_first and data.startswith(b"*") and not self._requests:
-                self._shared.counters.refused += 1
-                self.transport.write(_TO_REDIS)
-                self._discard_rest()
-            else:
-                self._refuse(http_head.rejection(error, data if is_first else b""))
+        self._parse_batch(data)
+        is_single = is_alone and len(self._requests) == 1 and not (self._in_message or self._is_over)
+        if is_single and self._requests[0].keep_alive:
+            self._requests[0].data = data
         self._proceed()
 
     def eof_received(self) -> bool:
@@ -158,7 +157,7 @@ class HttpConnection(asyncio.Protocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if self._in_head:  # nobody asks for trailers
-            self._fields.append((name.lower(), value))
+            self._fields.append((name.lower(), value.strip(b" \t")))  # RFC 9110, 5.5
 
     def on_headers_complete(self) -> None:
         """Raises Rejected, which the parser wraps in an error of its own."""
@@ -168,8 +167,6 @@ class HttpConnection(asyncio.Protocol):
             return  # it is parsed again, see `_parse`
         if self._message_bytes > limits.HTTP_HEADER_BYTES_MAX:
             http_head.check_bytes(len(self._target) + sum(len(name) + len(value) + 4 for name, value in fields))
-        if len(self._requests) >= PIPELINED_MAX:
-            raise BadRequest(f"more than {PIPELINED_MAX} requests were sent ahead of their answers")
         if not self._target.startswith(b"/") or b"#" in self._target:
             self._target = http_head.origin_form(self._target, fields)
         http_head.check(method, version, fields)
@@ -265,6 +262,35 @@ class HttpConnection(asyncio.Protocol):
 
     # The way of a request.
 
+    def _parse_batch(self, data: bytes) -> None:
+        """Parse until PIPELINED_MAX requests are waiting, and keep the rest. A faulty request ends the connection."""
+        parsed_bytes = 0
+        try:
+            while parsed_bytes < len(data) and len(self._requests) < PIPELINED_MAX:
+                piece = data[parsed_bytes : parsed_bytes + PIECE_BYTES]
+                parsed_bytes += len(piece)
+                self._message_bytes += len(piece)
+                self._parse(piece)
+            self._unparsed = data[parsed_bytes:]
+            if self._in_message:
+                self._check_arriving()
+        except Rejected as error:
+            self._refuse(error)
+        except httptools.HttpParserError as error:
+            is_first = self._message_bytes == parsed_bytes
+            if is_first and data.startswith(b"*") and not self._requests:
+                self._shared.counters.refused += 1
+                self.transport.write(_TO_REDIS)
+                self._discard_rest()
+            else:
+                self._refuse(http_head.rejection(error, data if is_first else b""))
+
+    def _parse_next_batch(self) -> None:
+        self._next_batch = None
+        if self._unparsed:
+            self._parse_batch(self._unparsed)
+            self._proceed()
+
     def _parse(self, data: bytes) -> None:
         """Raises HttpParserError. An offer to upgrade to another protocol is ignored (RFC 9110, 7.8). The parser stops
         after a head with such an offer, as if that protocol began there, so it is given the head again without the
@@ -310,6 +336,9 @@ class HttpConnection(asyncio.Protocol):
 
     def _proceed(self) -> None:
         """Have the request handled whose turn it is, and go on as long as answers come at once."""
+        if self._is_proceeding:
+            return  # the handler has replied from within the loop below, and recursion would overflow the stack
+        self._is_proceeding = True
         while self._requests and self._room is None:
             request = self._requests[0]
             if request.is_begun and (request.bounds is None or not request.is_whole):
@@ -318,6 +347,7 @@ class HttpConnection(asyncio.Protocol):
             answer = self._shared.handle(request)
             if answer is not None:
                 self._answer(request, answer)
+        self._is_proceeding = False
         if self._requests or not self._is_over:
             self._wait()
 
@@ -325,6 +355,10 @@ class HttpConnection(asyncio.Protocol):
         """Set the deadline for what comes next, and read only as far ahead as is useful."""
         first = self._requests[0] if self._requests else None
         is_ahead = first is not None and (len(self._requests) > 1 or not (first.is_whole or first.bounds is not None))
+        if self._unparsed:
+            if not is_ahead and self._next_batch is None:
+                self._next_batch = asyncio.get_running_loop().call_soon(self._parse_next_batch)
+            is_ahead = True
         if is_ahead == self._is_reading:
             self._is_reading = not is_ahead
             (self.transport.pause_reading if is_ahead else self.transport.resume_reading)()
@@ -388,7 +422,8 @@ class HttpConnection(asyncio.Protocol):
         return self._requests[-1].id if self._requests else b""
 
     def _drop_arriving(self) -> bool:
-        """Forget the request whose body is arriving. Returns whether the handler had it."""
+        """Forget the request whose body is arriving, and the bytes after it. Returns whether the handler had it."""
+        self._unparsed = b""
         self._forget_body()
         return bool(self._requests) and not self._requests[-1].is_whole and self._requests.pop().is_begun
 
