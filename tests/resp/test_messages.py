@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
+from typing import cast
 
 import pytest
 
+from bench.cluster import LocalCluster
 from tests.resp.node import FakeNode, connections_of
 from tests.resp.test_conversation import Client, scenario, turns
-from tests.resp.wire import Request, replies_of
+from tests.resp.wire import Request, Wire, replies_of
+from vaultdb.api.access.door import Door
+from vaultdb.api.access.guard import Visitor
+from vaultdb.api.access.rights import Rights
+from vaultdb.api.resp.login import Login
+from vaultdb.api.resp.session import DATABASES
+from vaultdb.errors import Forbidden
 
 
 async def subscribed(client: Client, *request: str) -> None:
@@ -154,6 +163,51 @@ def test_notifications_of_keys() -> None:
             client.protocol.connection_lost(None)
 
     scenario(run)
+
+
+@pytest.mark.parametrize("database", range(len(DATABASES)))
+def test_notifications_arrive_in_every_database(database: int) -> None:
+    """A pattern that matches the channels of all databases gets each notification once."""
+
+    async def run() -> None:
+        connections = connections_of(FakeNode())
+        named, everything, writer = (Client(None, connections) for _ in range(3))
+        space, event = b"__keyspace@%d__:a" % database, b"__keyevent@%d__:set" % database
+        await subscribed(named, "SUBSCRIBE", space.decode(), event.decode())
+        await everything.ask(("SELECT", database))
+        await subscribed(everything, "PSUBSCRIBE", "__key*")
+        await writer.ask(("SET", "a", 1))
+        await turns()
+        for listener in (named, everything):
+            assert [reply[-2:] for reply in replies_of(listener.client.got)] == [[space, b"set"], [event, b"a"]]
+            listener.protocol.connection_lost(None)
+
+    scenario(run)
+
+
+@pytest.mark.parametrize("database", range(len(DATABASES)))
+def test_notifications_need_the_right_to_read_their_keys(database: int) -> None:
+    login = Login(cast(Door, None), "")
+    login.visitor = cast(Visitor, SimpleNamespace(rights=Rights(read=(b"own:",))))
+    assert login.check_channel(b"__keyspace@%d__:own:*" % database, is_pattern=True)
+    for pattern in (b"__keyspace@%d__:*", b"__keyspace@%d__:other", b"__keyevent@%d__:own:"):
+        with pytest.raises(Forbidden):
+            login.check_channel(pattern % database, is_pattern=True)
+
+
+@pytest.mark.system
+def test_messages_of_a_transaction_or_script_keep_their_order(node: LocalCluster) -> None:
+    """This needs a real node, whose history sorts the keys of a revision for watches."""
+    listener, writer = Wire(node.ports(0)["native"]), Wire(node.ports(0)["native"])
+    sent = [[channel, b"%d" % number] for number, channel in enumerate([b"order:z", b"order:a"] * 12)]
+    listener.ask("PSUBSCRIBE", "order:*")
+    writer.ask_all([("MULTI",), *[("PUBLISH", *message) for message in sent], ("EXEC",)])
+    assert [listener.receive()[2:] for _ in sent] == sent
+    script = "for i = 1, #ARGV, 2 do redis.call('publish', ARGV[i], ARGV[i + 1]) end"
+    writer.ask("EVAL", script, 0, *[part for message in sent for part in message])
+    assert [listener.receive()[2:] for _ in sent] == sent
+    listener.close()
+    writer.close()
 
 
 def test_who_has_missed_something_is_hung_up_on() -> None:

@@ -12,8 +12,10 @@ from vaultdb.api.resp.replies import Refusal
 from vaultdb.errors import Unauthorized
 
 OF_KEYS = b"__key"
-"""So begin the channels of notifications: __keyspace@0__:KEY and __keyevent@0__:EVENT."""
-KEYSPACE = b"__keyspace@0__:"
+"""The prefix of the channels of keyspace notifications."""
+KEYSPACE = (b"__keyspace@0__:", b"__keyspace@1__:", b"__keyspace@2__:")
+KEYEVENT = (b"__keyevent@0__:", b"__keyevent@1__:", b"__keyevent@2__:")
+"""The prefixes of these channels in each database. A key follows the first, and an event the second."""
 _DEFAULT = b"default"
 WRONG = "WRONGPASS invalid username-password pair or user is disabled."
 
@@ -57,7 +59,7 @@ class Login:
         """
         heard = Pattern(name).prefix if is_pattern else name
         if heard.startswith(OF_KEYS):
-            heard = heard[len(KEYSPACE) :] if heard.startswith(KEYSPACE) else b""
+            heard = heard.partition(b":")[2] if heard.startswith(KEYSPACE) else b""
         assert self.visitor is not None, "nobody else comes so far"
         self.visitor.rights.check_read(heard)
         return self.visitor

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from vaultdb.api.access.guard import Visitor
 from vaultdb.api.access.rights import MESSAGE, channel_of
 from vaultdb.api.node.telling import vital_task
-from vaultdb.api.resp.login import KEYSPACE, OF_KEYS, Login
+from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, OF_KEYS, Login
 from vaultdb.api.resp.patterns import Pattern
 from vaultdb.api.watches.history import Changes
 from vaultdb.api.watches.sse import Event
@@ -36,6 +36,8 @@ class Subscriber:
         """`push` sends one message. `cut`: it has missed something."""
         self.channels: dict[bytes, int] = {}
         self.patterns: dict[bytes, tuple[Pattern, int]] = {}
+        self._database = 0
+        """The one that was selected at the latest subscription."""
         self.is_over = False
         self.login: Login | None = None
         """None: this node takes requests without tokens."""
@@ -49,12 +51,13 @@ class Subscriber:
     def count(self) -> int:
         return len(self.channels) + len(self.patterns)
 
-    async def subscribe(self, names: list[bytes], *, are_patterns: bool) -> None:
+    async def subscribe(self, names: list[bytes], database: int, *, are_patterns: bool) -> None:
         """Everything published from now on is pushed. Raises Rejected."""
         if self.login is not None:
             for name in names:
                 self._visitors.add(self.login.check_channel(name, is_pattern=are_patterns))
         revision = await self.messages.join(self)
+        self._database = database
         for name in names:
             if are_patterns:
                 self.patterns.setdefault(name, (Pattern(name), revision))
@@ -98,6 +101,16 @@ class Subscriber:
             if is_meant and pattern.matches(channel):
                 found.append(_Wanted(self, begin, [b"pmessage", name, channel]))
         return found
+
+    def wants_notification(self, prefixes: Sequence[bytes], name: bytes) -> list[_Wanted]:
+        """Like `wants`, for a notification that has a channel in each database. All databases have the same keys, so a
+        pattern that matches several of the channels gets it once, preferably on that of the selected database.
+        """
+        found: dict[tuple[bytes, ...], _Wanted] = {}
+        for prefix in dict.fromkeys([prefixes[self._database], *prefixes]):
+            for wanted in self.wants(prefix + name):
+                found.setdefault(tuple(wanted.before[:2]), wanted)
+        return list(found.values())
 
 
 class _Wanted(NamedTuple):
@@ -216,8 +229,8 @@ class Messages:
         names = [_DELETED if value is None else _SET, *([_EXPIRED] if has_expired else [])]
         for subscriber in self._of_keys:
             for name in names:
-                _push(subscriber.wants(KEYSPACE + key), revision, name)
-                _push(subscriber.wants(b"__keyevent@0__:" + name), revision, key)
+                _push(subscriber.wants_notification(KEYSPACE, key), revision, name)
+                _push(subscriber.wants_notification(KEYEVENT, name), revision, key)
 
 
 def _push(wanted: list[_Wanted], revision: int, message: bytes) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
-from vaultdb.api.access.rights import MESSAGE, channel_of, message_key
+from vaultdb.api.access.rights import message_key
 from vaultdb.api.requests.results import Values, Versioned, WriteResult
 from vaultdb.api.resp.arguments import integer
 from vaultdb.api.resp.plans import Look, Plan
@@ -58,6 +58,8 @@ class View:
         self._changes: dict[bytes, Item | None] = {}
         self._renewed: set[bytes] = set()
         """Those of them whose value is as it was, and was not written."""
+        self._published: dict[bytes, int] = {}
+        """The number of messages on each channel."""
 
     def get(self, key: bytes) -> Item | None:
         if key in self._changes:
@@ -129,8 +131,9 @@ class View:
 
     def publish(self, channel: bytes, message: bytes) -> int:
         """Send a message with the changes. Returns the number of subscribers at this node. Raises as `put`."""
-        number = sum(key.startswith(MESSAGE) and channel_of(key) == channel for key in self._changes)
+        number = self._published.get(channel, 0)
         self.put(message_key(channel, number), Item(message))
+        self._published[channel] = number + 1
         return self.count_subscribers(channel)
 
     def transaction(self) -> commands.Command | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -46,14 +47,16 @@ class History:
         self._open: set[Inquiry[Changes | None]] = set()
         self._stopped = False
 
-    async def ask(self, from_revision: int) -> Changes | None:
+    async def ask(self, from_revision: int, *, sort_keys: bool = False) -> Changes | None:
         """The events from `from_revision` on. There are none if nothing happened for a while, or if they are not kept
-        any more, in which case `oldest` is above `from_revision`. None if storage did not answer.
+        any more, in which case `oldest` is above `from_revision`. None if storage did not answer. The keys of an event
+        are in the order in which they were written, or sorted, so that the part that matches a range is a slice.
         """
         if self._stopped:
             return None
         fields = (from_revision, PAGE_BYTES, deadline_after_ms(WAIT_MS))
-        question = Inquiry(deadline_after_ms(WAIT_MS + _SPARE_MS), ipc.HISTORY, fields, _changes_of, lambda _: None)
+        parse = partial(_changes_of, sort_keys)
+        question = Inquiry(deadline_after_ms(WAIT_MS + _SPARE_MS), ipc.HISTORY, fields, parse, lambda _: None)
         self._open.add(question)
         try:
             self._storage.submit(question)
@@ -65,13 +68,13 @@ class History:
             self._open.discard(question)
 
     async def page(self, from_revision: int) -> Changes | None:
-        """Like `ask`, for revisions of the past."""
+        """Like `ask` with sorted keys, for revisions of the past."""
         async with self._room:
             for page in self._pages:
                 first, last = page.events[0][0], page.events[-1][0]
                 if first <= from_revision <= last:
                     return page._replace(events=page.events[from_revision - first :])
-            changes = await self.ask(from_revision)
+            changes = await self.ask(from_revision, sort_keys=True)
             if changes is not None and changes.events:
                 self._pages.append(changes)
             return changes
@@ -87,19 +90,17 @@ class History:
         self._pages.clear()
 
 
-def _changes_of(revision: int, oldest: int, events: list[Sequence[Any]]) -> Changes | None:
+def _changes_of(sort_keys: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> Changes | None:
     purges = any(limits.PURGE_KEY in event[2] for event in events)
-    return Changes(revision, oldest, [_in_order(event) for event in events], purges)
+    return Changes(revision, oldest, [_for_clients(event, sort_keys) for event in events], purges)
 
 
-def _in_order(event: Sequence[Any]) -> Event:
-    """The event with its keys in order, so that the part that matches a range is a slice. Keys that the cluster keeps
-    for itself are left out.
-    """
+def _for_clients(event: Sequence[Any], sort_keys: bool) -> Event:
+    """The event without the keys that the cluster keeps for itself."""
     revision, clock_ms, flat, by = event if len(event) == 4 else (*event, None)
     if len(flat) == 2:
         return revision, clock_ms, flat if len(flat[0]) <= limits.KEY_BYTES_MAX else [], by
-    pairs = sorted(zip(flat[::2], flat[1::2], strict=True), key=itemgetter(0))
-    while pairs and len(pairs[-1][0] or b"") > limits.KEY_BYTES_MAX:
-        pairs.pop()
+    pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if len(pair[0]) <= limits.KEY_BYTES_MAX]
+    if sort_keys:
+        pairs.sort(key=itemgetter(0))
     return revision, clock_ms, [part for pair in pairs for part in pair], by

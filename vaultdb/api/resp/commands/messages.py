@@ -38,7 +38,7 @@ def _subscribe(name: str, *, are_patterns: bool) -> Ask:
             raise Refusal(f"ERR at most {_CHANNELS_MAX} channels and patterns")
         count = subscriber.count
         known = {*subscriber.patterns} if are_patterns else {*subscriber.channels}
-        await subscriber.subscribe(arguments, are_patterns=are_patterns)
+        await subscriber.subscribe(arguments, session.database, are_patterns=are_patterns)
         replies = []
         for channel in arguments:
             count += channel not in known
