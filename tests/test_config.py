@@ -468,3 +468,34 @@ def test_only_the_file_says_who_is_told(tmp_path: Path) -> None:
         "VAULTDB_MONITOR__HEARTBEAT__URL: receivers of alerts are set in the file only",
         "--set monitor.mail.to: receivers of alerts are set in the file only",
     ]
+
+
+LINKED = '[security]\ncert_file = "keys/{name}.crt"\nkey_file = "keys/{name}.key"\n' + NODE
+
+
+@pytest.mark.parametrize("given", ["mount/test.toml", "mount/..data/test.toml", "link.toml"])
+def test_paths_are_relative_to_the_mount_point_of_a_config_map(tmp_path: Path, given: str) -> None:
+    mount = tmp_path / "mount"
+    (mount / "..2026_01").mkdir(parents=True)
+    (mount / "..2026_01/test.toml").write_text(LINKED)
+    (mount / "..data").symlink_to("..2026_01")
+    (mount / "test.toml").symlink_to("..data/test.toml")
+    (tmp_path / "link.toml").symlink_to("mount/test.toml")
+    loaded = config.load(tmp_path / given, environment={})
+    assert (loaded.data_dir, loaded.security.cert_file) == (f"{mount}/data", f"{mount}/keys/{{name}}.crt")
+
+
+@pytest.mark.parametrize(
+    ("with_keys", "used"), [([], "real"), (["real"], "real"), (["real", "linked"], "real"), (["linked"], "linked")]
+)
+def test_files_next_to_the_target_of_a_link_come_first(tmp_path: Path, with_keys: list[str], used: str) -> None:
+    """Released versions looked only there. The data is always there."""
+    for place in ("real", "linked"):
+        (tmp_path / place / "keys").mkdir(parents=True)
+    for place in with_keys:
+        (tmp_path / place / "keys/node0.crt").touch()
+    (tmp_path / "real/test.toml").write_text(LINKED)
+    (tmp_path / "linked/test.toml").symlink_to("../real/test.toml")
+    loaded = config.load(tmp_path / "linked/test.toml", environment={})
+    assert loaded.data_dir == f"{tmp_path}/real/data"
+    assert loaded.security.cert_file == f"{tmp_path}/{used}/keys/{{name}}.crt"

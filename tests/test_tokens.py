@@ -51,6 +51,18 @@ def test_what_is_wrong_with_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "secret" not in f"{refused.value}{unusable.value}"
 
 
+@pytest.mark.parametrize(("mode", "is_accepted"), [(0o400, True), (0o440, True), (0o444, False), (0o460, False)])
+def test_the_group_may_read_a_mounted_secret(tmp_path: Path, mode: int, is_accepted: bool) -> None:
+    path = tmp_path / "token"
+    path.write_text("vault_secret")
+    path.chmod(mode)
+    if is_accepted:
+        assert tokens.find(str(path)) == "vault_secret"
+    else:
+        with pytest.raises(ConfigInvalid, match="mode 0440"):
+            tokens.find(str(path))
+
+
 def test_nothing_is_written_over_and_nothing_left_half(tmp_path: Path) -> None:
     path = tmp_path / "token"
     digest = tokens.root_of(path)

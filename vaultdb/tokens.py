@@ -122,9 +122,19 @@ def headers(token: str) -> dict[str, str]:
 def secret_in(path: Path, kind: str) -> str:
     """The secret in a file that nobody else reads, without the end of its line. Raises ConfigInvalid, OSError."""
     with path.open("rb") as file:
-        if os.fstat(file.fileno()).st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-            raise ConfigInvalid(str(path), [f"others may read this {kind}; `chmod 600 {path}` ends that"])
+        if not _is_private(os.fstat(file.fileno())):
+            cure = f"run `chmod 600 {path}`, or mount it with mode 0440"
+            raise ConfigInvalid(str(path), [f"others may read this {kind}; {cure}"])
         return file.read(1024).decode(errors="replace").strip()
+
+
+def _is_private(file: os.stat_result) -> bool:
+    """The group may read a file that is read-only, or that root provides for this user. Kubernetes and systemd hand
+    secrets to a service in this way.
+    """
+    is_provided = not file.st_mode & stat.S_IWUSR or file.st_uid == 0 != os.geteuid()
+    allowed = stat.S_IRGRP if is_provided else 0
+    return not file.st_mode & (stat.S_IRWXG | stat.S_IRWXO) & ~allowed
 
 
 def _read(path: Path) -> str:

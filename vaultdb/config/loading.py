@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import glob
 import json
 import os
 import re
@@ -107,22 +108,42 @@ def _read(path: Path) -> dict[str, Any]:
         raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
     except tomllib.TOMLDecodeError as error:
         raise ConfigInvalid(str(path), [f"is not TOML: {error}{_slip_in(text, str(error))}"]) from error
-    directory = path.resolve().parent
+    directory = _directory_of(path)
     data_dir = tree.setdefault("data_dir", "data")
     if isinstance(data_dir, str):
         tree["data_dir"] = str(directory / data_dir)
-    _place_files(tree, directory)
+    _place_files(tree, directory, path.absolute().parent)
     return tree
 
 
-def _place_files(table: dict[str, Any], directory: Path) -> None:
-    """Count the relative names of files and directories from `directory`, in all tables below this one too."""
+def _directory_of(path: Path) -> Path:
+    """Return the directory that holds the file, after following links.
+
+    Kubernetes mounts `file` as a link to `..data/file`, and `..data` as a link to `..<time>`. It deletes that directory
+    at each update, so the mount point takes its place.
+    """
+    target = path.resolve()
+    mounted = Path(*(part for part in target.parts if not part.startswith("..")))
+    return mounted.parent if os.path.realpath(mounted) == str(target) else target.parent
+
+
+def _place_files(table: dict[str, Any], directory: Path, link_directory: Path) -> None:
+    """Make the names of files and directories absolute, in all tables below this one too.
+
+    They are relative to `directory`. A file that is missing there may be next to the link to the configuration instead.
+    """
     for name, value in table.items():
         if name.endswith(("_file", "_dir")) and isinstance(value, str) and value:
-            table[name] = str(directory / value)
+            is_by_link = name.endswith("_file") and _exists(link_directory, value) and not _exists(directory, value)
+            table[name] = str((link_directory if is_by_link else directory) / value)
         for inner in value if isinstance(value, list) else [value]:
             if isinstance(inner, dict):
-                _place_files(inner, directory)
+                _place_files(inner, directory, link_directory)
+
+
+def _exists(directory: Path, name: str) -> bool:
+    """Return whether there is such a file, for any node if `name` contains {name}."""
+    return "\0" not in name and bool(glob.glob(glob.escape(name).replace("{name}", "*"), root_dir=directory))
 
 
 def _listen_of(nodes: object) -> dict[str, object]:
