@@ -103,6 +103,7 @@ class Stage(StoreKeys):
     def __init__(self, *, has_marks: bool = True) -> None:
         super().__init__()
         self.confirmed_ns = monotonic_ns()
+        self.awaited_cluster_id: str | None = None
         self.applied = AppliedTable(mmap.mmap(-1, 1 << 16))
         self.applied.begin(0, 0)
         settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(ROOT))
@@ -142,8 +143,11 @@ class Stage(StoreKeys):
         made = await self.order(token_requests.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode())
         return str(made["token"])
 
-    async def enter(self, token: str) -> str:
-        return (await self.door.enter({b"authorization": f"Bearer {token}".encode()}, "1.2.3.4")).name
+    async def enter(self, token: str, path: bytes = b"/key/a") -> str:
+        return (await self.door.enter({b"authorization": f"Bearer {token}".encode()}, "1.2.3.4", path)).name
+
+    async def status(self) -> dict[str, Any]:
+        return {"consensus": {"awaited_cluster_id": self.awaited_cluster_id}}
 
 
 def staged(story: Callable[[Stage], Awaitable[None]], **options: bool) -> None:
@@ -206,6 +210,21 @@ def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
         assert not stage.door.is_open
         with pytest.raises(Unavailable, match="takes 1200 ms a sync, so this node cannot know"):
             await stage.enter(ROOT)
+
+    staged(story)
+
+
+@pytest.mark.parametrize("awaited", [None, "ab" * 16])
+def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | None) -> None:
+    async def story(stage: Stage) -> None:
+        desk = await stage.make()
+        stage.confirmed_ns -= 61_000 * 1_000_000
+        stage.awaited_cluster_id = awaited
+        assert await stage.enter(ROOT, b"/status") == await stage.enter(ROOT, b"/cluster/backup") == "root"
+        for token in (desk, "vault_guessed", ""):
+            with pytest.raises(Unavailable, match="cannot know") as refused:
+                await stage.enter(token, b"/status")
+            assert refused.value.about == ({"awaits_cluster": True} if awaited else {})
 
     staged(story)
 

@@ -126,3 +126,16 @@ def test_a_node_without_data_beside_others_without_data_is_told_of_the_way_witho
     assert "recover" not in five.sentence
     five.heard(frame(3), 1)
     assert "if a majority of its members has lost its data, `vaultdb recover`" in five.sentence
+
+
+def test_a_node_that_rejects_the_key_may_have_a_cluster() -> None:
+    """Two new nodes must not found a second cluster because the only member does not know their keys yet."""
+    three = founding(3)
+    three.heard(frame(1), 1)
+    three.rejected_by = {2}
+    assert three.decide(1 + PATIENCE_NS) is None
+    assert three.cluster_id is not None
+    assert "its key is unknown to node2; `vaultdb add node0`" in three.sentence
+    three.rejected_by = set()
+    three.heard(frame(2), 2)
+    assert three.decide(2) == Membership((0, 1, 2))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from vaultdb.cluster.authority import Authority, write_public, write_secret
 from vaultdb.config import Config
+from vaultdb.consensus.peers.keys import read_keys, text_of
 from vaultdb.errors import ConfigInvalid
 from vaultdb.tls import CALLER, MONITOR
 
@@ -76,6 +78,19 @@ def public_key_of(config: Config, name: str) -> str:
     except ValueError as error:
         raise ConfigInvalid(str(path), ["must hold a key: 32 bytes in base64"]) from error
     return _text(secret.public_key().public_bytes_raw()).decode().strip()
+
+
+def known_public_key_of(config: Config, name: str) -> str:
+    """Like `public_key_of`, but on a machine without the secret key, return the newest one in the file of public keys.
+
+    Raises ConfigInvalid.
+    """
+    if os.access(config.security.peer_key_of(name), os.R_OK):
+        return public_key_of(config, name)
+    path = Path(config.security.peers_file)
+    if listed := read_keys(path).get(name):
+        return text_of(listed[-1])
+    raise ConfigInvalid(str(path), [f"has no key of {name}; run this command on the host of {name}"])
 
 
 def begin_authority(config: Config) -> Path:

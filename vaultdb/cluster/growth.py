@@ -83,6 +83,8 @@ class Growth:
     def _make(self, change: Document, node: NodeConfig, news: str) -> None:
         """If it is refused, it is the others' turn, and the next look tells whether it is still to be made."""
         try:
+            if change["change"] == "add":
+                change |= _key_of(node)
             self._cluster.change(change)
         except VaultError as error:
             self._nodes[node.id] = self._nodes.pop(node.id)
@@ -92,6 +94,15 @@ class Growth:
         else:
             self._refusals = 0
             self._say(news)
+
+
+def _key_of(node: NodeConfig) -> Document:
+    """Return the field by which the members of a secure cluster will admit the node. Raises ConfigInvalid."""
+    if not node.config.security.peers_file:
+        return {}
+    from vaultdb.cluster import credentials  # cryptography takes a while to load
+
+    return {"public_key": credentials.known_public_key_of(node.config, node.name)}
 
 
 def _mark_of(node: NodeConfig) -> Path:
@@ -110,9 +121,11 @@ def grow(config: Config, name: str, cluster: Cluster, say: Callable[[str], None]
         return view.ClusterView([node for node in seen if node.node.name == name or not node.is_awaited])
 
     def state(seen: view.ClusterView) -> list[Any]:
-        return [
+        """Return the node's progress by its own account, and by the leader's, since it may not accept tokens yet."""
+        own = [
             (node.activity, (node.answer or {}).get("commit_index")) for node in seen.nodes if node.node.name == name
         ]
+        return [*own, *(member.get("match_index") for member in seen.members if member["name"] == name)]
 
     def is_settled(seen: view.ClusterView) -> bool:
         """It is a member, or says what is wrong. One that waits may just not have heard of the cluster yet."""
@@ -129,6 +142,7 @@ def grow(config: Config, name: str, cluster: Cluster, say: Callable[[str], None]
     if not growth.is_under_way(seen):
         notice = next((node.notice for node in seen.nodes if node.node.name == name), None)
         raise Unavailable(notice or f"{name} is not running, or is already a member; see `status` and `members`")
+    _key_of(nodes[0])  # fails at once if the key is missing
     deadline_ns = clock.deadline_after_ms(STALLED_MS)
     while growth.is_under_way(seen):
         growth.tend(seen)

@@ -5,7 +5,8 @@ All tokens are one value of the replicated state (table.py); this module keeps t
 marks each change in shared memory before it answers anybody (wire/applied.py), so one look at the mark of that value
 tells whether the copy is current: a revoked token stops working on every node that has applied the revocation. If the
 mark has moved, the tokens are first read from storage again. A node that hears of no leader cannot know of revocations,
-and accepts no token after `security.cut_off_ms`.
+and accepts no token after `security.cut_off_ms`. The root token cannot be revoked, so it still works for the requests
+that an operator needs to diagnose and repair such a node.
 """
 
 from __future__ import annotations
@@ -36,6 +37,11 @@ _SCHEME = b"bearer"
 _BADGE = b"Certificate "
 """Takes the place of a scheme. Only this process can produce what follows it."""
 _WANTED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
+_STATUS = b"/status"
+_REPAIR_PATHS = frozenset(
+    (_STATUS, b"/metrics", b"/digest", b"/log-level", b"/cluster/health", b"/cluster/members", b"/cluster/backup")
+)
+"""The root token is accepted for these without a leader."""
 _DAY_MS = 24 * 3600 * 1000
 _KNOWN_MAX = 4 * limits.TOKENS_MAX
 """The number of authorization headers to remember, each with a valid token."""
@@ -62,6 +68,7 @@ class Door:
         self._cut_off_ns = settings.cut_off_ms * NS_PER_MS
         self._followed = None if applied is None else applied.follow(limits.TOKENS_KEY)
         self._root = Token(ROOT, settings.root_token_sha256, ALL, 0, 0)
+        self._root_visitor = self._visitor_for(self._root)
         self._read_at = -1
         self._revision = 0
         """The store's revision when the tokens were read."""
@@ -89,10 +96,20 @@ class Door:
         visitor = self._known.get(headers.get(b"authorization", b""))
         return visitor if visitor is not None and self.is_open and not visitor.is_over(wall_ms) else None
 
-    async def enter(self, headers: Mapping[bytes, bytes], address: str) -> Visitor:
+    async def enter(self, headers: Mapping[bytes, bytes], address: str, path: bytes = b"") -> Visitor:
         """Like `admit`, but first read the tokens again if they may have changed. Also raises Unavailable."""
-        if not self.is_open:
+        if self.is_open:
+            return self.admit(headers, address)
+        token = _bearer(headers.get(b"authorization", b""))
+        if token and path in _REPAIR_PATHS and tokens.digest_of(token) == self._root.sha256:
+            return self._root_visitor
+        try:
             await self.settle()
+        except Unavailable as refusal:
+            # A node that waits to be added cannot check tokens, but `vaultdb add` must find out that it waits.
+            if path == _STATUS and ((await self._node.status())["consensus"] or {}).get("awaited_cluster_id"):
+                refusal.naming(awaits_cluster=True)
+            raise
         return self.admit(headers, address)
 
     def admit(self, headers: Mapping[bytes, bytes], address: str) -> Visitor:
@@ -102,11 +119,7 @@ class Door:
         header = headers.get(b"authorization", b"")
         visitor = self._known.get(header)
         if visitor is None:
-            if header.startswith(_BADGE):
-                visitor = self._wearer(header)
-            else:
-                scheme, _, token = header.partition(b" ")
-                visitor = self.visitor_of(token.strip() if scheme.lower() == _SCHEME else b"", address)
+            visitor = self._wearer(header) if header.startswith(_BADGE) else self.visitor_of(_bearer(header), address)
             if len(self._known) >= _KNOWN_MAX:
                 self._known.clear()
             self._known[header] = visitor
@@ -209,15 +222,26 @@ class Door:
         """Replace the visitors, but keep those whose token has not changed."""
         before, self._visitors = self._visitors, {}
         self._known.clear()
-        for token in (*valid, self._root):
+        for token in valid:
             visitor = before.get(token.sha256)
             if visitor is None or visitor.token != token:
-                visitor = Visitor(token)
-                visitor.node = Guard(self._node, visitor, self.still_admits)
+                visitor = self._visitor_for(token)
             self._visitors[token.sha256] = visitor
+        self._visitors[self._root.sha256] = self._root_visitor
+
+    def _visitor_for(self, token: Token) -> Visitor:
+        visitor = Visitor(token)
+        visitor.node = Guard(self._node, visitor, self.still_admits)
+        return visitor
 
     def _refusal(self, why: str, address: str, name: str | None = None) -> Rejected:
         if not self._refusals.count(address, monotonic_ns()):
             return Busy("too many tokens from this address were refused; wait before the next")
         self._log.warning("login refused", why=why, address=address, identity=name)
         return Unauthorized(why)
+
+
+def _bearer(header: bytes) -> bytes:
+    """Return the token in an `authorization` header, or nothing if the header has another scheme."""
+    scheme, _, token = header.partition(b" ")
+    return token.strip() if scheme.lower() == _SCHEME else b""

@@ -86,6 +86,7 @@ class _Bootstrap:
                 if change.connected:
                     self._peers.send(change.peer, introduction(FIRST))
                     self._peers.send(change.peer, self._hello)
+        self._founding.rejected_by = self._peers.rejected_by
         if self._peers.listener in ready:
             for frame in self._peers.receive():
                 self._founding.heard(frame, monotonic_ns())

@@ -6,6 +6,7 @@ its configuration first. Every frame between nodes names the cluster that its se
     a cluster is named                          it is not founded again: the node waits until its leader sends the log
     all answer, none names one                  they found it now
     a majority answers, the others are silent   it founds after `patience_ns`, or once one of the others has founded
+    one does not know this node's key           it may have a cluster, so the node waits as if one were named
 
 After a restart a node names its cluster only when it knows again that the id was committed. But every frame also tells
 whether its sender began with entries, and only clusters have those.
@@ -14,6 +15,8 @@ A leader sends the log to members only. So a node that is no member of the clust
 """
 
 from __future__ import annotations
+
+from collections.abc import Collection
 
 from vaultdb.consensus.members.admission import TO_GO_ON
 from vaultdb.consensus.members.upgrade import check_introduction
@@ -44,6 +47,8 @@ class Founding:
         """One of the listed nodes has founded, and counts this one among the members."""
         self._is_member = False
         """A cluster that is there counts this node among its members."""
+        self.rejected_by: Collection[NodeId] = ()
+        """The nodes that are running but do not know the key of this one."""
 
     def heard(self, frame: Frame, now_ns: int) -> None:
         """Raises WrongRelease when a cluster is there that uses what this program does not know: it would understand
@@ -66,7 +71,9 @@ class Founding:
     @property
     def cluster_id(self) -> str | None:
         """The id of the cluster that is there, or UNKNOWN; None while none was heard of."""
-        return next((cluster_id for cluster_id in self._told.values() if cluster_id), None)
+        return next(
+            (cluster_id for cluster_id in self._told.values() if cluster_id), UNKNOWN if self.rejected_by else None
+        )
 
     @property
     def silent(self) -> list[str]:
@@ -102,6 +109,12 @@ class Founding:
         """The state of things, for the operator."""
         cluster_id = self.cluster_id
         name = self._names[self._me]
+        if self.rejected_by and not any(self._told.values()):
+            others = ", ".join(self._names[node] for node in sorted(self.rejected_by))
+            return (
+                f"{name} has no data, and its key is unknown to {others}; `vaultdb add {name}` makes it a member of"
+                " their cluster. To found a new cluster, copy the same `peers` file to all hosts"
+            )
         if cluster_id is not None:
             return (
                 f"{name} has no data, and is no member of the cluster that is there (id {cluster_id});"

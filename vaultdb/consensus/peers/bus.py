@@ -132,6 +132,8 @@ class PeerBus:
             self._door.guard(self.listener)
         self.monitors: dict[Socket, NodeId] = {}
         self.connected: set[NodeId] = set()
+        self.rejected_by: set[NodeId] = set()
+        """The peers that did not know the key of this node when they last completed a handshake."""
         self.sent_total = self.dropped_total = self.malformed_total = 0
         waiter.add(self.listener)
         waiter.add_descriptor(names.fd)
@@ -290,6 +292,7 @@ class PeerBus:
                 return True
         link.is_refused = True
         if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
+            self.rejected_by.add(peer)
             why = "it does not know the key of this node"
         elif self._keys is None:
             why = "it speaks with encryption, for which this node has no key"
@@ -327,6 +330,7 @@ class PeerBus:
                 link = self._links[peer]
                 if is_connected:
                     link.is_refused = False
+                    self.rejected_by.discard(peer)
                     self._refusal.tell(False, monotonic_ns(), peer)
                     if self._keys is not None and link.curve is not None:
                         self._keys.reached(peer, link.curve)
