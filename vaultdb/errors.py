@@ -328,6 +328,8 @@ class Unreadable(VaultError):
     """Raised by the client, whose codec cannot read a value. It says nothing about writes: what was asked was done."""
 
     code = "unreadable"
+    result: Any = None
+    """For a call that returns several values: its result, with an Unreadable in place of each undecodable value."""
 
 
 class Unknown(VaultError):

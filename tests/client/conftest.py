@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -78,3 +79,18 @@ def client(request: pytest.FixtureRequest) -> Iterator[Any]:
     yield driven
     driven.close()
     loop.close()
+
+
+@pytest.fixture(params=["blocking", "asynchronous"])
+def any_client(request: pytest.FixtureRequest) -> Iterator[Any]:
+    """A Client, or an AsyncClient that is called like one, with a node in memory."""
+    with MemoryNode() as node:
+        if request.param == "blocking":
+            with Client(node.address) as client:
+                yield client
+        else:
+            with (
+                contextlib.closing(asyncio.new_event_loop()) as loop,
+                Driven(AsyncClient(node.address), loop) as driven,
+            ):
+                yield driven

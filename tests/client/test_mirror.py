@@ -14,7 +14,7 @@ from tests.client.conftest import HISTORY_REVISIONS
 from tests.client.scripted import Cluster, Stream
 from tests.processes import wait_until
 from vaultdb import Client, errors
-from vaultdb.client import JSON, TEXT, Event
+from vaultdb.client import TEXT, Event
 from vaultdb.client.background import Background
 from vaultdb.client.calls import Calls
 from vaultdb.client.mirrors import Copy, Mirror
@@ -63,13 +63,6 @@ def test_its_age_is_told_and_bounded(address: str) -> None:
         mirror._max_staleness_s = 0
         with pytest.raises(errors.TooStale, match="0 s are allowed"):
             _ = mirror["c/a"]
-
-
-def test_what_it_cannot_read_ends_it(address: str) -> None:
-    with Client(address) as client, client.using(codec=JSON).mirror("c/") as mirror:
-        client.put("c/a", b"{")
-        with pytest.raises(errors.Unreadable, match="the value of 'c/a'"):
-            wait_until(lambda: mirror.get("c/a"), "the error is raised")
 
 
 def test_a_fork_has_none(address: str) -> None:

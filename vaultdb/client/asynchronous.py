@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar, overload
 
-from vaultdb.client import retention
+from vaultdb.client import callbacks, loops, retention
 from vaultdb.client.async_connections import AsyncConnections
-from vaultdb.client.base import BaseClient, BaseScan, V
+from vaultdb.client.base import BaseChanges, BaseClient, BaseScan, V
 from vaultdb.client.batches import Operations
 from vaultdb.client.calls import range_of, revision_of
 from vaultdb.client.codecs import Codec
 from vaultdb.client.environment import whoami
-from vaultdb.client.following import Follower
 from vaultdb.client.gathering_async import AsyncGathering
 from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
 from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
-from vaultdb.client.requests import Comparison, Delete, Operation, Read, Told, increment_of, key_of
+from vaultdb.client.requests import Comparison, Delete, Operation, Read, increment_of, key_of
 from vaultdb.client.steps import Steps, run_async
 from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
 
@@ -127,12 +125,20 @@ class AsyncClient(BaseClient[V]):
         on_change: Callable[[Event[V]], object] | None = None,
         max_staleness_s: float | None = None,
     ) -> AsyncIterator[Mirror[V]]:
-        """A range of keys as a dictionary that is kept up to date. `on_change` is called in the event loop."""
-        copy = Copy(self._calls, range_of(prefix, start, end), on_change)
+        """A range of keys as a dictionary that is kept up to date. `on_change` is called in the event loop. If it is
+        asynchronous, it is awaited before the next change is applied, and cancelled at the end of the `with`.
+        """
+        copy = Copy(self._calls, range_of(prefix, start, end), callbacks.for_async("on_change", on_change))
         await self._run(copy.load())
-        following = asyncio.create_task(self._run(copy.follow()))
+        following = loops.start(self._run(copy.follow()), "vaultdb follows a mirror")
+
+        def stop() -> None:
+            with suppress(RuntimeError):  # The loop is closed.
+                following.get_loop().call_soon_threadsafe(following.cancel)
+
+        mirror = Mirror(copy, stop, max_staleness_s)  # Without this reference it could be collected, and stop.
         try:
-            yield Mirror(copy, lambda: None, max_staleness_s)
+            yield mirror
         finally:
             following.cancel()
 
@@ -233,7 +239,10 @@ class AsyncClient(BaseClient[V]):
 
     @asynccontextmanager
     async def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> AsyncIterator[Lease]:
-        """A lease that is kept alive until the end of the `with`. `on_lost` is called in the event loop."""
+        """A lease that is kept alive until the end of the `with`. `on_lost` is called in the event loop. If it is
+        asynchronous, it is awaited. The end of the `with` does not cancel it, and waits for it for up to `ttl_s`.
+        """
+        on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._kept(granted(Lease, self._calls, ttl_s, on_lost)) as lease:
             yield lease
 
@@ -248,6 +257,7 @@ class AsyncClient(BaseClient[V]):
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
         """A lock that only one holder can have at a time. Waits for it, at most `wait_s`, and then raises Taken."""
+        on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._kept(acquired(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
@@ -262,21 +272,30 @@ class AsyncClient(BaseClient[V]):
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
         """Waits until `candidate` is the leader, and steps down at the end of the `with`."""
+        on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._kept(acquired(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
     @asynccontextmanager
     async def _kept(self, steps: Steps[L]) -> AsyncIterator[L]:
         lease = await self._run(steps)
-        keeper = asyncio.create_task(self._run(lease.keep()))
+        keeper = loops.start(self._run(lease.keep()), f"vaultdb keeps {lease}")
+        may_wait = True
         try:
             yield lease
         except GeneratorExit:  # the garbage collector should not wait for a node
             lease.end()
+            may_wait = False
+            raise
+        except asyncio.CancelledError:  # `on_lost` may have cancelled this task, and now be waiting for it.
+            may_wait = False
             raise
         finally:
-            keeper.cancel()
-            await self._run(lease.release())
+            if not lease._is_lost:
+                keeper.cancel()
+                await self._run(lease.release())
+            elif may_wait:
+                await asyncio.wait([keeper], timeout=lease.ttl_s)
 
 
 class AsyncAt(Generic[V]):
@@ -326,26 +345,16 @@ class AsyncScan(BaseScan[V]):
         return entry
 
 
-class AsyncChanges(Generic[V]):
-    """Iterates over the events of a watch. `close` ends it, and may be called from another task."""
-
-    def __init__(self, client: AsyncClient[V], follower: Follower) -> None:
-        self._client = client
-        self._follower = follower
-        self._told: deque[Told] = deque()
-
+class AsyncChanges(BaseChanges[V]):
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Event[V]:
-        if not self._told:
-            self._told.extend(await self._client._run(self._follower.changes()))
-        if not self._told:
-            raise StopAsyncIteration
-        return self._client._calls.event(self._told.popleft())
-
-    def close(self) -> None:
-        self._follower.end()
+        while (event := self._next()) is None:
+            self._received.extend(await self._client._run(self._follower.changes()))
+            if not self._received:
+                raise StopAsyncIteration
+        return event
 
     async def __aenter__(self) -> Self:
         await self._client._run(self._follower.open())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Self
 
@@ -9,9 +10,10 @@ from vaultdb.client.calls import Calls
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.core import Core
 from vaultdb.client.environment import CertFiles, nodes_or_default
-from vaultdb.client.following import Pages
-from vaultdb.client.requests import Read, Single
-from vaultdb.client.values import Entry
+from vaultdb.client.following import Follower, Pages
+from vaultdb.client.requests import Read, Single, Told
+from vaultdb.client.values import Entry, Event
+from vaultdb.errors import Unreadable
 from vaultdb.tokens import Login
 
 if TYPE_CHECKING:
@@ -105,3 +107,39 @@ class BaseScan(Generic[V]):
             entry: Entry[V] = self._client._calls.row(self._pages, key, value, revision)
             return entry
         return None
+
+
+class BaseChanges(Generic[V]):
+    """Iterates over the events of a watch.
+
+    Raises Unreadable once for each value that the codec cannot read. The iteration can be continued after that, and the
+    next event has the other changes of the same revision.
+    """
+
+    def __init__(self, client: Any, follower: Follower) -> None:
+        self._client = client
+        self._follower = follower
+        self._received: deque[Told] = deque()
+        self._decoded: deque[Event[V] | Unreadable] = deque()
+
+    def close(self) -> None:
+        """End the watch. This may be called from another thread or task."""
+        self._follower.end()
+
+    def _next(self) -> Event[V] | None:
+        """The next of the events that were received, or None after the last."""
+        if self._received and not self._decoded:
+            event: Event[V] = self._client._calls.event(self._received[0])
+            self._received.popleft()  # Only now, so that an interruption of the codec loses no event.
+            if not event.unreadable:
+                return event
+            for error in event.unreadable.values():
+                error.revision = event.revision
+                self._decoded.append(error)
+            if event.changes:
+                self._decoded.append(event)
+        if not self._decoded:
+            return None
+        if isinstance(first := self._decoded.popleft(), Unreadable):
+            raise first
+        return first

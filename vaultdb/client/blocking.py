@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar, overload
 
-from vaultdb.client import retention
+from vaultdb.client import callbacks, retention
 from vaultdb.client.background import Background
-from vaultdb.client.base import BaseClient, BaseScan, V
+from vaultdb.client.base import BaseChanges, BaseClient, BaseScan, V
 from vaultdb.client.batches import Operations
 from vaultdb.client.blocking_connections import BlockingConnections
 from vaultdb.client.calls import range_of, revision_of
 from vaultdb.client.codecs import Codec
 from vaultdb.client.environment import whoami
-from vaultdb.client.following import Follower
 from vaultdb.client.gathering_blocking import BlockingGathering
 from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
 from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
-from vaultdb.client.requests import Comparison, Delete, Operation, Read, Told, increment_of, key_of
+from vaultdb.client.requests import Comparison, Delete, Operation, Read, increment_of, key_of
 from vaultdb.client.steps import Steps, run
 from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
 
@@ -120,6 +118,7 @@ class Client(BaseClient[V]):
         no longer kept.
         """
         follower = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
+        self._run(follower.open())
         return Changes(self, follower)
 
     def mirror(
@@ -136,7 +135,7 @@ class Client(BaseClient[V]):
         `on_change` is called in another thread with each event, after the dictionary has been updated. With
         `max_staleness_s`, reading raises TooStale if the data may be older than that.
         """
-        copy = Copy(self._calls, range_of(prefix, start, end), on_change)
+        copy = Copy(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
         self._run(copy.load())
         follower = Background(copy.follow(), self._transport, "vaultdb follows a mirror")
         return Mirror(copy, follower.stop, max_staleness_s)
@@ -258,6 +257,7 @@ class Client(BaseClient[V]):
         """A lease that is kept alive until the end of the `with`. Keys that were put with it are deleted then, or at
         most `ttl_s` after this process has ended. `on_lost` is called in another thread if the lease is lost.
         """
+        on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._kept(granted(Lease, self._calls, ttl_s, on_lost)) as lease:
             yield lease
 
@@ -277,6 +277,7 @@ class Client(BaseClient[V]):
 
         `owner` is the value of the key `lock/<name>`, which others can read.
         """
+        on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._kept(acquired(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
@@ -295,6 +296,7 @@ class Client(BaseClient[V]):
 
         The key `lock/election/<name>` has the name of the leader. Others can read or watch it.
         """
+        on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._kept(acquired(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
@@ -359,27 +361,16 @@ class Scan(BaseScan[V]):
         return entry
 
 
-class Changes(Generic[V]):
-    """Iterates over the events of a watch. `close` ends it, and may be called from another thread."""
-
-    def __init__(self, client: Client[V], follower: Follower) -> None:
-        self._client = client
-        self._follower = follower
-        self._told: deque[Told] = deque()
-        client._run(follower.open())
-
+class Changes(BaseChanges[V]):
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Event[V]:
-        if not self._told:
-            self._told.extend(self._client._run(self._follower.changes()))
-        if not self._told:
-            raise StopIteration
-        return self._client._calls.event(self._told.popleft())
-
-    def close(self) -> None:
-        self._follower.end()
+        while (event := self._next()) is None:
+            self._received.extend(self._client._run(self._follower.changes()))
+            if not self._received:
+                raise StopIteration
+        return event
 
     def __enter__(self) -> Self:
         return self

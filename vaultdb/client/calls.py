@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
 from vaultdb.client.codecs import BYTES, MSGPACK, Codec, msgpack
 from vaultdb.client.core import Core
+from vaultdb.client.decoding import Decoder, separate_unreadable, unreadable
 from vaultdb.client.expressions import compare_of, lease_of, ttl_ms_of
 from vaultdb.client.following import Follower, Pages, everything
 from vaultdb.client.requests import (
@@ -39,7 +40,7 @@ from vaultdb.client.requests import (
 )
 from vaultdb.client.steps import Steps
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
-from vaultdb.errors import BadRequest, Unreadable, VaultError
+from vaultdb.errors import BadRequest, VaultError
 
 V = TypeVar("V")
 _NOTHING = type(None)
@@ -86,13 +87,10 @@ class Calls(Generic[V]):
         try:
             return self.codec.decode(value)
         except Exception as error:
-            codec = self.codec.name
-            sentence = f"the value of {key!r} is nothing that {codec} can read: {error}"
-            raise Unreadable(sentence).naming(key=key) from error
+            raise unreadable(self.codec, key, error) from error
 
     def entry(self, key: str, found: Found) -> Entry[V]:
-        value = None if found.value is None else self.decode(key, found.value)
-        return Entry(key, value, found.revision)
+        return _entry(self.decode, key, found)
 
     # Calls that may be sent together with others (gathering.py): the request, and the result for the program.
 
@@ -112,7 +110,8 @@ class Calls(Generic[V]):
         values = dict(zip(request.keys, found, strict=True))
         if self.codec is BYTES and _NOTHING not in {*map(type, found)}:
             return values  # type: ignore[return-value]
-        return {key: self.decode(key, value) for key, value in values.items() if value is not None}
+        decoder = Decoder(self.codec)
+        return decoder.checked({key: decoder.decode(key, value) for key, value in values.items() if value is not None})
 
     def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
         return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
@@ -157,8 +156,12 @@ class Calls(Generic[V]):
         answer = yield from self.core.write(request, self.timeout_s, once=once)
         assert isinstance(answer.told, Decided)
         done = request.then if answer.told.succeeded else request.otherwise
-        results = [self._result(*one) for one in zip(done, answer.told.results, strict=True)]
-        return Outcome(answer.told.succeeded, results, answer.revision)
+        decoder = Decoder(self.codec)
+        results = [
+            _entry(decoder.decode, operation.key, result) if isinstance(operation, Get) else result
+            for operation, result in zip(done, answer.told.results, strict=True)
+        ]
+        return decoder.checked(Outcome(answer.told.succeeded, results, answer.revision))
 
     def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
         """The operations with encoded values. Raises BadRequest."""
@@ -167,9 +170,6 @@ class Calls(Generic[V]):
             if not isinstance(one, Operation):
                 raise BadRequest(f"a transaction does things like Key('a').put(value), not {one!r}")
         return [one._replace(value=self.encode(one.value)) if isinstance(one, Put) else one for one in listed]  # type: ignore[arg-type]
-
-    def _result(self, operation: Operation, told: Any) -> Any:
-        return self.entry(operation.key, told) if isinstance(operation, Get) else told
 
     # Ranges.
 
@@ -192,7 +192,8 @@ class Calls(Generic[V]):
 
     def snapshot(self, span: Range) -> Steps[Snapshot[V]]:
         revision, rows = yield from everything(self.core, span, self.timeout_s)
-        return Snapshot(revision, {key: self.decode(key, value) for key, value, _ in rows})
+        decoder = Decoder(self.codec)
+        return decoder.checked(Snapshot(revision, {key: decoder.decode(key, value) for key, value, _ in rows}))
 
     def follower(self, span: Range, key: str | None, from_revision: int | None, conflate: bool) -> Follower:
         """A follower of a range, or of one key."""
@@ -202,16 +203,22 @@ class Calls(Generic[V]):
         return Follower(self.core, Watch(span, from_revision, conflate), self.timeout_s)
 
     def event(self, told: Told) -> Event[V]:
-        changes = {key: None if value is None else self.decode(key, value) for key, value in told.changes}
+        """The event of a watch. The keys whose values cannot be decoded are in its `unreadable`."""
+        decoder = Decoder(self.codec)
+        changes = {key: None if value is None else decoder.decode(key, value) for key, value in told.changes}
         deleted = frozenset(key for key, value in told.changes if value is None)
         event = Event(told.revision, changes, deleted, told.time_ms)
         if told.by or told.cause:  # without them, it is pickled as in earlier releases
             event.by, event.cause = told.by, told.cause
-        return event
+        return separate_unreadable(event) if decoder.errors else event
 
     def _level(self, read: Read | None) -> Level:
         """Raises BadRequest."""
         return self.core.level(self.read_level if read is None else read_of(read))
+
+
+def _entry(decode: Callable[[str, bytes], V], key: str, found: Any) -> Entry[V]:
+    return Entry(key, None if found.value is None else decode(key, found.value), found.revision)
 
 
 def revision_of(if_revision: int | None) -> int | None:

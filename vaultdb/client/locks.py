@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from vaultdb.client import forks
+from vaultdb.client import callbacks, forks
 from vaultdb.client.calls import Calls
 from vaultdb.client.core import Core
 from vaultdb.client.expressions import Key
@@ -50,6 +50,8 @@ class Lease:
         self._generation = forks.generation
         self._on_lost = on_lost
         self._is_over = False
+        self._is_lost = False
+        """Whether `keep` has given up, and has called `on_lost`."""
         self._until_ns = begun_ns + int(ttl_s * NS_PER_S)
 
     @property
@@ -93,8 +95,8 @@ class Lease:
                 continue  # try again until the lease expires
             self._until_ns = begun_ns + int(self.ttl_s * NS_PER_S)
         self.end()
-        if self._on_lost is not None:
-            self._on_lost()
+        self._is_lost = True
+        yield from callbacks.call(self._on_lost)
 
     def release(self) -> Steps[None]:
         """End the lease, which deletes its keys at once. If no node can be reached, they are deleted when the lease

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
 from vaultdb.errors import VaultError
 
 T = TypeVar("T")
+
+_tasks: set[asyncio.Task[None]] = set()
+"""An event loop has only weak references to its tasks."""
 
 
 class PerLoop(Generic[T]):
@@ -33,6 +36,20 @@ class PerLoop(Generic[T]):
         a new one.
         """
         return self._all.pop(asyncio.get_running_loop(), None)
+
+
+def start(coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    """Run a coroutine in the background. If it fails, the exception handler of the loop is notified at once."""
+    task = asyncio.create_task(coroutine, name=name)
+    _tasks.add(task)
+    task.add_done_callback(_finished)
+    return task
+
+
+def _finished(task: asyncio.Task[None]) -> None:
+    _tasks.discard(task)
+    if not task.cancelled() and (error := task.exception()) is not None:
+        task.get_loop().call_exception_handler({"message": f"Exception in task {task.get_name()}", "exception": error})
 
 
 def fail(future: asyncio.Future[Any] | None, error: VaultError) -> None:

@@ -7,18 +7,19 @@ mirror never goes back in time.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Generic, Self, TypeVar
 
-from vaultdb.client import forks
+from vaultdb.client import callbacks, forks, notices
 from vaultdb.client.calls import Calls
 from vaultdb.client.core import PAUSE_S_MAX
+from vaultdb.client.decoding import Decoder, separate_unreadable, summary
 from vaultdb.client.following import Follower, everything
 from vaultdb.client.requests import Range, Watch
 from vaultdb.client.steps import Pause, Steps
 from vaultdb.client.values import Event, Snapshot
 from vaultdb.clock import NS_PER_S
-from vaultdb.errors import Compacted, Lost, TooStale, VaultError
+from vaultdb.errors import Compacted, Lost, TooStale, Unreadable, VaultError
 
 V = TypeVar("V")
 
@@ -38,6 +39,7 @@ class Copy(Generic[V]):
         self.lock = threading.RLock()
         """Held while one revision changes `values`."""
         self.values: dict[str, V] = {}
+        """An Unreadable stands in place of each value that the codec cannot read."""
         self.revision = 0
         self.error: VaultError | None = None
         """The reason why the copy is no longer updated, if it is not."""
@@ -50,13 +52,21 @@ class Copy(Generic[V]):
         """Load the range, and return the changes since the last time, or None if there are none."""
         begun_ns = self._core.now_ns()
         revision, rows = yield from everything(self._core, self._range, self._calls.timeout_s)
-        values = {key: self._calls.decode(key, value) for key, value, _ in rows}
+        decoder = Decoder(self._calls.codec)
+        values = {key: decoder.decode(key, value) for key, value, _ in rows}
         deleted = frozenset(self.values.keys() - values.keys())
         changes: dict[str, V | None] = dict.fromkeys(deleted)
-        changes |= {key: value for key, value in values.items() if key not in self.values or self.values[key] != value}
+        changes |= {key: value for key, value in values.items() if self._is_new(key, value)}
         with self.lock:
             self.values, self.revision, self._fresh_ns = values, revision, begun_ns
-        return Event(revision, changes, deleted) if changes else None
+        _warn(decoder.errors)
+        return separate_unreadable(Event(revision, changes, deleted)) if changes else None
+
+    def _is_new(self, key: str, value: V) -> bool:
+        try:
+            return key not in self.values or bool(self.values[key] != value)
+        except Exception:  # noqa: BLE001 - Some values cannot be compared this way, such as the arrays of NumPy.
+            return True
 
     def follow(self) -> Steps[None]:
         """Keep the copy up to date until a final error, which is stored in `error`. While no node can be reached, the
@@ -69,7 +79,7 @@ class Copy(Generic[V]):
                     event = (yield from self.load()) if is_behind else None
                     is_behind = False
                     if event:
-                        self._tell(event)
+                        yield from self._notify(event)
                     yield from self._follow()
                 except Compacted:
                     is_behind = True
@@ -81,8 +91,8 @@ class Copy(Generic[V]):
             raise
         except VaultError as error:
             self.error = error
-        except BaseException as error:  # raised by the program's callback
-            self.error = Lost(f"the mirror does not go on, because its callback raised {error!r}")
+        except BaseException as error:
+            self.error = self.error or Lost(f"the mirror is no longer updated because of {error!r}")
             raise
 
     def _follow(self) -> Steps[None]:
@@ -98,23 +108,37 @@ class Copy(Generic[V]):
                                 self.values.pop(key, None)
                             else:
                                 self.values[key] = value  # type: ignore[assignment]
+                        self.values.update(event.unreadable)  # type: ignore[arg-type]
                         self.revision = event.revision
-                    if event.changes:
-                        self._tell(event)
+                    if event.unreadable:
+                        _warn([*event.unreadable.values()])
+                    if told.changes:
+                        yield from self._notify(event)
                 self._fresh_ns = max(self._fresh_ns, follower.fresh_ns)
         finally:
             follower.close()
 
-    def _tell(self, event: Event[V]) -> None:
-        if self._on_change is not None:
-            self._on_change(event)
+    def _notify(self, event: Event[V]) -> Steps[None]:
+        try:
+            yield from callbacks.call(self._on_change, event)
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            self.error = Lost(f"the mirror is no longer updated, because its callback raised {error!r}")
+            # A VaultError of the callback must not be mistaken for one of the watch.
+            raise RuntimeError(str(self.error)) from error
+
+
+def _warn(errors: Sequence[Unreadable]) -> None:
+    if errors:
+        notices.warn("%s; reading it from the mirror fails until it is replaced", summary(errors))
 
 
 class Mirror(Mapping[str, V]):
     """A read-only dictionary of the keys in a range. Reading it costs no request.
 
-    Raises TooStale where a bound was given and it is older than that, and else what keeps it from going on: a value
-    that the codec cannot read, an exception of the callback, a fork.
+    Reading a value that the codec cannot decode raises Unreadable, until its key is replaced or deleted. Every read
+    raises TooStale if the mirror is older than its bound, and Lost after an exception of the callback or a fork.
     """
 
     def __init__(self, copy: Copy[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
@@ -124,7 +148,13 @@ class Mirror(Mapping[str, V]):
         self._generation = forks.generation
 
     def __getitem__(self, key: str) -> V:
-        return self._checked().values[key]
+        value = self._checked().values[key]
+        if isinstance(value, Unreadable):
+            raise summary([value])
+        return value
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._checked().values
 
     def __iter__(self) -> Iterator[str]:
         return iter(list(self._checked().values))
@@ -145,10 +175,16 @@ class Mirror(Mapping[str, V]):
         return self._copy.staleness_s
 
     def snapshot(self) -> Snapshot[V]:
-        """A copy at one revision. Keys that are read one by one may come from different revisions."""
+        """A copy at one revision. Keys that are read one by one may come from different revisions.
+
+        Raises Unreadable, with the copy as its `result`, if a value cannot be decoded.
+        """
         copy = self._checked()
         with copy.lock:
-            return Snapshot(copy.revision, dict(copy.values))
+            snapshot = Snapshot(copy.revision, dict(copy.values))
+        if errors := [value for value in snapshot.values.values() if isinstance(value, Unreadable)]:
+            raise summary(errors, snapshot)
+        return snapshot
 
     def close(self) -> None:
         """Stop updating the mirror."""

@@ -26,7 +26,11 @@ class Notices:
         if now_ns - begun_ns < _QUIET_S * NS_PER_S or now_ns < self._next_ns or ends_ns <= now_ns:
             return
         self._next_ns = now_ns + int(_EVERY_S * NS_PER_S)
-        from logging import getLogger  # few programs ever need it
-
         left_s = (ends_ns - now_ns) / NS_PER_S
-        getLogger(LOGGER).warning("%s; trying again for up to %.0f s", reason, max(left_s, 1))
+        warn("%s; trying again for up to %.0f s", reason, max(left_s, 1))
+
+
+def warn(message: str, *arguments: object) -> None:
+    from logging import getLogger  # few programs ever need it
+
+    getLogger(LOGGER).warning(message, *arguments)

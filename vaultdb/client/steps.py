@@ -6,7 +6,7 @@ them. So one core serves threads and event loops, and tests without either. `run
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Coroutine, Generator, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from vaultdb.client.nodes import Port
@@ -71,7 +71,25 @@ class Take(NamedTuple):
         return transport.take(*self)
 
 
-Step = Ask | Pause | Take
+class Await(NamedTuple):
+    """Awaits the coroutine of a program's callback. The result is the exception that it raised, or None."""
+
+    coroutine: Coroutine[Any, Any, object]
+
+    async def by(self, _transport: Any) -> BaseException | None:
+        import asyncio  # Programs with a blocking client do not load it.
+
+        try:
+            await self.coroutine
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                raise
+            return error
+        return None
+
+
+Step = Ask | Pause | Take | Await
 T = TypeVar("T")
 Steps = Generator[Step, Any, T]
 

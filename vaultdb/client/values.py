@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar
+
+from vaultdb.errors import Unreadable
 
 V = TypeVar("V")
 
@@ -43,15 +46,17 @@ class Event(_Event[V]):
     """All changes that one revision made in a range. With `conflate`, the changes of several revisions up to
     this one.
 
-    It is a tuple of `revision`, `changes`, `deleted` and `time_ms`, which programs may unpack. `by` and `cause` are no
-    part of the tuple. They are as in Version, and None for several revisions.
+    It is a tuple of `revision`, `changes`, `deleted` and `time_ms`, which programs may unpack. The other attributes
+    are not part of the tuple. `by` and `cause` are as in Version, and None for several revisions.
     """
 
     by: str | None = None
     cause: str | None = None
+    unreadable: Mapping[str, Unreadable] = MappingProxyType({})
+    """The error for each key whose new value the codec cannot read. These keys are not in `changes`."""
 
     def _replace(self, **fields: Any) -> Self:
-        """As for any named tuple, and `by` and `cause` are kept."""
+        """As for any named tuple, and the other attributes are kept."""
         event = super()._replace(**fields)
         event.__dict__.update(self.__dict__)
         return event
