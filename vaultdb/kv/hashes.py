@@ -12,9 +12,44 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
+from vaultdb import limits
+
 Fields = dict[bytes, bytes]
 
 _quoted: Callable[[str], str] = json.encoder.encode_basestring
+
+
+class Hash:
+    """A decoded hash that can be changed in time proportional to the change."""
+
+    def __init__(self, fields: Fields, size_bytes: int = 1) -> None:
+        """`size_bytes` is the size of the value that it was decoded from."""
+        self.fields = fields
+        self._size_bytes = size_bytes
+        """The size of the encoded value, or more if the stored one had needless spaces or escapes."""
+
+    def update(self, changes: Fields) -> bool:
+        """Set fields. Returns False, and changes nothing, if the hash would become too large for a value."""
+        replaced = {name: self.fields[name] for name in changes if name in self.fields}
+        size_bytes = self._size_bytes + _members_bytes(changes) - _members_bytes(replaced)
+        if size_bytes > limits.VALUE_BYTES_MAX:
+            size_bytes = len(encoded(self.fields | changes))
+        if size_bytes > limits.VALUE_BYTES_MAX:
+            return False
+        self.fields.update(changes)
+        self._size_bytes = size_bytes
+        return True
+
+    def remove(self, names: list[bytes]) -> int:
+        """Delete fields, and return how many of them existed."""
+        removed = {name: self.fields.pop(name) for name in names if name in self.fields}
+        self._size_bytes -= _members_bytes(removed)
+        return len(removed)
+
+
+def _members_bytes(fields: Fields) -> int:
+    """The size of these fields within a value, each with the comma or brace that follows it."""
+    return len(encoded(fields)) - 1 if fields else 0
 
 
 def encoded(fields: Fields) -> bytes:

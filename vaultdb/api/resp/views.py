@@ -15,7 +15,7 @@ from vaultdb.api.requests.results import Values, Versioned, WriteResult
 from vaultdb.api.resp.arguments import integer
 from vaultdb.api.resp.plans import Look, Plan
 from vaultdb.api.resp.replies import OVERFLOW, Refusal, Reply
-from vaultdb.kv import commands
+from vaultdb.kv import commands, hashes
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, FIRST
 
 TOO_LONG = f"ERR string exceeds maximum allowed size ({limits.VALUE_BYTES_MAX} bytes)"
@@ -60,16 +60,52 @@ class View:
         """Those of them whose value is as it was, and was not written."""
         self._published: dict[bytes, int] = {}
         """The number of messages on each channel."""
+        self._hashes: dict[bytes, hashes.Hash | None] = {}
+        """The values that were decoded; None if one is not a hash."""
+        self._unencoded: dict[bytes, hashes.Hash] = {}
+        """Changed hashes, whose values in `_changes` are out of date. They are encoded when the value is needed."""
+
+    def knows(self, key: bytes) -> bool:
+        """Whether the key was read or written. Any other key can only be overwritten."""
+        return key in self._found or key in self._changes
 
     def get(self, key: bytes) -> Item | None:
+        item = self.peek(key)
+        if item is not None and key in self._unencoded:
+            item = self._changes[key] = item._replace(value=hashes.encoded(self._unencoded.pop(key).fields))
+        return item
+
+    def peek(self, key: bytes) -> Item | None:
+        """Like `get`, for callers that do not use the value: that of a hash may be out of date."""
         if key in self._changes:
             return self._changes[key]
         found = self._found[key]
         return None if found is None else Item(found[0], 0, *found[2:])
 
     def value(self, key: bytes) -> bytes | None:
-        item = self._changes[key] if key in self._changes else self._found[key]
+        item = self.get(key) if key in self._changes else self._found[key]
         return None if item is None else item[0]
+
+    def hash(self, key: bytes) -> hashes.Hash | None:
+        """The hash, which is empty if the key is missing, or None if the value is not a hash. Call `put_hash` after
+        changing it.
+        """
+        if key not in self._hashes:
+            value = self.value(key)
+            if value is None:
+                self._hashes[key] = hashes.Hash({})
+            else:
+                fields = hashes.decoded(value)
+                self._hashes[key] = None if fields is None else hashes.Hash(fields, len(value))
+        return self._hashes[key]
+
+    def put_hash(self, key: bytes, changed: hashes.Hash) -> None:
+        """The key keeps its ttl, and is deleted with its last field."""
+        if changed.fields:
+            self._change(key, self.peek(key) or Item(b""))
+            self._hashes[key] = self._unencoded[key] = changed
+        else:
+            self.delete(key)
 
     def ttl_ms(self, item: Item) -> int | None:
         """The time that it has left; None: it does not expire by itself. Raises TimeWanted."""
@@ -82,8 +118,13 @@ class View:
     def put(self, key: bytes, item: Item) -> None:
         """Raises Refusal for a value that is too long, BadRequest or TooLarge for a key."""
         check(key, item.value)
+        self._change(key, item)
+
+    def _change(self, key: bytes, item: Item | None) -> None:
         self._changes[key] = item
         self._renewed.discard(key)
+        self._hashes.pop(key, None)
+        self._unencoded.pop(key, None)
 
     def expire(self, key: bytes, item: Item, ttl_ms: int) -> None:
         """Let a key that is there live for so long from now on; 0: until it is deleted."""
@@ -93,9 +134,9 @@ class View:
 
     def delete(self, key: bytes) -> bool:
         """Whether it was there."""
-        if self.value(key) is None:
+        if self.peek(key) is None:
             return False
-        self._changes[key] = None
+        self._change(key, None)
         return True
 
     def add(self, key: bytes, delta: int) -> int:
@@ -141,12 +182,13 @@ class View:
         TimeWanted, or TooLarge.
         """
         ops = []
-        for key, item in self._changes.items():
+        for key in self._changes:
+            item = self.get(key)
             if item is not None and key in self._renewed and self._in_use >= COMMANDS_WITH_AUTHORS:
                 ops.append(commands.op_expire(key, item.ttl_ms))
             elif item is not None:
                 ops.append(commands.op_put(key, item.value, ttl_ms=self.ttl_ms(item) or 0, lease=item.lease))
-            elif self._found[key] is not None:
+            elif key not in self._found or self._found[key] is not None:
                 ops.append([commands.DELETE, key])
         return commands.txn(self.compares(), ops) if ops else None
 

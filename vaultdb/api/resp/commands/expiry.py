@@ -40,7 +40,7 @@ def _expire(name: str, unit: bytes) -> Command:
         key, time = arguments[:2]
         conditions = _conditions(arguments[2:])
         ttl_ms = _ttl_ms(name, unit, time, view.wall_ms)
-        item = view.get(key)
+        item = view.peek(key)
         if item is None or not _hold(conditions, view, item, ttl_ms):
             return 0
         if ttl_ms <= 0:
@@ -83,7 +83,7 @@ def _hold(conditions: set[bytes], view: View, item: Item, ttl_ms: int) -> bool:
 
 def _left(name: str, unit_ms: int, summary: str, *, is_time_of_day: bool = False) -> Command:
     def act(view: View, arguments: Arguments) -> Reply:
-        item = view.get(arguments[0])
+        item = view.peek(arguments[0])
         if item is None:
             return MISSING
         ttl_ms = view.ttl_ms(item)
@@ -95,7 +95,7 @@ def _left(name: str, unit_ms: int, summary: str, *, is_time_of_day: bool = False
 
 
 def _persist(view: View, arguments: Arguments) -> Reply:
-    item = view.get(arguments[0])
+    item = view.peek(arguments[0])
     if item is None or not item.deadline_ms + item.ttl_ms:
         return 0
     view.expire(arguments[0], item, 0)

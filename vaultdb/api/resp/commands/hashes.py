@@ -11,9 +11,9 @@ from vaultdb.api.resp.commands.strings import float_of, sum_of
 from vaultdb.api.resp.patterns import Pattern
 from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, Refusal, Reply, wrong_number
 from vaultdb.api.resp.table import Act, command
-from vaultdb.api.resp.views import Item, View
+from vaultdb.api.resp.views import View
 from vaultdb.kv import commands
-from vaultdb.kv.hashes import Fields, decoded, encoded
+from vaultdb.kv.hashes import Fields, Hash, decoded
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _COUNT_DEFAULT = 10
@@ -27,26 +27,25 @@ def type_of(value: bytes | None) -> bytes:
     return b"string" if decoded(value) is None else b"hash"
 
 
-def _fields(view: View, key: bytes) -> Fields:
-    """None of a missing key. Raises Refusal."""
-    value = view.value(key)
-    if value is None:
-        return {}
-    fields = decoded(value)
-    if fields is None:
+def _hash(view: View, key: bytes) -> Hash:
+    """The hash, which is empty if the key is missing. Raises Refusal."""
+    found = view.hash(key)
+    if found is None:
         raise Refusal(WRONG_TYPE)
-    return fields
+    return found
 
 
-def _store(view: View, key: bytes, fields: Fields) -> None:
-    """The key keeps its ttl, and ends with its last field. Raises Refusal."""
-    if fields:
-        value = encoded(fields)
-        if len(value) > limits.VALUE_BYTES_MAX:
-            raise Refusal(f"ERR the fields of this hash would have over {limits.VALUE_BYTES_MAX} bytes together")
-        view.put(key, (view.get(key) or Item(b""))._replace(value=value))
-    else:
-        view.delete(key)
+def _fields(view: View, key: bytes) -> Fields:
+    """The fields, which later commands on the view change in place. Raises Refusal."""
+    return _hash(view, key).fields
+
+
+def _store(view: View, key: bytes, changes: Fields) -> None:
+    """Set fields. Raises Refusal."""
+    found = _hash(view, key)
+    if not found.update(changes):
+        raise Refusal(f"ERR the fields of this hash would have over {limits.VALUE_BYTES_MAX} bytes together")
+    view.put_hash(key, found)
 
 
 def _set(view: View, arguments: Arguments, name: str = "hset") -> int:
@@ -55,8 +54,7 @@ def _set(view: View, arguments: Arguments, name: str = "hset") -> int:
         raise wrong_number(name)
     fields = _fields(view, key)
     count = len(fields)
-    fields.update(zip(pairs[::2], pairs[1::2], strict=True))
-    _store(view, key, fields)
+    _store(view, key, dict(zip(pairs[::2], pairs[1::2], strict=True)))
     return len(fields) - count
 
 
@@ -70,10 +68,10 @@ def _set_if_missing(view: View, arguments: Arguments) -> Reply:
 
 
 def _delete(view: View, arguments: Arguments) -> Reply:
-    fields = _fields(view, arguments[0])
-    count = sum(fields.pop(name, None) is not None for name in arguments[1:])
+    found = _hash(view, arguments[0])
+    count = found.remove(arguments[1:])
     if count:
-        _store(view, arguments[0], fields)
+        view.put_hash(arguments[0], found)
     return count
 
 
@@ -88,7 +86,7 @@ def _add(view: View, arguments: Arguments) -> Reply:
     total = integer(fields.get(name, b"0"), _NOT_AN_INTEGER) + delta
     if not commands.INTEGER_MIN <= total <= commands.INTEGER_MAX:
         raise Refusal(OVERFLOW)
-    _store(view, key, fields | {name: b"%d" % total})
+    _store(view, key, {name: b"%d" % total})
     return total
 
 
@@ -96,7 +94,7 @@ def _add_float(view: View, arguments: Arguments) -> Reply:
     key, name, delta = arguments[0], arguments[1], float_of(arguments[2])
     fields = _fields(view, key)
     total = sum_of(float_of(fields.get(name, b"0"), "ERR hash value is not a float"), delta)
-    _store(view, key, fields | {name: total})
+    _store(view, key, {name: total})
     return total
 
 
@@ -138,7 +136,7 @@ COMMANDS = (
     _command("hget key field", "The value of a field", act=_reading(lambda fields, names: fields.get(names[0]))),
     _command("hmget key field+", "The values of fields",
         act=_reading(lambda fields, names: [fields.get(name) for name in names])),
-    _command("hgetall key", "All fields and their values", act=_reading(lambda fields, _: fields)),
+    _command("hgetall key", "All fields and their values", act=_reading(lambda fields, _: dict(fields))),
     _command("hdel key field+", "Delete fields", act=_delete, writes=True),
     _command("hlen key", "How many fields there are", act=_reading(lambda fields, _: len(fields))),
     _command("hstrlen key field", "The length of a field's value",

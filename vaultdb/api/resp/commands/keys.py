@@ -24,8 +24,13 @@ def _exist(arguments: Arguments) -> Look:
     return Look(arguments, lambda values: sum(found is not None for found in values.found))
 
 
+def _exist_in(view: View, arguments: Arguments) -> Reply:
+    return sum(view.peek(key) is not None for key in arguments)
+
+
 def _type(view: View, arguments: Arguments) -> Reply:
-    return simple(type_of(view.value(arguments[0])).decode())
+    found = view.hash(arguments[0])
+    return simple("string" if found is None else "hash" if found.fields else "none")
 
 
 def _move(view: View, source: bytes, target: bytes, *, replaces: bool, keeps: bool) -> bool:
@@ -107,8 +112,8 @@ _MEMORY = Parts("memory", {"USAGE key [SAMPLES count]": _usage})
 COMMANDS = (
     command("del key+", "Delete keys", group="generic", writes=True, plan=_delete, act=_delete_in),
     command("unlink key+", "Delete keys", group="generic", writes=True, plan=_delete, act=_delete_in),
-    command("exists key+", "How many of the keys there are", group="generic", plan=_exist),
-    command("touch key+", "How many of the keys there are", group="generic", plan=_exist),
+    command("exists key+", "How many of the keys there are", group="generic", plan=_exist, act=_exist_in),
+    command("touch key+", "How many of the keys there are", group="generic", plan=_exist, act=_exist_in),
     command("type key", "The kind of a value", group="generic", act=_type),
     command("object", "How Redis would keep a value", group="generic", parts=_OBJECT, act=_OBJECT),
     command("memory", "The size of a key", group="server", parts=_MEMORY, act=_MEMORY),
