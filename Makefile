@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: run demo test test-long test-fast check chaos chaos-full scorecard checkers overload growth garbage fuzz bench budget bench-prevote bench-members bench-snapshot bench-keys bench-restart bench-scan bench-watchers leader-kills idle power-cut disk-faults byte-flips process-kills exactly-once redis-lock watched-counter watch-events operations night simulate planted-bugs docs dist compiled deb lock tools bench-tools proxies clean
+.PHONY: run demo test test-long test-fast check chaos chaos-full scorecard checkers overload growth garbage fuzz bench budget bench-prevote bench-members bench-snapshot bench-keys bench-restart bench-scan bench-watchers leader-kills idle power-cut disk-faults byte-flips process-kills exactly-once redis-lock watched-counter watch-events operations night simulate planted-bugs docs dist compiled deb lock tools bench-tools proxies valkey clean
 
 run: $(VENV)/run.stamp
 	$(BIN)/python launcher.py
@@ -17,10 +17,10 @@ demo: $(VENV)/run.stamp
 # without, each of some thousand processes compiles what it imports.
 WORKERS ?= 3
 PYTEST = PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
-test: $(VENV)/dev.stamp tools
+test: $(VENV)/dev.stamp tools valkey
 	$(PYTEST) -m "not long"
 
-test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp tools proxies
+test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp tools proxies valkey
 	$(PYTEST) -m long
 
 $(VENV)/libraries/stamp: $(VENV)/dev.stamp requirements-libraries.lock
@@ -199,6 +199,12 @@ bench-tools: TOOLS = etcd:etcd-server redis-server:redis-server cc:gcc
 proxies: TOOLS = nginx:nginx haproxy:haproxy apache2:apache2
 tools bench-tools proxies:
 	@packaging/install_tools.sh $(TOOLS)
+
+# The tests compare scripts with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
+valkey: $(VENV)/dev.stamp
+	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
+	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
+	  || echo "MISSING, so scripts will NOT be compared with Valkey: valkey-server 9, or micromamba to install it"
 
 # dist/: wheels and source distributions of `vaultdb` and of `vaultdb-client`, and a wheel of `vaultdb` with compiled modules,
 # which takes some minutes and a C compiler. VAULTDB_COMPILED=0 does without.
