@@ -111,7 +111,7 @@ class Handler:
         return self._plan(request, path, visitor)
 
     async def _enter(self, request: Request, path: bytes, door: Door) -> Answer | None:
-        return self._plan(request, path, await door.enter(request.headers, request.connection.address))
+        return self._plan(request, path, await door.enter(request.headers, request.connection.address, path))
 
     def _plan(self, request: Request, path: bytes, visitor: Visitor | None) -> Answer | None:
         """Plan a request, and carry it out if its body is there."""
