@@ -14,7 +14,7 @@ import pytest
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client, limits
 from vaultdb.client import Key
-from vaultdb.errors import BadRequest, Lost, Unavailable, Undecided
+from vaultdb.errors import BadRequest, Compacted, Lost, Unavailable, Undecided
 from vaultdb.testing import MemoryNode
 
 pytest_plugins = ["vaultdb.testing.plugin"]
@@ -176,3 +176,16 @@ def test_a_fork_never_waits_for_the_threads_of_its_parent() -> None:
     """
     done = subprocess.run([sys.executable, "-c", FORKS], stdout=subprocess.PIPE, text=True, check=True)
     assert done.stdout.splitlines() == ["True", "True", "0 b'1'"]
+
+
+def test_advancing_the_clock_applies_the_limits_of_retention_rules() -> None:
+    with MemoryNode(history_revisions=1) as node, Client(node.address) as client:
+        client.set_retention("a", count=1)
+        client.put("b", b"")
+        first = client.put("a", b"1")
+        client.put("a", b"2")
+        client.put("b", b"")
+        assert client.at(first).get("a") == b"1"
+        node.advance(60)
+        with pytest.raises(Compacted):
+            client.at(first).get("a")

@@ -13,7 +13,7 @@ from typing import Any
 
 from vaultdb import versions
 from vaultdb.api.requests import cluster_requests
-from vaultdb.clock import monotonic_ns, wall_ms
+from vaultdb.clock import NS_PER_MS, monotonic_ns, wall_ms
 from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, ChangeRefused
 from vaultdb.kv.machine import Machine
@@ -86,12 +86,13 @@ class Storage:
         for instance_id, results in (self._applier.write() or {}).items():
             for part in message_sized(results):
                 self.link.tell(pack([ipc.RESULTS, instance_id, part]))
-        self._keep_up()
+        self._keep_up(stamp_ms * NS_PER_MS)
         self._requests.answer_reached(monotonic_ns())
 
-    def _keep_up(self) -> None:
-        """Do all that rules of retention and purges need before the next request, so that no test depends on timing."""
-        now_ns = monotonic_ns()
+    def _keep_up(self, now_ns: int) -> None:
+        """Finish the work for retention rules and purges before the next request. It is scheduled by log time, so that
+        no test depends on how long it runs.
+        """
         self._upkeep.advance(now_ns)
         while self._upkeep.next_ns <= now_ns:
             self._upkeep.advance(now_ns)
@@ -122,22 +123,22 @@ class Consensus:
     def __init__(self, loop: asyncio.AbstractEventLoop, storage: Storage, host: str, http_port: int) -> None:
         self.link = Link(loop, self._take)
         self._storage = storage
-        self._clock_ms = wall_ms()
-        member = {"id": _ME, "host": host, "http_port": http_port, "native_port": 0}
-        self._members = {"cluster_id": host, "leader": _ME, "members": [member]}
+        self.clock_ms = wall_ms()
+        self.member = {"id": _ME, "host": host, "http_port": http_port, "native_port": 0}
+        self._members = {"cluster_id": host, "leader": _ME, "members": [self.member]}
 
     def advance(self, duration_ms: int) -> None:
         """Move log time. What is due then expires, in as many entries as it takes."""
         machine = self._storage.machine
-        self._clock_ms += duration_ms
-        self._storage.apply(self._clock_ms, [])
-        while 0 < machine.next_due_ms <= self._clock_ms:
-            self._storage.apply(self._clock_ms, [])
+        self.clock_ms += duration_ms
+        self._storage.apply(self.clock_ms, [])
+        while 0 < machine.next_due_ms <= self.clock_ms:
+            self._storage.apply(self.clock_ms, [])
 
     def _take(self, message: Any) -> None:
         match message:
             case [ipc.STATUS, instance_id, batch]:
-                self._tell(ipc.STATUS_IS, instance_id, batch, {"log_time_ms": self._clock_ms})
+                self._tell(ipc.STATUS_IS, instance_id, batch, {"log_time_ms": self.clock_ms})
             case [ipc.ADMIN, instance_id, batch, _, cluster_requests.MEMBERS | cluster_requests.MEMBERS_HERE, _]:
                 self._tell(ipc.ADMIN_DONE, instance_id, batch, self._members)
             case [ipc.ADMIN, instance_id, batch, _, cluster_requests.VERSIONS, _]:
@@ -150,7 +151,7 @@ class Consensus:
             case [ipc.PROPOSE, instance_id, batch, _, queued, payload]:
                 if queued:
                     self._tell(ipc.QUEUED, instance_id, batch, True)
-                self._storage.apply(self._clock_ms, [[_ME, instance_id, batch, payload]])
+                self._storage.apply(self.clock_ms, [[_ME, instance_id, batch, payload]])
 
     def _tell(self, *message: Any) -> None:
         self.link.tell(pack(message))
