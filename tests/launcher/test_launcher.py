@@ -368,6 +368,62 @@ def test_a_running_node_is_restarted_cleanly(cluster: LaunchedCluster) -> None:
     assert cluster.finish(launcher, signal.SIGINT)[0] == 0
 
 
+def test_a_restart_reads_the_configuration_again(cluster: LaunchedCluster) -> None:
+    """The options of `start` still apply, and those of `restart` take precedence."""
+    cluster.start("--set", "logging.level=info")
+    path, log = cluster.directory / "config.toml", cluster.data / "node1" / "node1.log"
+
+    def logged_by_restart(*options: str) -> str:
+        assert cluster.command("kill", "node1").returncode == 0
+        log.write_text("")
+        restarted = cluster.command("restart", "node1", *options)
+        assert restarted.returncode == 0, restarted.stderr
+        assert "take effect when you stop the cluster and start it again: [monitor]." in restarted.stderr
+        return log.read_text()
+
+    path.write_text(path.read_text().replace("[monitor]", '[logging]\nformat = "console"\nlevel = "error"\n[monitor]'))
+    path.write_text(path.read_text().replace("[monitor]", "[monitor]\npoll_ms = 77"))
+    logged = logged_by_restart()
+    assert ("consensus started" in logged, '"event"' in logged) == (True, False)
+    assert "consensus started" not in logged_by_restart("--set", "logging.level=error")
+
+
+def test_a_restart_that_cannot_apply_the_configuration_leaves_the_node_running(cluster: LaunchedCluster) -> None:
+    cluster.start()
+    path = cluster.directory / "config.toml"
+    text = path.read_text()
+    for old, new, cause in (
+        (f"native_port = {cluster.ports[2]}", "native_port = 1", "has changed in the address of node0"),
+        ("[monitor]", '[cluster]\nname = "other"\n[monitor]', "has changed in cluster.name"),
+        ('name = "node1"', 'name = "other"', "no longer has the node node1"),
+        ('data_dir = "data"', 'data_dir = "other"', f"is running on other data; use --data {cluster.data}"),
+    ):
+        path.write_text(text.replace(old, new))
+        refused = cluster.command("restart", "node1")
+        assert (refused.returncode, cause in refused.stderr) == (1, True), refused.stderr
+    assert f"use --data {cluster.data}" in cluster.command("stop").stderr
+    assert len(cluster.starts("node1", "consensus")) == 1
+    assert psutil.pid_exists(cluster.supervisor_of("node1"))
+
+
+def test_stop_includes_a_node_that_the_launcher_did_not_start(cluster: LaunchedCluster) -> None:
+    launcher = cluster.start("--nodes", "2")
+    single = cluster.launch("node", "--id", "2")
+    wait_until(lambda: sum(path.name == "supervisor.json" for path in cluster.runtime_files) == 3, "node2 runs")
+    assert cluster.command("stop").stdout == "The cluster is stopped.\n"
+    assert not cluster.living()
+    assert (cluster.finish(single)[0], cluster.finish(launcher)[0]) == (0, 0)
+
+
+def test_a_launcher_with_another_runtime_directory_is_found(cluster: LaunchedCluster) -> None:
+    (temporary := cluster.directory / "run").mkdir()
+    launcher = cluster.announced(cluster.launch("start", temporary=temporary))
+    assert cluster.command("restart", "node1").returncode == 0
+    assert cluster.command("stop").stdout == "The cluster is stopped.\n"
+    assert not cluster.living()
+    assert cluster.finish(launcher)[0] == 0
+
+
 def test_one_process_of_a_node_is_killed(cluster: LaunchedCluster) -> None:
     """Its supervisor restarts it; the rest of the node goes on."""
     cluster.start()

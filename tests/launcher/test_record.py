@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import time
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,15 +25,10 @@ def started(tmp_path: Path) -> Config:
     return config
 
 
-def test_only_a_changed_section_is_another_one(started: Config) -> None:
-    assert not record.find(started).has_other_security
-    changed = replace(started, security=replace(started.security, audit_writes=("risk/",)))
-    assert record.find(changed).has_other_security
-
-
-def test_a_launcher_of_an_earlier_release_knows_fewer_fields(started: Config) -> None:
+def test_a_launcher_of_an_earlier_release_is_recognized(started: Config) -> None:
+    assert not record.find(started).is_outdated
     path = record.record_path(started)
-    told = json.loads(path.read_text())
-    del told["security"]["audit_writes"]
-    path.write_text(json.dumps(told))
-    assert not record.find(started).has_other_security
+    written = json.loads(path.read_text())
+    del written["data"]
+    path.write_text(json.dumps(written))
+    assert record.find(started).is_outdated

@@ -51,11 +51,10 @@ def test_the_monitor_sees_the_nodes_and_speaks_tls(cluster: EncryptedCluster) ->
     assert (answer.status, b"write https://" in answer.read()) == (400, True)
 
 
-def test_settings_that_a_restart_does_not_take_are_said(cluster: EncryptedCluster) -> None:
-    """Promise: nobody believes that tokens are wanted when they are not. Planted bug: silence."""
-    assert cluster.launch("restart", "node2").stderr == ""
-    told = cluster.launch("restart", "node2", "--set", "security.cut_off_ms=30000").stderr
-    assert "It still uses the [security] section that the cluster was started with" in told
+def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: EncryptedCluster) -> None:
+    assert cluster.launch("restart", "node2", "--set", "security.cut_off_ms=30000").stderr == ""
+    refused = cluster.launch("restart", "node2", "--set", "security.client_certs=optional", is_checked=False)
+    assert (refused.returncode, "has changed in security.client_certs" in refused.stderr) == (1, True)
 
 
 def test_a_node_joins_with_keys_of_its_own(cluster: EncryptedCluster) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 import signal
 import sys
 import tempfile
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
+from functools import partial
+from itertools import chain
 
 import click
 from rich.console import Console
@@ -28,6 +30,7 @@ from vaultdb.cluster import (
     preflight,
     processes,
     record,
+    reloading,
     tables,
     units,
     view,
@@ -35,9 +38,10 @@ from vaultdb.cluster import (
 from vaultdb.cluster.members import Parts
 from vaultdb.cluster.runner import START_DEADLINE_MS, ClusterRunner
 from vaultdb.config import Config
-from vaultdb.errors import Unavailable
+from vaultdb.errors import ConfigInvalid, Unavailable
 from vaultdb.health.cluster import Observer
 from vaultdb.supervisor import memory, supervisor
+from vaultdb.supervisor.ownership import lock_holder
 from vaultdb.tls import trust_of
 from vaultdb.typed import program
 
@@ -49,35 +53,43 @@ from vaultdb.typed import program
 @click.pass_obj
 def start(setting: Setting, options: ClusterOptions, nodes_max: int | None, detach: bool) -> None:
     """Start the cluster and the monitor. Ctrl-C stops them."""
-    configuration, path = options.load(nodes_max)
-    configuration = memory.fitted(configuration, nodes=len(configuration.nodes))
+    configuration, source = _load(options, nodes_max)
     parts = setting.parts()
     if not detach:
-        runner = runner_of(configuration, path, parts, say_if_possible)
+        runner = runner_of(configuration, source, parts, say_if_possible)
         sys.exit(runner.run(lambda serves: announce(configuration, serves, "Ctrl-C stops the cluster.")))
 
-    serves = start_detached(configuration, path, parts)
+    serves = start_detached(configuration, source, parts)
     to_stop = options.command_line("stop")
     announce(configuration, serves, f"The cluster is running in the background. To stop it: {to_stop}")
     sys.exit(0 if serves else 1)
 
 
-def runner_of(configuration: Config, path: Path, parts: Parts, say: Callable[[str], None]) -> ClusterRunner:
+def _load(options: ClusterOptions, nodes_max: int | None = None) -> tuple[Config, reloading.Source]:
+    """Return the configuration for a launcher, and where it came from."""
+    configuration, path = options.load(nodes_max)
+    source = reloading.Source((options.file() or path).absolute(), options.overrides, nodes_max)
+    return memory.fitted(configuration, nodes=len(configuration.nodes)), source
+
+
+def runner_of(
+    configuration: Config, source: reloading.Source, parts: Parts, say: Callable[[str], None]
+) -> ClusterRunner:
     cluster = ClusterAdmin(
         http_addresses(configuration),
         timeout_s=growth.CHANGE_TIMEOUT_S,
         trust=trust_of(configuration.security),
         token=tokens.find(configuration.security.token_file),
     )
-    return ClusterRunner(configuration, path, parts, say, cluster)
+    return ClusterRunner(configuration, source, parts, say, cluster)
 
 
-def start_detached(configuration: Config, path: Path, parts: Parts) -> bool:
+def start_detached(configuration: Config, source: reloading.Source, parts: Parts) -> bool:
     """Start a cluster in a daemon; whether it serves. Raises VaultError when it could not be started."""
     preflight.check(configuration)  # before there is a log file
 
     def background(report: daemon.Report) -> int:
-        runner = runner_of(configuration, path, parts, logs.logger("launcher").info)
+        runner = runner_of(configuration, source, parts, logs.logger("launcher").info)
         return runner.run(report.serves, report.close_in_child)
 
     return daemon.run_detached(background, logfiles.paths(configuration)["launcher"], configuration.logging)
@@ -103,26 +115,52 @@ def stop(
 ) -> None:
     """Stop all nodes on this machine. Nodes on other machines keep running."""
     cluster = options.here()
-    running = units.of_running(cluster.config)
-    if not processes.of_cluster(cluster):
-        hidden = discovery.hidden_data(cluster.config)
-        if hidden:
-            raise Unavailable(f"{hidden[0]} belongs to another user: only that user or root can stop its nodes")
-        click.echo("Nothing is running here.")
-        return
+    nodes = processes.nodes_with_data(cluster.config)
+    running = {node.name: units.unit_of(one.pid) for node in nodes for one in processes.of_node(node)[:1]}
+    elsewhere = _running_elsewhere(cluster) if cluster.launcher else []
     stop_cluster(cluster)
-    if cluster.launcher or not running:
+    if hidden := discovery.hidden_data(cluster.config):
+        raise Unavailable(f"{hidden[0]} belongs to another user: only that user or root can stop its nodes")
+    if not cluster.launcher and not running:
+        click.echo("Nothing is running here.")
+        if hint := _other_data(options, cluster.config):
+            click.echo(f"The cluster {hint}.", err=True)
+    elif cluster.launcher and not elsewhere:
         click.echo("The cluster is stopped.")
-        return
-    click.echo(f"Stopped on this machine: {', '.join(running)}.")
+    else:
+        click.echo(f"Stopped on this machine: {', '.join(running) or 'the launcher'}.")
+    if elsewhere:
+        click.echo(f"Still running, on other machines or with other data directories: {', '.join(elsewhere)}.")
     for name, unit in running.items():
         if unit is not None:
             click.echo(f"{name} is run by systemd. To start it again: {unit.systemctl('start')}")
 
 
+def _running_elsewhere(cluster: record.Cluster) -> list[str]:
+    """Return the members that answer, and whose processes cannot be found from this data directory."""
+    own = record.launched(cluster.config)
+    try:
+        seen = discovery.look(cluster.config).nodes
+    except ConfigInvalid:  # a missing certificate must not prevent a stop
+        return []
+    return [
+        f"{one.node.name} ({one.node.me.http_address})"
+        for one in seen
+        if one.node.name not in own and one.supervisor is None and (one.answer is not None or one.is_refusing)
+    ]
+
+
+def _other_data(options: ClusterOptions, configuration: Config) -> str:
+    """Say where the cluster of this file runs, if it was started with --data or before `data_dir` was changed."""
+    path = options.file()
+    found = record.started_with(configuration, path) if path and options.data_dir is None else []
+    return f"that was started with {path} is running on other data; use --data {shlex.quote(found[0])}" if found else ""
+
+
 def stop_cluster(cluster: record.Cluster) -> None:
-    """Return when nothing of it runs any more. Raises Unavailable when something would not stop."""
-    living = processes.of_cluster(cluster)
+    """Return when nothing runs on its data any more. Raises Unavailable when something would not stop."""
+    nodes = processes.nodes_with_data(cluster.config)
+    living = {node.name: processes.of_node(node) for node in nodes}
     own = record.launched(cluster.config)
     try:
         control.ask(cluster.config, "stop", timeout_ms=failures.STOP_GRACE_MS)
@@ -130,14 +168,16 @@ def stop_cluster(cluster: record.Cluster) -> None:
         own = set()
         if cluster.launcher is not None:
             cluster.launcher.signal(signal.SIGTERM)
-    for address in cluster.config.nodes:
-        if address.name not in own:
-            for supervisor_of_it in processes.of_node(cluster.config.node(address.id))[:1]:
-                supervisor_of_it.signal(signal.SIGTERM)
+    for name, found in living.items():
+        if found and name not in own:
+            found[0].signal(signal.SIGTERM)
     deadline_ms = cluster.config.supervisor.stop_deadline_ms + failures.STOP_GRACE_MS
-    left = processes.wait_until_gone(living, deadline_ms)
+    left = processes.wait_until_gone([*filter(None, [cluster.launcher]), *chain(*living.values())], deadline_ms)
     if left:
         raise Unavailable(f"still running after {deadline_ms // 1000} s: pid {', '.join(str(one.pid) for one in left)}")
+    for node in nodes:
+        if holder := lock_holder(node.lock_path):
+            raise Unavailable(f"{node.data_dir} is still in use by {holder}, which may be starting; run `stop` again")
 
 
 @click.command()
@@ -166,7 +206,10 @@ def kill(options: ClusterOptions, name: str, process: str | None) -> None:
 @cluster_options
 @click.argument("name", metavar="NODE")
 def restart(options: ClusterOptions, name: str) -> None:
-    """Start a killed node again. If the node is running, it is stopped cleanly first."""
+    """Start a killed node again. If the node is running, it is stopped cleanly first.
+
+    The node reads the configuration again.
+    """
     cluster = options.here()
     configuration = cluster.config
     node = find_node(configuration, name)
@@ -176,13 +219,13 @@ def restart(options: ClusterOptions, name: str) -> None:
     kept = record.launched(configuration)
     if kept and node.name not in kept:
         raise Unavailable(f"{node.name} is not run by the launcher: start it with the command that it joined with")
-    click.echo(f"{node.name} serves as {failures.restart(configuration, node)}.")
-    if cluster.has_other_security:
-        click.echo(
-            "It still uses the [security] section that the cluster was started with. To change that, stop and start the"
-            " cluster.",
-            err=True,
-        )
+    if not kept and (hint := _other_data(options, configuration)):
+        raise Unavailable(f"the cluster {hint}")
+    warn = partial(click.echo, err=True)
+    if cluster.is_outdated:
+        warn("An earlier release started the cluster, so the node keeps its configuration until `stop` and `start`.")
+    settings = reloading.settings_of_command(options.config_path, options.overrides)
+    click.echo(f"{node.name} serves as {failures.restart(configuration, node, settings, warn)}.")
 
 
 @click.command("demo")
@@ -203,10 +246,9 @@ def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> Non
             configuration = options.cluster().config
         else:
             temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="vaultdb-demo-"))
-            configuration, path = replace(options, data_dir=temporary).load()
-            configuration = memory.fitted(configuration, nodes=len(configuration.nodes))
+            configuration, source = _load(replace(options, data_dir=temporary))
             console.print(f"No cluster is running, so one is started on {temporary}.")
-            start_detached(configuration, path, setting.parts())
+            start_detached(configuration, source, setting.parts())
             stack.callback(stop_cluster, record.find(configuration))
         is_good = story.run(
             configuration,

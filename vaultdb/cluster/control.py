@@ -1,7 +1,8 @@
 """Orders to the running launcher: one JSON line each way on a Unix stream socket in the private runtime directory.
 
 Requests: {"command": "stop"}, and {"command": "restart" | "leave_down", "node": name}: a node that is left down is not
-started again when it is killed. Answers: {"ok": true | false, "text": sentence}.
+started again when it is killed. A restart with "settings" reads the configuration again (reloading.py).
+Answers: {"ok": true | false, "text": sentence}.
 """
 
 from __future__ import annotations
@@ -13,16 +14,17 @@ from pathlib import Path
 from typing import Any
 
 from vaultdb import limits
+from vaultdb.cluster import record
 from vaultdb.config import Config
 from vaultdb.errors import IoFailed, Unavailable
 
-_LINE_BYTES_MAX = 4 * limits.KIB
+_LINE_BYTES_MAX = 64 * limits.KIB
 _CLIENT_TIMEOUT_S = 1.0
 _BACKLOG = 16
 
 
 def socket_path(config: Config) -> Path:
-    return config.runtime_dir / "control"
+    return record.runtime_dir(config) / "control"
 
 
 class Request:
@@ -32,6 +34,7 @@ class Request:
         self._connection = connection
         self.command = str(body.get("command"))
         self.node = str(body.get("node"))
+        self.settings: dict[str, Any] | None = body.get("settings")
 
     def answer(self, ok: bool, text: str) -> None:
         with contextlib.suppress(OSError):  # the client may be gone
@@ -87,7 +90,9 @@ class ControlServer:
         self._path.unlink(missing_ok=True)
 
 
-def ask(config: Config, command: str, *, timeout_ms: int, node: str | None = None) -> str:
+def ask(
+    config: Config, command: str, *, timeout_ms: int, node: str | None = None, settings: dict[str, Any] | None = None
+) -> str:
     """Send one order to the launcher; returns its sentence. Raises Unavailable when it refuses, is not there or does
     not answer.
     """
@@ -95,7 +100,7 @@ def ask(config: Config, command: str, *, timeout_ms: int, node: str | None = Non
         connection.settimeout(timeout_ms / 1000)
         try:
             connection.connect(str(socket_path(config)))
-            connection.sendall(json.dumps({"command": command, "node": node}).encode() + b"\n")
+            connection.sendall(json.dumps({"command": command, "node": node, "settings": settings}).encode() + b"\n")
             answer = json.loads(_read_line(connection))
         except FileNotFoundError as error:
             raise Unavailable("no launcher is running here; start the cluster first") from error

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import signal
+from collections.abc import Callable
+from typing import Any
 
 from vaultdb import clock
 from vaultdb.cluster import control, processes, view
@@ -43,10 +45,17 @@ def leave_down(node: NodeConfig) -> None:
         control.ask(node.config, "leave_down", node=node.name, timeout_ms=ORDER_TIMEOUT_MS)
 
 
-def restart(configuration: Config, node: NodeConfig) -> str:
-    """Have the launcher start a node again, and wait until it serves; returns its role. Raises Unavailable."""
+def restart(
+    configuration: Config, node: NodeConfig, settings: dict[str, Any] | None = None, warn: Callable[[str], None] = print
+) -> str:
+    """Have the launcher start a node again, and wait until it serves; returns its role. Raises Unavailable.
+
+    With `settings`, the launcher reads the configuration again, and `warn` gets the changes that it does not apply.
+    """
     patience_ms = configuration.supervisor.stop_deadline_ms + STOP_GRACE_MS
-    control.ask(configuration, "restart", node=node.name, timeout_ms=patience_ms)
+    answer = control.ask(configuration, "restart", node=node.name, settings=settings, timeout_ms=patience_ms)
+    for warning in answer.splitlines()[1:]:
+        warn(warning)
     deadline_ns = clock.deadline_after_ms(START_DEADLINE_MS)
     while clock.ms_until(deadline_ns) > 0:
         seen = view.look_at_node(node)

@@ -41,6 +41,8 @@ class Member:
 
     def __init__(self, node: NodeConfig, mains: Mapping[str, ProcessMain]) -> None:
         self.node = node
+        self.next_node = node
+        """The configuration for the next start."""
         self._mains = mains
         self.pid: int | None = None
         self.exit_code: int | None = None
@@ -62,6 +64,9 @@ class Member:
 
     def start(self, release: Callable[[], None]) -> None:
         """Fork a supervisor; in it, `release` closes what is the launcher's. Raises IoFailed."""
+        if self.next_node is not self.node:
+            self.node = self.next_node
+            self._policy = RestartPolicy(self.node.name, self.node.config.supervisor)
         self._log_offset = logfiles.prepare(self.node.log_file)
         self.node.supervisor_status_path.unlink(missing_ok=True)  # the last life's failure is not this one's
         launcher_pid = os.getpid()

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
+from dataclasses import replace
 
 import psutil
 
 from vaultdb import clock
 from vaultdb.cluster import record, view
-from vaultdb.config import NodeConfig
+from vaultdb.config import NAME_PATTERN, Config, NodeConfig
 from vaultdb.supervisor.identity import Identity
 
 _POLL_MS = 50
@@ -21,6 +23,19 @@ def of_cluster(cluster: record.Cluster) -> list[Identity]:
     for address in cluster.config.nodes:
         found += of_node(cluster.config.node(address.id))
     return [identity for identity in found if identity.is_alive()]
+
+
+def nodes_with_data(config: Config) -> list[NodeConfig]:
+    """Return the nodes of `config`, and all others in its data directory, which may be running too.
+
+    The addresses of the others are not known: only their names and paths are valid.
+    """
+    addresses = {address.name: address for address in config.nodes}
+    with contextlib.suppress(OSError):
+        for lock in sorted(config.data_path.glob("*/lock")):
+            if re.fullmatch(NAME_PATTERN, name := lock.parent.name):
+                addresses.setdefault(name, replace(config.nodes[0], name=name))
+    return [NodeConfig(config, address) for address in addresses.values()]
 
 
 def of_node(node: NodeConfig, name: str | None = None) -> list[Identity]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
-import json
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from vaultdb.config import Config, NodeAddress, SecuritySettings
+from vaultdb.config import Config, NodeAddress
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import Identity
 
@@ -16,8 +17,27 @@ _MONITOR_FIELDS = ("host", "port", "poll_ms")
 """Where the monitor is. The receivers of its alerts concern nobody else."""
 
 
+_NAME = "cluster.json"
+
+
+def runtime_dir(config: Config) -> Path:
+    """Return the launcher's runtime directory, also if it runs with another TMPDIR or as another user.
+
+    The lock in the data directory names the launcher, which holds that directory open.
+    """
+    own = config.runtime_dir
+    owner = Identity.parse(status.read(lock_path(config)))
+    if owner is not None and owner.is_alive():
+        with contextlib.suppress(OSError):
+            for opened in Path(f"/proc/{owner.pid}/fd").iterdir():
+                with contextlib.suppress(OSError):  # closed meanwhile
+                    if Path(os.readlink(opened)).name == own.name:
+                        return own if own.exists() and own.samefile(opened) else opened
+    return own
+
+
 def record_path(config: Config) -> Path:
-    return config.runtime_dir / "cluster.json"
+    return runtime_dir(config) / _NAME
 
 
 def lock_path(config: Config) -> Path:
@@ -34,7 +54,7 @@ def write(config: Config, config_path: Path, identity: Identity, started_at: flo
             "config": str(config_path),
             "nodes": [dataclasses.asdict(address) for address in config.nodes],
             "monitor": {name: getattr(config.monitor, name) for name in _MONITOR_FIELDS},
-            "security": dataclasses.asdict(config.security),
+            "data": str(config.data_path),
         },
     )
 
@@ -46,8 +66,8 @@ class Cluster:
     config: Config
     launcher: Identity | None
     started_at: float | None = None
-    has_other_security: bool = False
-    """The launcher was started with another [security] section than `config` has, and its nodes keep that."""
+    is_outdated: bool = False
+    """The launcher is of a release that does not read the configuration again for a restart."""
 
 
 def find(config: Config) -> Cluster:
@@ -57,8 +77,7 @@ def find(config: Config) -> Cluster:
     if found is None or identity is None or not identity.is_alive():
         return Cluster(config, None)
     try:
-        has_other_security = _differs(config.security, found.get("security", {}))
-        return Cluster(_as_recorded(config, found), identity, float(found["started_at"]), has_other_security)
+        return Cluster(_as_recorded(config, found), identity, float(found["started_at"]), "data" not in found)
     except (KeyError, TypeError, ValueError):  # written by another version: what is asked for must do
         return Cluster(config, identity)
 
@@ -69,10 +88,17 @@ def launched(config: Config) -> set[str]:
     return {address.name for address in cluster.config.nodes} if cluster.launcher else set()
 
 
-def _differs(section: SecuritySettings, recorded: dict[str, Any]) -> bool:
-    """In a field that the launcher knows; it may be of an earlier release."""
-    now = json.loads(json.dumps(dataclasses.asdict(section)))
-    return any(now.get(name, value) != value for name, value in recorded.items())
+def started_with(config: Config, path: Path) -> list[str]:
+    """Return the data directories of this user's running launchers that were started with the file `path`."""
+    records = (status.read(found) or {} for found in sorted(config.runtime_dir.parent.glob(f"*/{_NAME}")))
+    return [
+        found["data"]
+        for found in records
+        if "data" in found
+        and os.path.realpath(found["config"]) == os.path.realpath(path)
+        and (launcher := Identity.parse(found)) is not None
+        and launcher.is_alive()
+    ]
 
 
 def _as_recorded(config: Config, found: dict[str, Any]) -> Config:

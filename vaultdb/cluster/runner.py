@@ -11,13 +11,12 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable
-from pathlib import Path
 
 import setproctitle
 
 from vaultdb import clock
 from vaultdb.clock import NS_PER_MS, monotonic_ns
-from vaultdb.cluster import growth, preflight, record, view
+from vaultdb.cluster import growth, preflight, record, reloading, view
 from vaultdb.cluster.control import ControlServer, Request, socket_path
 from vaultdb.cluster.members import Member, MonitorKeeper, Parts, Say
 from vaultdb.config import Config
@@ -38,12 +37,14 @@ _TICK_MS = 1_000
 class ClusterRunner:
     """Owns the launcher's lock, the cluster's runtime directory, the control socket and every node under it."""
 
-    def __init__(self, config: Config, config_path: Path, parts: Parts, say: Say, cluster: growth.Cluster) -> None:
+    def __init__(
+        self, config: Config, source: reloading.Source, parts: Parts, say: Say, cluster: growth.Cluster
+    ) -> None:
         """`say` gets a sentence for the operator whenever something happened. `cluster`: the one that is started; it
         answers or fails within growth.CHANGE_TIMEOUT_S, for this thread has children to look after.
         """
         self._config = config
-        self._config_path = config_path
+        self._source = source
         self._say = say
         self._members = [Member(config.node(address.id), parts.mains) for address in config.nodes]
         self._monitor = MonitorKeeper(config, parts.monitor, say)
@@ -85,7 +86,7 @@ class ClusterRunner:
         cleanup.callback(self._clear_runtime_dir)
         self._control = ControlServer(socket_path(self._config))
         cleanup.callback(self._control.remove)
-        record.write(self._config, self._config_path, Identity.of(os.getpid()), clock.wall_ms() / 1000)
+        record.write(self._config, self._source.path, Identity.of(os.getpid()), clock.wall_ms() / 1000)
         self._owned = [lock.fileno(), directory]
 
     def _release_in_child(self) -> None:
@@ -167,7 +168,7 @@ class ClusterRunner:
                     self._start_again(member)
             elif member.restart_request is not None:
                 self._restart(member)
-            elif self._config.cluster.self_healing and member.plan_restart(now_ns):
+            elif member.node.config.cluster.self_healing and member.plan_restart(now_ns):
                 self._say(f"{member.end_in_words()}; it is started again")
             else:
                 self._say(f"{member.end_in_words()}; it stays down until `restart {member.node.name}`")
@@ -186,18 +187,31 @@ class ClusterRunner:
         elif member.restart_request is not None:
             request.answer(False, f"{request.node} is already being restarted")
         else:
-            member.restart_request = request
-            if member.pid is None:
-                self._restart(member)
-            else:
-                member.stop()
+            self._begin_restart(member, request)
+
+    def _begin_restart(self, member: Member, request: Request) -> None:
+        """Check the new configuration first: a running node is not stopped for one that cannot be used."""
+        if request.settings is not None:
+            try:
+                member.next_node = self._source.reload(self._config, member.node.name, request.settings)
+            except VaultError as error:
+                request.answer(False, f"{member.node.name} was not restarted: {error}")
+                return
+        member.restart_request = request
+        if member.pid is None:
+            self._restart(member)
+        else:
+            member.stop()
 
     def _restart(self, member: Member) -> None:
         """Carry out the member's restart request: its supervisor has ended."""
         request = member.restart_request
         assert request is not None
         member.was_killed = False
-        request.answer(*self._start_again(member))
+        is_started, text = self._start_again(member)
+        if request.settings is not None and (waiting := reloading.not_applied(self._config, member.node.config)):
+            text += f"\nThese changes take effect when you stop the cluster and start it again: {', '.join(waiting)}."
+        request.answer(is_started, text)
         member.restart_request = None
 
     def _start_again(self, member: Member) -> tuple[bool, str]:
