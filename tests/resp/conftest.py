@@ -7,9 +7,19 @@ from collections.abc import Iterator
 import pytest
 
 from bench.cluster import LocalCluster
+from tests.resp.redis_server import find_valkey, redis_server
 
 
 @pytest.fixture(scope="package")
 def node() -> Iterator[LocalCluster]:
     with LocalCluster(1) as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def valkey_port() -> Iterator[int]:
+    program = find_valkey()
+    if program is None:
+        pytest.skip("scripts are NOT compared with Valkey 9, which `make valkey` installs")
+    with redis_server(program) as port:
+        yield port

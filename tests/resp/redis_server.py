@@ -1,9 +1,10 @@
-"""A real redis-server on a port of its own, which keeps nothing."""
+"""A real redis-server or valkey-server on a port of its own, which keeps nothing."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -18,16 +19,24 @@ PROGRAM = shutil.which("redis-check-rdb")
 """The same program, which acts by the name that it is called: Debian has this one without a service beside it."""
 
 
+def find_valkey() -> str | None:
+    """Return the path of a valkey-server of version 9: the one that `make valkey` installs, or the one on the PATH."""
+    for program in (shutil.which("valkey-server", path=f"{sys.prefix}/valkey/bin"), shutil.which("valkey-server")):
+        if program and b" v=9." in subprocess.run([program, "--version"], capture_output=True, check=False).stdout:
+            return program
+    return None
+
+
 @contextmanager
-def redis_server(**more: object) -> Iterator[int]:
+def redis_server(program: str | None = PROGRAM, /, **more: object) -> Iterator[int]:
     """Its port. `more` are options of its configuration, with underscores for hyphens."""
-    assert PROGRAM is not None
+    assert program is not None
     port = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="redis") as directory:
         options = {"port": port, "bind": "127.0.0.1", "dir": directory, "save": "", "appendonly": "no"}
         options |= {name.replace("_", "-"): value for name, value in more.items()}
         line = [part for name, value in options.items() for part in (f"--{name}", str(value))]
-        server = subprocess.Popen(["redis-server", *line], executable=PROGRAM, stdout=subprocess.DEVNULL)
+        server = subprocess.Popen(["redis-server", *line], executable=program, stdout=subprocess.DEVNULL)
         try:
             wait_until(lambda: _answers(port), "redis-server answers")
             yield port

@@ -41,15 +41,15 @@ def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
 
 
 def test_a_script_that_ends_its_process_is_not_tried_again() -> None:
-    """Lua gets stuck if the memory runs out while it takes a value from outside."""
-    script = b"local s, t = string.rep('x', 1e5), {} for i = 1, 1e4 do t[i] = cmsgpack.pack(i, s) end return #t"
+    """Its result is small in Lua, but the reply exceeds the memory of the process."""
+    script = b"local s, t = string.rep('x', 1e6), {} for i = 1, 1e4 do t[i] = s end return t"
 
     async def run() -> None:
         scripts = ScriptProcess("node0")
         before, stuck, after = await scripts.carry_out([JOB, JOB._replace(requests=[[SCRIPT, script, b"0"]]), JOB])
         assert before == after == Done([b":5\r\n"], None)
         assert isinstance(stuck, Refused)
-        assert "memory" in stuck.reason
+        assert "the script was stopped" in stuck.reason
         scripts.close()
 
     asyncio.run(asyncio.wait_for(run(), 60))

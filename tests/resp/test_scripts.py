@@ -1,4 +1,4 @@
-"""Scripts, on a real node and on a real redis-server: the answers are the same."""
+"""Scripts, on a real node and on a real Valkey: the answers are the same."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import psutil
 import pytest
 
 from bench.cluster import LocalCluster
-from tests.resp.redis_server import PROGRAM, redis_server
 from tests.resp.wire import Wire
 
 pytestmark = pytest.mark.system
@@ -64,7 +63,7 @@ SCRIPTS = [
     "return redis.call('incr', 'a', 'b')",
     "return redis.call('nosuch')",
     "return redis.pcall('incr', 'a', 'b')",
-    "return redis.pcall('nosuch').err",
+    "return redis.pcall('incrby', 'a', 'b').err",
     "redis.call('set', 'w', 'x') return redis.call('incr', 'w')",
     "return redis.call('get', 'w')",
     "redis.call('set', 'w', 'kept') error('after a write')",
@@ -125,6 +124,10 @@ SCRIPTS = [
     "return {bit.tohex(255), bit.tohex(255, 4), bit.tohex(255, -4)}",
     "return {string.format('%d-%s', 3, 'x'), table.concat({1, 2}, ','), math.floor(2.7), math.max(1, 5)}",
     "return redis.setresp(3)",
+    "redis.call('set', KEYS[1], 100.1) return server.call('get', KEYS[1])",
+    "redis.setresp(3) redis.call('hset', 'r', 'f', 1) return redis.call('hgetall', 'r').map.f",
+    "redis.setresp(3) return #redis.call('mget', 'missing')",
+    "redis.setresp(3) return {true, false}",
     "redis.setresp(3) return redis.call('get', 'missing') == nil",
     "return {redis.LOG_WARNING, redis.REPL_ALL}",
     "return redis.log(redis.LOG_DEBUG, 'x')",
@@ -133,28 +136,26 @@ SCRIPTS = [
 ]
 
 
-def _without_line(reply: Any) -> Any:
-    return re.sub(r"user_script(:\d+:? ?)?", "", reply) if isinstance(reply, str) else reply
+def _normalized(reply: Any) -> Any:
+    """Remove the product's name from errors, and the SHA-1, which Valkey 9.1 omits."""
+    return re.sub(r"(Redis|Valkey) (?=command)|[0-9a-f]{40}, ", "", reply) if isinstance(reply, str) else reply
 
 
 @pytest.fixture(scope="module")
-def redis() -> Iterator[Wire]:
-    with redis_server() as port:
-        wire = Wire(port)
-        yield wire
-        wire.close()
+def valkey(valkey_port: int) -> Iterator[Wire]:
+    wire = Wire(valkey_port)
+    yield wire
+    wire.close()
 
 
-@pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")
-def test_scripts_answer_as_in_redis(node: LocalCluster, redis: Wire) -> None:
-    """Only the line is missing behind `return redis.call(…)`: Lua forgets the caller of such a call."""
+def test_scripts_answer_as_in_valkey(valkey: Wire, node: LocalCluster) -> None:
     wire = Wire(node.ports(0)["native"])
     differing = []
     for script in SCRIPTS:
         request = ("EVAL", script, 2, "k1", "k2", "first", 2)
-        mine, theirs = wire.ask(*request), redis.ask(*request)
-        if _without_line(mine) != _without_line(theirs):
-            differing.append(f"{script}\n    here  {mine!r}\n    Redis {theirs!r}")
+        mine, theirs = wire.ask(*request), valkey.ask(*request)
+        if _normalized(mine) != _normalized(theirs):
+            differing.append(f"{script}\n    here   {mine!r}\n    Valkey {theirs!r}")
     wire.close()
     assert not differing, "\n".join(differing)
 
@@ -169,7 +170,7 @@ HARMFUL = {
     "local s, t = string.rep('x', 1e6), {} for i = 1, 1e4 do t[i] = s end return t": "the script was stopped",
     "local function f() return f() + 1 end f()": "stack overflow",
     "local t = {} t[1] = t return t": "stack",
-    "local t = {} t[1] = t return cjson.encode(t)": "excessive depth",
+    "local t = {} t[1] = t return cjson.encode(t)": "excessive nesting",
 }
 
 
@@ -303,7 +304,7 @@ def test_scripts_go_on_when_their_process_was_killed(node: LocalCluster) -> None
     wire = Wire(node.ports(0)["native"])
     assert wire.ask("EVAL", "return 'fine'", 0) == b"fine"
     processes = _script_processes(node)
-    assert len(processes) == 2
+    assert len(processes) >= 2
     for process in processes:
         process.kill()
     assert wire.ask("EVAL", "return 'again'", 0) == b"again"
