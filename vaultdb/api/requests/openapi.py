@@ -9,35 +9,44 @@ from html import escape
 from typing import Any
 
 from vaultdb import __version__
-from vaultdb.api.requests.route import ANY_TOKEN, KEYS, PUBLIC, RAW, WRITE, Operation, Route
+from vaultdb.api.requests import header_schemas, levels, past_requests, schemas
+from vaultdb.api.requests.json_schema import COUNT, TEXT, Schema, between, enum, ref
+from vaultdb.api.requests.route import ANY_TOKEN, JSON, KEYS, PUBLIC, RAW, WRITE, Operation, Route
 
-_NUMBER, _TEXT, _FLAG = {"type": "integer", "minimum": 0}, {"type": "string"}, {"enum": ["true", "false"]}
-_PARAMETERS: dict[str, tuple[dict[str, Any], str]] = {
-    "ack": (_TEXT, "`queued` answers before the commit, and may lose the write"),
-    "ttl_ms": (_NUMBER, "after this time the key is deleted"),
-    "lease": (_TEXT, "the key is deleted when this lease ends"),
-    "consistency": (_TEXT, "how fresh the answer must be"),
-    "max_staleness_ms": (_NUMBER, "for `consistency=bounded`: how old the answer may be"),
-    "min_revision": (_NUMBER, "wait until this node has reached the revision"),
-    "prefix": (_TEXT, "keys that begin so; empty for every key"),
-    "start": (_TEXT, "keys from this one on"),
-    "end": (_TEXT, "keys before this one"),
-    "key": (_TEXT, "this key alone"),
-    "limit": (_NUMBER, "at most so many keys"),
-    "cursor": (_TEXT, "go on where the page before ended"),
-    "reverse": (_FLAG, "the last key first"),
-    "keys_only": (_FLAG, "leave out the values"),
-    "count": (_FLAG, "only count the keys"),
-    "revision_at_least": (_NUMBER, "keys that were written at this revision or later"),
-    "from_revision": (_NUMBER, "the revision to begin with"),
-    "to_revision": (_NUMBER, "the revision to end with, instead of the current one"),
-    "revision": (_NUMBER, "the state at this revision, instead of the current one"),
-    "at": (_TEXT, "the state at this time, such as `2026-12-20T10:32:00Z`"),
-    "from": (_TEXT, "the same as `from_revision`, as a time"),
-    "to": (_TEXT, "the same as `to_revision`, as a time"),
-    "conflate": (_FLAG, "send a slow reader only the latest value of each key"),
+_POSITIVE = COUNT | {"minimum": 1}
+_ROWS = between(1, past_requests.ROWS_MAX)
+_PARAMETERS: dict[str, tuple[Schema, str]] = {
+    "ack": (TEXT, "`queued` answers before the commit, and may lose the write"),
+    "ttl_ms": (schemas.TTL_MS, "after this time the key is deleted"),
+    "lease": (schemas.LEASE, "the key is deleted when this lease ends"),
+    "consistency": (TEXT, "how fresh the answer must be"),
+    "max_staleness_ms": (between(0, levels.STALENESS_MS_MAX), "for `consistency=bounded`: how old the answer may be"),
+    "min_revision": (COUNT, "wait until this node has reached the revision"),
+    "prefix": (TEXT, "keys that begin so; empty for every key"),
+    "start": (TEXT, "keys from this one on"),
+    "end": (TEXT, "keys before this one"),
+    "key": (schemas.KEY, "this key alone"),
+    "limit": (_POSITIVE, "at most so many keys"),
+    "cursor": (TEXT, "go on where the page before ended"),
+    "reverse": (TEXT, "the last key first"),
+    "keys_only": (TEXT, "leave out the values"),
+    "count": (TEXT, "only count the keys"),
+    "revision_at_least": (COUNT, "keys that were written at this revision or later"),
+    "from_revision": (COUNT, "the revision to begin with"),
+    "to_revision": (COUNT, "the revision to end with, instead of the current one"),
+    "revision": (COUNT, "the state at this revision, instead of the current one"),
+    "at": (TEXT, "the state at this time, such as `2026-12-20T10:32:00Z`"),
+    "from": (TEXT, "the same as `from_revision`, as a time"),
+    "to": (TEXT, "the same as `to_revision`, as a time"),
+    "conflate": (TEXT, "send a slow reader only the latest value of each key"),
+    "at_revision": (COUNT, "the state at this revision, instead of the current one"),
+    "age_ms": (schemas.TTL_MS, "keep changes for this long, at least a minute"),
+    "/retention?count": (_POSITIVE, "keep this many changes of each key"),
+    "/history?limit": (_ROWS, "the maximum number of changes"),
+    "/diff?limit": (_ROWS, "the maximum number of keys"),
+    "/watch?from_revision": (_POSITIVE, "the revision to begin with"),
 }
-"""The schema and the meaning of each parameter, by its name."""
+"""The schema and the meaning of each parameter, by its name, or by path and name if they differ between routes."""
 _EXAMPLE_QUERIES = {"/history": "?key=price", "/diff": "?prefix=price&from_revision=4700"}
 _EXAMPLES = {"key": "price", "id": "10", "name": "desk"}
 _IN_PATH = {"key": "percent-encoded; slashes are kept", "id": "as the answer that made it says", "name": "its name"}
@@ -47,15 +56,9 @@ _TOKENS = {
     KEYS: "a token for the keys",
     WRITE: "a token that can write",
 }
-_PROBLEM = {
-    "type": "object",
-    "required": ["type", "title", "status", "detail", "code", "outcome"],
-    "properties": {
-        **dict.fromkeys(("type", "title", "detail", "code"), _TEXT),
-        "status": {"type": "integer"},
-        "outcome": {"enum": ["rejected", "unknown"], "description": "unknown: a write may have happened"},
-    },
-}
+_BYTES = TEXT | {"format": "binary"}
+_STREAMS = ("application/x-ndjson", "text/event-stream")
+_SCHEMAS = schemas.REQUESTS | schemas.RESPONSES
 
 
 def document(routes: Sequence[Route]) -> dict[str, Any]:
@@ -63,42 +66,50 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
     for route in routes:
         path = re.sub("<(key|id|name)>", r"{\1}", route.path)
         paths[path] = {method.lower(): _described(route, method, one) for method, one in route.documented.items()}
+    problem = {"application/problem+json": {"schema": ref("Problem")}}
     return {
         "openapi": "3.1.0",
         "info": {"title": "VaultDB", "version": __version__, "description": "Any node answers every request."},
         "paths": paths,
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
-            "schemas": {"Problem": _PROBLEM},
+            "schemas": _SCHEMAS,
+            "parameters": {
+                name: {"name": name, "in": "header", "schema": schema, "description": description}
+                for name, (schema, description) in header_schemas.OF_REQUESTS.items()
+            },
+            "headers": {
+                name: {"schema": schema, "description": description}
+                for name, (schema, description) in header_schemas.OF_RESPONSES.items()
+            },
+            "responses": {"Error": _response("An error.", header_schemas.OF_ERRORS, problem)},
         },
     }
 
 
 def _described(route: Route, method: str, operation: Operation) -> dict[str, Any]:
-    problem = {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}
+    headers = (*operation.headers.request, *header_schemas.ALWAYS.request)
     described: dict[str, Any] = {
         "summary": operation.what,
         "operationId": re.sub(r"\W+", "_", f"{method.lower()}{route.path}").strip("_"),
         "parameters": [
             *(
-                {"name": name, "in": "path", "required": True, "schema": _TEXT, "description": _IN_PATH[name]}
+                {"name": name, "in": "path", "required": True, "schema": TEXT, "description": _IN_PATH[name]}
                 for name in re.findall("<(key|id|name)>", route.path)
             ),
             *_query_parameters(operation),
+            *({"$ref": f"#/components/parameters/{name}"} for name in headers),
         ],
-        "responses": {
-            str(operation.status): {"description": "done", "content": _answers(operation)},
-            "default": {"description": "an error", "content": problem},
-        },
+        "responses": _responses(operation),
         "security": [] if operation.right == PUBLIC else [{"token": []}, {}],
     }
-    if "ack" in operation.query:
-        queued = {"description": "queued, and not committed yet", "content": _content_of({"ack": "queued"})}
-        described["responses"]["202"] = queued
     if operation.right != PUBLIC:
         described["description"] = f"On a node that wants tokens: {needed(operation.right)}."
-    if operation.body is not None:
-        described["requestBody"] = {"content": _content_of(operation.body)}
+    if isinstance(operation.body, bytes):
+        described["requestBody"] = {"content": {RAW: {"schema": _BYTES, "example": operation.body.decode()}}}
+    elif operation.body is not None:
+        content = {JSON: _json(operation.takes, operation.body)}
+        described["requestBody"] = {"required": "body" in operation.required, "content": content}
     return described
 
 
@@ -109,34 +120,51 @@ def needed(right: str) -> str:
 
 def _query_parameters(operation: Operation) -> Iterator[dict[str, Any]]:
     for name, values in operation.query.items():
-        schema, what = _PARAMETERS.get(name, (_TEXT, ""))
+        schema, what = _PARAMETERS.get(f"{operation.path}?{name}") or _PARAMETERS[name]
         yield {
             "name": name,
             "in": "query",
-            "schema": schema if values is None else {"enum": list(values)},
+            "required": name in operation.required,
+            "schema": schema if values is None else enum(*values),
             "description": what,
         }
 
 
-def _answers(operation: Operation) -> dict[str, Any]:
-    content: dict[str, Any] = {kind: {"schema": {}} for kind in operation.types}
-    return content if operation.answer is None else content | _content_of(operation.answer)
+def _responses(operation: Operation) -> dict[str, Any]:
+    headers = operation.headers.response
+    content = {kind: _content(operation, kind) for kind in operation.types}
+    responses = {str(operation.status): _response("Done.", headers, content)}
+    if "ack" in operation.query:
+        queued = {JSON: _json("Queued", {"ack": "queued"})}
+        responses["202"] = _response("The write is queued, and not committed yet.", ("Vaultdb-Ack",), queued)
+    if operation.headers is header_schemas.WATCH:
+        responses["204"] = _response("The watch has ended with `compacted`, and cannot be resumed.", ())
+    if operation.headers is header_schemas.READ:
+        responses["304"] = _response("The key still has the revision in If-None-Match.", headers)
+    return responses | {"default": {"$ref": "#/components/responses/Error"}}
 
 
-def _content_of(example: Any) -> dict[str, Any]:
-    if isinstance(example, bytes):
-        return {RAW: {"schema": {}, "example": example.decode()}}
-    return {"application/json": {"schema": _schema_of(example), "example": example}}
+def _response(description: str, headers: Sequence[str], content: dict[str, Any] | None = None) -> dict[str, Any]:
+    names = (*headers, *header_schemas.ALWAYS.response)
+    return {
+        "description": description,
+        "headers": {name: {"$ref": f"#/components/headers/{name}"} for name in names},
+        **({"content": content} if content else {}),
+    }
 
 
-def _schema_of(example: Any) -> dict[str, Any]:
-    """The schema of documents like this example. It has the types of all fields, any of which may be missing."""
-    if isinstance(example, dict):
-        return {"type": "object", "properties": {name: _schema_of(value) for name, value in example.items()}}
-    if isinstance(example, list):
-        return {"type": "array", "items": _schema_of(example[0])} if example else {"type": "array"}
-    kinds = {bool: "boolean", int: "integer", str: "string"}
-    return {"type": kinds[type(example)]} if type(example) in kinds else {}
+def _content(operation: Operation, media_type: str) -> dict[str, Any]:
+    if media_type == JSON:
+        return _json(operation.returns, operation.answer)
+    if media_type in _STREAMS:  # OpenAPI 3.1 has no field for the items of a stream
+        return {"schema": TEXT, "x-itemSchema": ref(operation.items)}
+    return {"schema": TEXT if media_type.startswith("text/") else _BYTES}
+
+
+def _json(name: str, example: dict[str, Any]) -> dict[str, Any]:
+    """An example that is abridged for the documentation is left out, since tools would report it as invalid."""
+    is_complete = example.keys() >= set(_SCHEMAS[name].get("required", ()))
+    return {"schema": ref(name), **({"example": example} if is_complete else {})}
 
 
 # The page.

@@ -10,6 +10,7 @@ from vaultdb.api.node.node import Node
 from vaultdb.api.requests.actions import Action, Attempts, BatchPlan
 from vaultdb.api.requests.checks import Headers, Kind, Parameters
 from vaultdb.api.requests.cluster_requests import AdminPlan
+from vaultdb.api.requests.header_schemas import NONE, HeaderNames
 from vaultdb.api.requests.operations import KeyPlan
 from vaultdb.api.requests.range_requests import RangePlan
 from vaultdb.api.requests.responses import Response
@@ -61,6 +62,15 @@ class Operation(NamedTuple):
     """The media types of the answer."""
     page: str = ""
     """The page in docs/ with more about the route."""
+    takes: str = ""
+    """The name of the body's schema in schemas.py, if the body is JSON."""
+    returns: str = ""
+    """The same for the answer."""
+    items: str = ""
+    """The same for each line or event of an answer that is a stream."""
+    headers: HeaderNames = NONE
+    required: tuple[str, ...] = ()
+    """The query parameters that must be given, and "body" if there must be one."""
 
 
 class Route(NamedTuple):
