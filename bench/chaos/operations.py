@@ -32,6 +32,7 @@ OPERATIONS = (
     Operation(writes.DeleteRange.drawn, 1),
     Operation(writes.CompareAndSet.drawn, 8),
     Operation(writes.Increment.drawn, 8),
+    Operation(writes.Withdraw.drawn, 3),
     Operation(writes.Transfer.drawn, 6),
     Operation(writes.Exchange.drawn, 6),
     Operation(writes.Batch.drawn, 4),

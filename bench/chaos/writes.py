@@ -205,6 +205,38 @@ class Increment(OfKey):
 
 
 @dataclass(frozen=True)
+class Withdraw(OfKey):
+    """Takes 1 from a counter if it is numerically above a floor. The answer is the new value, or None.
+
+    A cluster that still uses the formats of a released version refuses it.
+    """
+
+    floor: str
+
+    @classmethod
+    def drawn(cls, hand: Hand) -> Withdraw:
+        return cls(hand.counter(), f"{hand.generator.randint(0, 30)}.5")
+
+    def step(self, state: State) -> tuple[object, Changes]:
+        present = int(state.get(self.key, "0"))
+        return (present - 1, {self.key: str(present - 1)}) if present > float(self.floor) else (None, {})
+
+    async def http(self, ask: AskHttp) -> Told:
+        compare = {"key": self.key, "number": self.floor, "relation": ">"}
+        reply = (await ask("POST", "/txn", {"compare": [compare], "then": [{"increment": self.key, "by": -1}]})).json
+        return Told(reply["results"][0]["value"] if reply["succeeded"] else None, reply["revision"])
+
+    async def native(self, ask: AskNative) -> Told:
+        condition = ("IF", "NUMBER", self.key, ">", self.floor)
+        revision, succeeded, *results = await ask("VAULT.TXN", *condition, "THEN", "INCREMENT", self.key, "BY", -1)
+        return Told(results[0] if succeeded else None, revision)
+
+    async def program(self, client: AsyncClient[str]) -> Told:
+        done = await client.txn(Key(self.key).value > float(self.floor), then=Key(self.key).increment(-1))
+        return Told(done.results[0] if done else None, done.revision)
+
+
+@dataclass(frozen=True)
 class Transfer(Request):
     """Moves an amount from one counter to another, so their sum stays the same. The answer is both new values."""
 

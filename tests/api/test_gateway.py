@@ -219,12 +219,14 @@ async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: Node) 
 
 
 @scripted
-async def test_refused_by_the_state_machine_is_rejected(node: Node) -> None:
+async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node: Node) -> None:
     future = node.write()
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
     node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.REFUSED, 3, 0]])
-    assert isinstance(await failure_of(future), Rejected)
+    error = await failure_of(future)
+    assert isinstance(error, Rejected)
+    assert "vaultdb cluster upgrade" in str(error)
 
 
 @scripted

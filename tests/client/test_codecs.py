@@ -39,6 +39,7 @@ def test_json_takes_keys_of_several_types() -> None:
         *((TEXT, value) for value in ("\ud800", b"", None)),
         *((BYTES, value) for value in ("a", None, 1, [1])),
         (OWN, 1.5),
+        (Codec[Any]("PRICE", lambda value: str(value).encode(), float), "n/a"),
         (OWN._replace(encode=lambda value: str(value)), 1.5),  # type: ignore[arg-type,return-value]
     ],
 )

@@ -37,6 +37,7 @@ COMPARISONS = [
     Comparison("new", "exists", "=", False),
     Comparison("new", "revision", "=", 0),
     Comparison("old", "value", "<", b"2"),
+    Comparison("old", "number", "<", "1e1"),
 ]
 WRITES: dict[str, Callable[[int, str], WriteRequest]] = {
     "put": lambda *_: Put("new", b"\xff"),

@@ -127,7 +127,7 @@ def test_a_fault_names_its_line(text: str, fault: str) -> None:
         ('{"then": [{"put": "a", "value": 1}]}', "then[0]: value is 1, which has the wrong type"),
         ('{"then": [{"put": "a", "value_base64": "?"}]}', "then[0]: "),
         ('{"then": [{"get": "a"}, {"get": "a", "by": 1}]}', "then[1]: a get has the unknown field 'by'"),
-        ('{"compare": [{"key": "a"}]}', "compare[0]: exactly one of revision, value, value_base64, exists is required"),
+        ('{"compare": [{"key": "a"}]}', "compare[0]: exactly one of revision, value, value_base64, number, exists"),
         ('{"compare": [{"key": "a", "exists": true, "relation": "<"}]}', "compare[0]: exists"),
         ('{"compare": [{"exists": true}]}', "compare[0]: "),
     ],
@@ -145,7 +145,7 @@ def test_words_of_one_line_want_quotes() -> None:
 def test_both_forms_are_one() -> None:
     lines = transactions.parsed("if value a > 1\nif exists b\nput a 'x y'\nput b -7\nelse\nincr n -5 --min 0")
     assert lines == transaction_json.parsed(
-        '{"compare": [{"key": "a", "value": "1", "relation": ">"}, {"key": "b", "exists": true}],'
+        '{"compare": [{"key": "a", "number": 1, "relation": ">"}, {"key": "b", "exists": true}],'
         ' "then": [{"put": "a", "value": "x y"}, {"put": "b", "value": "-7"}],'
         ' "else": [{"increment": "n", "by": -5, "min": 0}]}'
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 import re
 from dataclasses import dataclass, field
+from fractions import Fraction
 from typing import Any
 
 from vaultdb import limits
@@ -279,9 +280,14 @@ class Model:
         if target == c.STATE:
             bound = [] if item is None or not item.deadline + item.lease else [item.deadline, item.lease]
             return item is not None and bool(operand == [item.revision, *bound])
-        if target == c.VALUE and item is None:
+        if target in (c.VALUE, c.NUMBER) and item is None:
             return relation == c.NOT_EQUAL
         actual: Any = (item.revision if item else 0) if target == c.REVISION else item.value if item else b""
+        if target == c.NUMBER:
+            try:
+                actual, operand = Fraction(actual.decode()), Fraction(operand.decode())
+            except ValueError:
+                raise Fails("not_a_number") from None
         return bool([actual == operand, actual != operand, actual < operand, actual > operand][relation])
 
     def _lease(self, name: int) -> Lease:

@@ -42,6 +42,7 @@ STATES = st.lists(st.integers(0, 9), min_size=1, max_size=1) | st.tuples(st.inte
 COMPARES = st.one_of(
     st.tuples(KEYS, st.just(c.REVISION), RELATIONS, st.integers(0, 20)).map(list),
     st.tuples(KEYS, st.just(c.VALUE), RELATIONS, VALUES).map(list),
+    st.tuples(KEYS, st.just(c.NUMBER), RELATIONS, st.sampled_from([b"1.0", b"-10", b"0.5", b"1e1"])).map(list),
     st.tuples(KEYS, st.just(c.EXISTS), st.just(c.EQUAL), st.booleans()).map(list),
     st.tuples(KEYS, st.just(c.STATE), st.just(c.EQUAL), STATES).map(list),
 )
@@ -173,7 +174,7 @@ class Replicas(RuleBasedStateMachine):
             is_whole = is_whole and not (command[0] == c.TXN and [c.DELETE] in command[2])
             if is_whole and command[0] == c.TXN and self.in_use == FIRST:
                 is_new = [op for op in command[2] + command[3] if op[0] == c.EXPIRE]
-                is_whole = not is_new and all(compare[1] != c.STATE for compare in command[1])
+                is_whole = not is_new and all(compare[1] not in (c.STATE, c.NUMBER) for compare in command[1])
             assert shown == self.model.apply(command, once, is_whole=is_whole), (command, once)
         data = {
             key: (item.value, item.revision, item.deadline, item.lease) for key, item in self.model.state.data.items()

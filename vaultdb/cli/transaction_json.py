@@ -19,14 +19,18 @@ from vaultdb.errors import VaultError
 Fields = dict[str, Any]
 
 _VALUES = ("value", "value_base64")
-_COMPARED = ("revision", *_VALUES, "exists")
+_COMPARED = ("revision", *_VALUES, "number", "exists")
 _FIELDS = {
     "put": (*_VALUES, "ttl_ms", "lease"),
     "delete": (),
     "get": (),
     "increment": ("by", "min", "max"),
 }
-_TYPES: dict[str, type] = dict.fromkeys(("revision", "ttl_ms", "by", "min", "max"), int) | {"exists": bool}
+_TYPES: dict[str, tuple[type, ...]] = {
+    **dict.fromkeys(("revision", "ttl_ms", "by", "min", "max"), (int,)),
+    "number": (int, str),
+    "exists": (bool,),
+}
 """All others are text."""
 
 
@@ -62,7 +66,7 @@ def _check(fields: Any, what: str, *known: str) -> None:
     for name, value in fields.items():
         if name not in known:
             raise click.UsageError(f"{what} has the unknown field {name!r}; possible are {', '.join(known)}")
-        if what != "the transaction" and type(value) is not _TYPES.get(name, str):
+        if what != "the transaction" and type(value) not in _TYPES.get(name, (str,)):
             raise click.UsageError(f"{name} is {json.dumps(value)}, which has the wrong type")
 
 
@@ -89,6 +93,8 @@ def _comparison(fields: Fields) -> Comparison:
         return Key(key).exists if fields[what] else Key(key).missing
     if what == "revision":
         return compared(key, what, relation, fields[what])
+    if what == "number":
+        return compared(key, what, relation, str(fields[what]))
     return compared(key, "value", relation, _value(fields))
 
 

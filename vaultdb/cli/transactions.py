@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import click
 
+from vaultdb import decimals
 from vaultdb.cli import values
 from vaultdb.cli.console import DataCommand
 from vaultdb.client.expressions import Key
@@ -65,6 +66,8 @@ def _comparison(words: list[str]) -> Comparison:
             return Key(name).missing if what == "missing" else Key(name).exists
         case ["revision", name, relation, operand] if operand.isdecimal():
             return compared(name, "revision", relation, int(operand))
+        case ["value", name, "<" | ">" as relation, operand] if decimals.parse(_bytes(operand)) is not None:
+            return compared(name, "number", relation, operand)
         case ["value", name, relation, operand]:
             return compared(name, "value", relation, _bytes(operand))
     raise click.UsageError(
@@ -72,7 +75,7 @@ def _comparison(words: list[str]) -> Comparison:
     )
 
 
-def compared(name: str, what: str, relation: str, operand: int | bytes) -> Comparison:
+def compared(name: str, what: str, relation: str, operand: int | bytes | str) -> Comparison:
     """Raises BadRequest or UsageError."""
     if relation not in RELATIONS:
         raise click.UsageError(f"{relation!r} is not one of {' '.join(RELATIONS)}")

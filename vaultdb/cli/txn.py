@@ -30,7 +30,7 @@ def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
       if missing KEY              every `if` must hold
       if exists KEY
       if revision KEY = NUMBER    or !=, <, >
-      if value KEY = TEXT
+      if value KEY = TEXT         < and > compare numerically if TEXT is a number
       put KEY VALUE               [--ttl SECONDS] [--hex]
       del KEY
       get KEY

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
 from vaultdb.client.calls import Calls, revision_of
-from vaultdb.client.requests import Batch, Delete, Get, Operation, Put, increment_of, key_of
+from vaultdb.client.requests import Batch, Delete, Get, Operation, Put, key_of
 from vaultdb.client.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
 
@@ -66,7 +66,7 @@ class Operations(Generic[V]):
         return self._add(Delete(key_of(key), revision_of(if_revision)))
 
     def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> Later[int]:
-        return self._add(increment_of(key, by, min, max))
+        return self._add(self._calls.increment(key, by, min, max))
 
     def __len__(self) -> int:
         return len(self._operations)

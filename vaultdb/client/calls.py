@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
-from vaultdb.client.codecs import BYTES, MSGPACK, Codec, msgpack
+from vaultdb.client.codecs import BUILT_IN, BYTES, MSGPACK, Codec, msgpack, reads_decimal_text
 from vaultdb.client.core import Core
 from vaultdb.client.decoding import Decoder, separate_unreadable, unreadable
 from vaultdb.client.expressions import compare_of, lease_of, ttl_ms_of
@@ -19,6 +19,7 @@ from vaultdb.client.requests import (
     Found,
     Get,
     GetMany,
+    Increment,
     Level,
     Operation,
     Page,
@@ -31,6 +32,7 @@ from vaultdb.client.requests import (
     Txn,
     Watch,
     WriteRequest,
+    increment_of,
     integer_of,
     key_of,
     keys_of,
@@ -67,11 +69,17 @@ class Calls(Generic[V]):
         if codec is BYTES and isinstance(value, bytes) and len(value) <= limits.VALUE_BYTES_MAX:
             return value
         try:
-            return value_of(codec.encode(value))
+            encoded = value_of(codec.encode(value))
         except VaultError:
             raise
         except Exception as error:
             raise BadRequest(f"the codec {codec.name} does not take this value: {error}") from error
+        if codec not in BUILT_IN:
+            try:
+                codec.decode(encoded)
+            except Exception as error:
+                raise BadRequest(f"the codec {codec.name} could not read this value back: {error}") from error
+        return encoded
 
     def _encode_all(self, values: Collection[V]) -> list[bytes]:
         """Raises BadRequest or TooLarge."""
@@ -116,6 +124,15 @@ class Calls(Generic[V]):
     def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
         return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
 
+    def increment(self, key: str, by: int, min: int | None, max: int | None) -> Increment:
+        """Raises BadRequest, also if the codec would misread the sum."""
+        if not reads_decimal_text(self.codec):
+            raise BadRequest(
+                f"an increment stores decimal text, which the codec {self.codec.name} would misread:"
+                f" use `client.using(codec=JSON)` for the counter {key!r}"
+            )
+        return increment_of(key, by, min, max)
+
     # Calls that are sent by themselves.
 
     def read(self, request: ReadRequest) -> Steps[Answer]:
@@ -149,7 +166,7 @@ class Calls(Generic[V]):
         once: bool,
     ) -> Steps[Outcome]:
         request = Txn(
-            [compare_of(one, self.encode) for one in compare],
+            [compare_of(one, self.codec, self.encode) for one in compare],
             self._operations(then),
             self._operations(otherwise),
         )
@@ -166,10 +183,16 @@ class Calls(Generic[V]):
     def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
         """The operations with encoded values. Raises BadRequest."""
         listed = list(given) if isinstance(given, Iterable) and not isinstance(given, Operation) else [given]
-        for one in listed:
-            if not isinstance(one, Operation):
-                raise BadRequest(f"a transaction does things like Key('a').put(value), not {one!r}")
-        return [one._replace(value=self.encode(one.value)) if isinstance(one, Put) else one for one in listed]  # type: ignore[arg-type]
+        return [self._operation(one) for one in listed]
+
+    def _operation(self, given: Any) -> Operation:
+        if isinstance(given, Put):
+            return given._replace(value=self.encode(given.value))  # type: ignore[arg-type]
+        if isinstance(given, Increment):
+            return self.increment(*given)
+        if not isinstance(given, Operation):
+            raise BadRequest(f"a transaction does things like Key('a').put(value), not {given!r}")
+        return given
 
     # Ranges.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from vaultdb.errors import BadRequest
@@ -77,3 +78,26 @@ BYTES: Codec[bytes] = Codec("BYTES", _bytes, bytes)
 TEXT: Codec[str] = Codec("TEXT", _text, bytes.decode)
 JSON: Codec[Any] = Codec("JSON", _json, json.loads)
 MSGPACK: Codec[Any] = Codec("MSGPACK", _packed, _unpacked)
+BUILT_IN = (BYTES, TEXT, JSON, MSGPACK)
+"""These codecs refuse every value that they could not read back."""
+
+_SAMPLES = (-70_000, -256, -10, -9, -1, 0, 1, 9, 10, 99, 100, 127, 128, 255, 256, 1_000, 65_535, 65_536, 10**9)
+
+
+def reads_decimal_text(codec: Codec[Any]) -> bool:
+    """Whether the codec reads numbers in the form in which nodes increment and compare them."""
+    if codec in BUILT_IN:
+        return codec is not MSGPACK
+    try:
+        return all(codec.decode(b"%d" % number) in (number, str(number), b"%d" % number) for number in (5, 1234))
+    except Exception:  # noqa: BLE001 - a program's codec may raise anything
+        return False
+
+
+def preserves_order(codec: Codec[Any]) -> bool:
+    """Whether the numbers that the codec writes sort like their bytes, as unsigned big-endian integers do."""
+    encoded = []
+    for number in _SAMPLES:
+        with suppress(Exception):  # the codec does not have to take every number
+            encoded.append(bytes(codec.encode(number)))
+    return len(encoded) > 1 and encoded == sorted(encoded)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from numbers import Number
 from typing import Any
 
+from vaultdb.client.codecs import Codec, preserves_order, reads_decimal_text
 from vaultdb.client.requests import (
     Comparison,
     Delete,
@@ -59,8 +62,9 @@ class Key:
 
     @property
     def value(self) -> _Compared:
-        """The value of the key. Values are compared byte by byte. A missing key differs from every value, and is
-        neither less nor greater.
+        """The value of the key. `<` and `>` with a number compare numerically, and the transaction fails with
+        NotANumber if the stored value is not a number. Everything else is compared byte by byte. A missing key differs
+        from every value, and is neither less nor greater.
         """
         return _Compared(self._name, "value")
 
@@ -88,12 +92,20 @@ class Key:
         return increment_of(self._name, by, min, max)
 
 
-def compare_of(comparison: Comparison, encode: Any) -> Comparison:
+def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> Comparison:
     """The comparison with its operand in the form for the server. Raises BadRequest."""
     if not isinstance(comparison, Comparison):
         hint = ": give txn each comparison by itself, not in a list" if isinstance(comparison, list | tuple) else ""
         raise BadRequest(f"a transaction compares things like Key('a').revision == 7, not {comparison!r}{hint}")
-    name, what, _, operand = comparison
+    name, what, relation, operand = comparison
+    if what == "value" and relation in ("<", ">") and isinstance(operand, Number) and not isinstance(operand, bool):
+        if reads_decimal_text(codec):
+            return comparison._replace(what="number", operand=str(operand))
+        if not preserves_order(codec):
+            raise BadRequest(
+                f"nodes cannot compare numbers that the codec {codec.name} has written:"
+                f" store {name!r} with `client.using(codec=JSON)`, and compare it there"
+            )
     if what == "value":
         operand = encode(operand)
     elif what == "revision":

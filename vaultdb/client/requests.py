@@ -144,13 +144,13 @@ class DeleteRange(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """`what` is "revision", "value" or "exists"."""
+    """`what` is "revision", "value", "number" or "exists"."""
 
     key: str
     what: str
     relation: str
     operand: Any
-    """An int, bytes or bool. Before the client encodes it, a value is as the program gave it."""
+    """An int, bytes, a number as str, or a bool. Before the client encodes it, a value is as the program gave it."""
 
     def __bool__(self) -> bool:
         raise BadRequest("a comparison is made by the server: give txn each one by itself, not joined by `and` or `or`")

@@ -1,5 +1,5 @@
-"""Commands: one atomic unit of change each, as msgpack arrays. Format version 4. Format version 3
-differs from format version 2 in nothing but the entries around them (wire/ipc.py).
+"""Commands: one atomic unit of change each, as msgpack arrays. Format version 5 adds NUMBER to format version 4.
+Format version 3 differs from format version 2 in nothing but the entries around them (wire/ipc.py).
 
     [PUT, [k, v, k, v, ...]]                   every key is set, or none; a ttl or lease that one had is gone
     [PUT, [k, v, k, v, ...], ttl_ms, lease]    the same, for a time or as long as the lease; one of the two is 0
@@ -12,6 +12,7 @@ differs from format version 2 in nothing but the entries around them (wire/ipc.p
 
     compare = [k, REVISION, relation, int]     a missing key has revision 0
             | [k, VALUE, relation, bytes]      a missing key differs from every value and is neither less nor greater
+            | [k, NUMBER, relation, bytes]     since version 5: like VALUE, but both are read as numbers (decimals.py)
             | [k, EXISTS, EQUAL, bool]
             | [k, STATE, EQUAL, [revision] | [revision, deadline_ms, lease]]    since version 4
     op = [PUT, k, v] | [PUT, k, v, ttl_ms, lease] | [DELETE, k] | [GET, k] | [INCREMENT, k, delta, minimum, maximum]
@@ -29,7 +30,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from vaultdb import limits
+from vaultdb import decimals, limits
 from vaultdb.errors import BadRequest, TooLarge, shown
 
 PUT = 1
@@ -52,6 +53,7 @@ REVISION = 0
 VALUE = 1
 EXISTS = 2
 STATE = 3
+NUMBER = 4
 
 EQUAL = 0
 NOT_EQUAL = 1
@@ -110,6 +112,15 @@ def compare_value(key: bytes, value: bytes, relation: int = EQUAL) -> Compare:
     _check_relation(relation)
     _check_value(key, value)
     return [key, VALUE, relation, value]
+
+
+def compare_number(key: bytes, number: bytes, relation: int = EQUAL) -> Compare:
+    """Holds if the value of `key`, read as a decimal number, stands in `relation` to `number`. Needs version 5."""
+    check_key(key)
+    _check_relation(relation)
+    if decimals.parse(number) is None:
+        raise BadRequest(f"{shown(number)} is not a decimal number such as 12, -0.5 or 1e-07")
+    return [key, NUMBER, relation, number]
 
 
 def compare_exists(key: bytes, exists: bool = True) -> Compare:

@@ -24,7 +24,7 @@ TOO_MUCH_AT_ONCE = "too_much_at_once"
 
 SENTENCES = {
     OUT_OF_RANGE: "the sum is outside of the bounds asked for, or of what 64 bits with a sign can hold",
-    NOT_A_NUMBER: "the value is not an integer in decimal of 64 bits with a sign",
+    NOT_A_NUMBER: "the value is not a decimal number, or for an increment not a signed 64-bit integer",
     LEASE_NOT_FOUND: "there is no such lease: it has expired, was revoked, or was never granted",
     LEASE_EXISTS: "there is a lease of this name already",
     LEASE_FULL: "the lease would have too many keys, or too large ones",

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Any, TypeGuard
 
+from vaultdb import decimals
 from vaultdb.kv import commands
 from vaultdb.kv.commands import (
     DELETE,
@@ -22,13 +23,14 @@ from vaultdb.kv.commands import (
     INTEGER_MAX,
     INTEGER_MIN,
     LOOK,
+    NUMBER,
     PUT,
     REVISION,
     STATE,
     VALUE,
 )
 from vaultdb.limits import SESSION_BYTES_MAX
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, FIRST
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, FIRST, NEWEST
 
 TTL_MS_LAST = 2**62
 """Added to any log time this is a number of 64 bits."""
@@ -83,7 +85,7 @@ def is_whole(command: object, version: int = FIRST.commands) -> TypeGuard[comman
     check = _COMMANDS.get(command[0])
     if check is None or _SINCE.get(command[0], version) > version or not check(command):
         return False
-    return version >= COMMANDS_WITH_AUTHORS or command[0] != commands.TXN or not _needs_version_4(command)
+    return version >= NEWEST.commands or command[0] != commands.TXN or version >= _version_needed(command)
 
 
 def _is_put(command: list[Any]) -> bool:
@@ -103,9 +105,14 @@ def _is_transaction(command: list[Any]) -> bool:
     return all(map(_is_compare, compares)) and all(map(_is_op, then)) and all(map(_is_op, otherwise))
 
 
-def _needs_version_4(transaction: list[Any]) -> bool:
+def _version_needed(transaction: list[Any]) -> int:
     _, compares, then, otherwise = transaction
-    return any(compare[1] == STATE for compare in compares) or any(op[0] == EXPIRE for op in chain(then, otherwise))
+    targets = {compare[1] for compare in compares}
+    if NUMBER in targets:
+        return COMMANDS_WITH_NUMBERS
+    if STATE in targets or any(op[0] == EXPIRE for op in chain(then, otherwise)):
+        return COMMANDS_WITH_AUTHORS
+    return FIRST.commands
 
 
 def _is_increment(command: list[Any]) -> bool:
@@ -188,6 +195,8 @@ def _is_compare(compare: object) -> bool:
         return relation == EQUAL and type(operand) is bool
     if not EQUAL <= relation <= GREATER:
         return False
+    if target == NUMBER:
+        return type(operand) is bytes and decimals.parse(operand) is not None
     return _is_integer(operand, INTEGER_MIN) if target == REVISION else target == VALUE and type(operand) is bytes
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
 from typing import Any
 
-from vaultdb import limits
+from vaultdb import decimals, limits
 from vaultdb.errors import shown
 from vaultdb.kv import commands
 from vaultdb.kv.budget import Budget
@@ -20,6 +21,7 @@ from vaultdb.kv.commands import (
     LESS,
     LOOK,
     NOT_EQUAL,
+    NUMBER,
     PUT,
     REVISION,
     STATE,
@@ -145,6 +147,8 @@ class Draft:
             return _compares(0 if versioned is None else versioned[1], relation, operand)
         if versioned is None:
             return relation == NOT_EQUAL
+        if target == NUMBER:
+            return _compares(_decimal(key, versioned[0]), relation, decimals.parse(operand))
         return _compares(versioned[0], relation, operand)
 
     def run(self, kind: int, *operands: Any) -> Any:
@@ -220,6 +224,14 @@ def _integer(key: bytes, value: bytes) -> int:
             return number
     sentence = f"the value of {shown(key)} is {shown(value)}, which is not an integer in decimal of 64 bits with a sign"
     raise Failed(NOT_A_NUMBER, sentence, key=key)
+
+
+def _decimal(key: bytes, value: bytes) -> Decimal:
+    number = decimals.parse(value)
+    if number is None:
+        message = f"the value of {shown(key)} is {shown(value)}, which cannot be compared as a decimal number"
+        raise Failed(NOT_A_NUMBER, message, key=key)
+    return number
 
 
 def _out_of_range(key: bytes, present: int, delta: int, least: int, most: int) -> Failed:

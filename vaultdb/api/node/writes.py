@@ -16,7 +16,7 @@ from vaultdb.api.node.telling import tell
 from vaultdb.api.requests.once import Once
 from vaultdb.api.requests.results import Counters, WriteResult
 from vaultdb.clock import monotonic_ns
-from vaultdb.errors import FAILURES, Busy, Rejected, Unavailable, Unknown, VaultError
+from vaultdb.errors import FAILURES, Busy, ChangeRefused, Rejected, Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import array_of, pack, packer
@@ -235,7 +235,11 @@ def _outcome_of(outcome: int, revision: int, keys: int, body: Any = None, replay
         return WriteResult(revision, keys, False, body, replayed)
     if outcome == ipc.FAILED:
         return failure_of(body, revision, replayed)
-    return Rejected("the state machine refused the command; nothing was changed")
+    # The api proposes only well-formed commands, so this one needs a newer version than the cluster uses.
+    return ChangeRefused(
+        "the cluster does not use the format that this command needs yet, so nothing was changed;"
+        " run `vaultdb cluster upgrade` once all nodes have this release"
+    )
 
 
 def message_bytes(command: Command, once: Once | None = None) -> int:

@@ -1,7 +1,7 @@
 """POST /txn: turns JSON into a transaction, and its result into JSON. Pure.
 
-{"compare": [{"key": k, "revision": n | "value": v | "value_base64": b | "exists": true, "relation": "="}, ...], "then":
-[operation, ...], "else": [operation, ...]} operations: single.py
+{"compare": [{"key": k, "revision": n | "value": v | "value_base64": b | "number": "1.5" | "exists": true,
+"relation": "="}, ...], "then": [operation, ...], "else": [operation, ...]} operations: single.py
 
 {"revision": R, "succeeded": true, "results": [...]} one result for each operation of the branch taken
 """
@@ -19,15 +19,25 @@ from vaultdb.kv.commands import Command
 
 _RELATIONS = {"=": commands.EQUAL, "!=": commands.NOT_EQUAL, "<": commands.LESS, ">": commands.GREATER}
 
+
+def _number(value: Any) -> bytes:
+    if type(value) is int:
+        return b"%d" % value
+    if type(value) is not str:  # JSON libraries round fractions to binary floating point
+        raise json_body.WrongType('an integer, or a decimal number in a string such as "100.25"')
+    return json_body.utf8(value)
+
+
 _COMPARE_FIELDS: dict[str, json_body.Type] = {
     "key": json_body.utf8,
     "revision": json_body.integer,
     "value": json_body.utf8,
     "value_base64": json_body.base64,
+    "number": _number,
     "exists": json_body.boolean,
     "relation": json_body.string,
 }
-_OPERANDS = ("revision", "value", "value_base64", "exists")
+_OPERANDS = ("revision", "value", "value_base64", "number", "exists")
 
 
 def command_of(body: bytes) -> Command:
@@ -77,7 +87,8 @@ def _compare_of(members: Any) -> Any:
         if relation != "=":
             raise BadRequest(f'the field "relation" is "{relation}"; with exists it can only be =')
         return commands.compare_exists(key, operand)
-    return commands.compare_value(key, operand, _RELATIONS[relation])
+    compare = commands.compare_number if given[0] == "number" else commands.compare_value
+    return compare(key, operand, _RELATIONS[relation])
 
 
 def _operation_of(members: Any) -> Any:

@@ -201,14 +201,15 @@ def _comparison(words: Words) -> commands.Compare:
     what = words.take("a comparison").upper()
     if what in (b"EXISTS", b"MISSING"):
         return commands.compare_exists(words.take("the key"), what == b"EXISTS")
-    if what not in (b"REVISION", b"VALUE"):
-        raise BadRequest(f"a comparison begins with REVISION, VALUE, EXISTS, MISSING, not {shown(what)}")
+    if what not in (b"REVISION", b"VALUE", b"NUMBER"):
+        raise BadRequest(f"a comparison begins with REVISION, VALUE, NUMBER, EXISTS, MISSING, not {shown(what)}")
     key, relation, operand = words.take("the key"), words.take("the relation"), words.take("what to compare with")
     if relation not in _RELATIONS:
         raise BadRequest(f"the relation is {shown(relation)}; it must be one of = != < >")
     if what == b"REVISION":
         return commands.compare_revision(key, revision("the revision", operand), _RELATIONS[relation])
-    return commands.compare_value(key, operand, _RELATIONS[relation])
+    compare = commands.compare_number if what == b"NUMBER" else commands.compare_value
+    return compare(key, operand, _RELATIONS[relation])
 
 
 def _in_transaction(words: Words) -> Any:

@@ -1,0 +1,69 @@
+"""Transactions compare decimal numbers exactly."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from fractions import Fraction
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.kv.node import Node
+from vaultdb import decimals
+from vaultdb.errors import BadRequest
+from vaultdb.kv import commands as c
+from vaultdb.kv.machine import REFUSED
+from vaultdb.versions import COMMANDS_WITH_NUMBERS, NEWEST
+
+RELATIONS = (c.EQUAL, c.NOT_EQUAL, c.LESS, c.GREATER)
+NUMBERS = st.one_of(
+    st.integers(-(10**40), 10**40),
+    st.floats(allow_nan=False, allow_infinity=False),
+    st.decimals(-1000, 1000, places=35),
+    st.sampled_from(["1.50", "1.5", "15e-1", "-0", "0.0", "+1", ".5", "5.", "007", "1E+3"]),
+).map(str)
+NOT_NUMBERS = [b"", b"x", b" 1", b"1\n", b"1,5", b"1_000", b"NaN", b"inf", b"0x10", b".", b"1e", b"1e99999", b"\xff"]
+NOT_NUMBERS += ["٥".encode(), b'"5"', b"1" * (decimals.BYTES_MAX + 1)]
+
+
+def order_if(relation: int, number: bytes) -> c.Command:
+    return c.txn([c.compare_number(b"k", number, relation)], [c.op_put(b"then", b"")], [c.op_put(b"else", b"")])
+
+
+def outcomes(node: Node, number: bytes) -> list[bool]:
+    return [node.do(order_if(relation, number))[3][0] for relation in RELATIONS]
+
+
+@given(NUMBERS, NUMBERS)
+def test_numbers_compare_like_fractions(stored: str, operand: str) -> None:
+    node = Node(in_use=NEWEST)
+    node.do(c.put([(b"k", stored.encode())]))
+    left, right = Fraction(Decimal(stored)), Fraction(Decimal(operand))
+    assert outcomes(node, operand.encode()) == [left == right, left != right, left < right, left > right]
+
+
+def test_digits_beyond_floating_point_count() -> None:
+    node = Node(in_use=NEWEST)
+    node.do(c.put([(b"k", b"1." + b"0" * 100 + b"1")]))
+    assert outcomes(node, b"1") == [False, True, False, True]
+
+
+def test_a_missing_key_is_only_unequal() -> None:
+    assert outcomes(Node(in_use=NEWEST), b"0") == [False, True, False, False]
+
+
+@pytest.mark.parametrize("text", NOT_NUMBERS, ids=range(len(NOT_NUMBERS)))
+def test_other_text_is_neither_operand_nor_value(text: bytes) -> None:
+    node = Node(in_use=NEWEST)
+    node.do(c.put([(b"k", text)]))
+    assert node.code(order_if(c.LESS, b"500")) == "not_a_number"
+    with pytest.raises(BadRequest, match="not a decimal number"):
+        c.compare_number(b"k", text)
+    assert node.do([c.TXN, [[b"k", c.NUMBER, c.LESS, text]], [], []])[0] == REFUSED
+
+
+def test_it_is_refused_until_the_cluster_is_upgraded() -> None:
+    """Nodes of the release before refuse it, so all must."""
+    node = Node(in_use=NEWEST._replace(commands=COMMANDS_WITH_NUMBERS - 1))
+    assert node.do(order_if(c.NOT_EQUAL, b"1")) == [REFUSED, 0, 0]
