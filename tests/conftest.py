@@ -4,14 +4,18 @@
 - Tests run next to each other and on busy machines. Wait for a condition (`processes.wait_until`), not for a time, and
   do not judge how long something takes. If something must not end early, give it a time that no test reaches.
 - A busy machine may cause an election at any moment. A test that cannot bear one has to wait until the cluster is calm.
+- `tracemalloc` counts all threads of a process, so measure memory in `fresh_process`.
 - Every process must collect the same tests in the same order (test_collection.py), so take cases from lists, not sets.
 """
 
 from __future__ import annotations
 
 import gc
+import multiprocessing
 import os
 import signal
+from collections.abc import Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor
 from pathlib import Path
 
 import hypothesis
@@ -53,6 +57,13 @@ def _private_runtime_dir() -> None:
     """
     any_cluster = load(Path(__file__).parent.parent / "config" / "local.toml", environment={})
     os.close(make_private_dir(any_cluster.runtime_dir.parent, levels=0))
+
+
+@pytest.fixture(scope="module")
+def fresh_process() -> Iterator[Executor]:
+    """Runs functions in a new interpreter, where no thread or garbage of an earlier test affects a measurement."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as executor:
+        yield executor
 
 
 @pytest.fixture(autouse=True)

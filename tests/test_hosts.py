@@ -9,6 +9,7 @@ import pytest
 
 from bench.ports import free_ports
 from tests.ipv6 import needs_ipv6
+from tests.processes import PATIENCE_S
 from vaultdb import hosts
 
 V4, V6 = socket.AF_INET, socket.AF_INET6
@@ -76,7 +77,7 @@ def test_every_address_of_a_name_is_listened_on(host: str, reached: list[str]) -
     listeners = hosts.listen(host, port, backlog=1)
     try:
         for address in reached:
-            socket.create_connection((address, port), timeout=5).close()
+            socket.create_connection((address, port), timeout=PATIENCE_S).close()
     finally:
         for listener in listeners:
             listener.close()

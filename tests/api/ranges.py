@@ -15,6 +15,7 @@ from wsgiref.util import setup_testing_defaults
 
 from tests.api.conversation import Conversation, SlowClient, turns
 from tests.api.lanes import Reply
+from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway import Gateway
 from vaultdb.api.http.handler import Handler
@@ -342,7 +343,7 @@ class Blocking:
             yield chunk
 
     def _wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(PATIENCE_S)
 
 
 class WorldLane:
@@ -364,7 +365,7 @@ class WorldLane:
         return world
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(30)
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(PATIENCE_S)
 
     def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
         async def write() -> int:
@@ -445,5 +446,5 @@ class WorldLane:
 
         self.run(end())
         self.loop.call_soon_threadsafe(self.loop.stop)
-        self._thread.join(10)
+        self._thread.join(PATIENCE_S)
         self.loop.close()

@@ -113,7 +113,7 @@ class ApiServer:
     def close(self) -> None:
         if self.child.poll() is None:
             self.child.kill()
-            self.child.wait(10)
+            self.child.wait(PATIENCE_S)
         if self.siblings is not None:
             self.siblings.close()
         shutil.rmtree(self.directory)

@@ -16,6 +16,7 @@ from typing import Any
 import zmq
 
 from tests.kv.memory_store import MemoryStore
+from tests.processes import PATIENCE_S
 from vaultdb.api.requests.results import Digest, ReadResult
 from vaultdb.checkpoint import Manifest, seal
 from vaultdb.errors import Rejected, VaultError
@@ -199,7 +200,7 @@ class SiblingsThread:
 
     def close(self) -> None:
         self._stop.set()
-        self._thread.join(5)
+        self._thread.join(PATIENCE_S)
         assert not self._thread.is_alive()
 
 

@@ -125,7 +125,7 @@ def test_a_taken_port_is_one_sentence_and_its_own_exit_code() -> None:
         port = taken.getsockname()[1]
         server = ApiServer(port=port, siblings=False)
         try:
-            assert server.child.wait(20) == ExitCode.ADDRESS_TAKEN
+            assert server.child.wait(PATIENCE_S) == ExitCode.ADDRESS_TAKEN
             assert f"http://127.0.0.1:{port} cannot be bound: Address already in use" in server.log()
             assert "Traceback" not in server.log()
         finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import mmap
 import tracemalloc
 from collections.abc import Callable
+from concurrent.futures import Executor
 from random import Random
 from typing import Any
 from zlib import crc32
@@ -165,11 +166,15 @@ def test_planted_bugs_are_found(monkeypatch: pytest.MonkeyPatch, name: str, bug:
         run_all()
 
 
-@pytest.fixture
-def table() -> AppliedTable:
+def new_table() -> AppliedTable:
     made = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
     made.begin(10, 5)
     return made
+
+
+@pytest.fixture
+def table() -> AppliedTable:
+    return new_table()
 
 
 def test_a_read_that_must_wait_is_left_to_storage(table: AppliedTable) -> None:
@@ -193,10 +198,8 @@ def kept(cache: ReadCache, keys: list[bytes]) -> int:
     return sum(cache.values([key], 0, 0) is not None for key in keys)
 
 
-@pytest.mark.parametrize("value_bytes", [0, 100, 3_000])
-def test_it_stays_within_its_bytes(table: AppliedTable, value_bytes: int) -> None:
-    """Planted bug: the unpacked entries keep the room that they had while there were few packed ones."""
-    capacity_bytes = 1 << 21
+def most_bytes_held(capacity_bytes: int, value_bytes: int) -> int:
+    table, most = new_table(), 0
     tracemalloc.start()
     try:
         cache = ReadCache(table, capacity_bytes)
@@ -205,9 +208,17 @@ def test_it_stays_within_its_bytes(table: AppliedTable, value_bytes: int) -> Non
             for value in (b"", b"x" * value_bytes):  # a value that grows counts with its new size
                 cache.put([key], 10, [[value, 1_000 + number]])
                 cache.values([key], 0, 0)
-            assert tracemalloc.get_traced_memory()[0] + cache._packed.size_bytes < 1.15 * capacity_bytes
+            most = max(most, tracemalloc.get_traced_memory()[0] + cache._packed.size_bytes)
+        return most
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("value_bytes", [0, 100, 3_000])
+def test_it_stays_within_its_bytes(fresh_process: Executor, value_bytes: int) -> None:
+    """Planted bug: the unpacked entries keep the room that they had while there were few packed ones."""
+    capacity_bytes = 1 << 21
+    assert fresh_process.submit(most_bytes_held, capacity_bytes, value_bytes).result() < 1.15 * capacity_bytes
 
 
 def test_a_value_that_is_too_large_is_not_kept_and_leaves_no_old_one(table: AppliedTable) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.client.transports import carry
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.client.blocking_connections import BlockingConnections
 from vaultdb.client.gathering import PLACES_MAX, WRITES
@@ -39,7 +39,7 @@ class Slow(BlockingConnections):
         if name is None:
             raise Unknown("who leads?")
         self.asked.append((request, name))
-        self.go.wait(30)
+        self.go.wait(PATIENCE_S)
         self._then(request)
         if isinstance(request, Batch):
             return Answer([self._told(one) for one in request.operations], 9)

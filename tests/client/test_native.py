@@ -42,7 +42,7 @@ class Held:
         self.go = threading.Event()
 
     def __call__(self, command: list[bytes]) -> bytes:
-        self.go.wait(30)
+        self.go.wait(PATIENCE_S)
         return echo(command)
 
 

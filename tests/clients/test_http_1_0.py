@@ -10,13 +10,14 @@ import tarfile
 import pytest
 
 from bench.cluster import LocalCluster
+from tests.processes import PATIENCE_S
 
 pytestmark = pytest.mark.system
 
 
 def ask(node: LocalCluster, request: str, until: bytes | None = None) -> tuple[str, bytes]:
     """Head and body: the whole answer, or as much as has `until` in it."""
-    with socket.create_connection(("127.0.0.1", node.base_port), timeout=30) as client:
+    with socket.create_connection(("127.0.0.1", node.base_port), timeout=PATIENCE_S) as client:
         client.sendall(f"{request}\r\n\r\n".encode())
         received = b""
         while chunk := client.recv(65_536):

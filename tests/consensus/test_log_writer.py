@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.log_harness import SMALL_SEGMENT_BYTES, VOTERS, Harness, change, entry
+from tests.processes import PATIENCE_S
 from vaultdb.clock import NS_PER_S, monotonic_ns
 from vaultdb.consensus.log.tail import LogTail
 from vaultdb.consensus.log.wal import WriteAheadLog
@@ -49,13 +50,13 @@ def test_the_writer_tells_how_long_its_disk_has_been_busy(harness: Harness, monk
 
     def slow(_fd: int) -> None:
         syncing.set()
-        assert release.wait(10)
+        assert release.wait(PATIENCE_S)
 
     monkeypatch.setattr(os, "fdatasync", slow)
     writer = LogWriter(harness.log.tail(), 1 << 20)
     assert writer.busy_ms(monotonic_ns()) == 0
     writer.submit(Write(1, None, [entry(1)]))
-    assert syncing.wait(10)
+    assert syncing.wait(PATIENCE_S)
     assert 2_000 < writer.busy_ms(monotonic_ns() + 2 * NS_PER_S) < 60_000
     release.set()
     wait_for(writer)
@@ -152,13 +153,13 @@ def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: W
 
     def slow(fd: int) -> None:
         syncing.set()
-        assert release.wait(10)
+        assert release.wait(PATIENCE_S)
         real(fd)
 
     monkeypatch.setattr(os, "fdatasync", slow)
     writer = LogWriter(harness.log.tail(), 1 << 20)
     writer.submit(Write(1, HardState(1, 2, 0), [entry(1)]))
-    assert syncing.wait(10)
+    assert syncing.wait(PATIENCE_S)
     for write in writes:
         writer.submit(write)
     release.set()

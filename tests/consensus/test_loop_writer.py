@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.log_harness import Harness, entry
+from tests.processes import PATIENCE_S
 from vaultdb.clock import NS_PER_MS
 from vaultdb.consensus.log import loop_writer
 from vaultdb.consensus.log.loop_writer import HUNG_NS, PROBATION_NS, QUICK_NS, LoopWriter
@@ -108,7 +109,7 @@ def test_while_the_thread_is_writing_it_gets_what_follows(scene: Scene, monkeypa
     synced = scene.fdatasync
 
     def waiting(fd: int) -> None:
-        assert release.wait(10)
+        assert release.wait(PATIENCE_S)
         synced(fd)
 
     monkeypatch.setattr(os, "fdatasync", waiting)
@@ -132,7 +133,7 @@ def test_notes_that_the_thread_writes_are_in_the_way_too(scene: Scene, monkeypat
     synced = scene.fdatasync
 
     def waiting(fd: int) -> None:
-        assert release.wait(10)
+        assert release.wait(PATIENCE_S)
         synced(fd)
 
     monkeypatch.setattr(os, "fdatasync", waiting)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 import sys
 import tracemalloc
+from concurrent.futures import Executor
 from itertools import chain
 from types import FrameType
 from typing import Any
@@ -17,7 +18,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from bench.mutations import WORDS, Edit, drawn, edited, misshapen
-from tests.fuzzing.table import TARGETS, Target
+from tests.fuzzing.table import TARGETS
 from tests.fuzzing.target import shortened
 
 INPUTS = 500
@@ -43,9 +44,9 @@ def test_no_input_breaks_a_promise(name: str) -> None:
             raise
 
 
-def cost(target: Target, data: bytes) -> tuple[int, int]:
+def cost(name: str, data: bytes) -> tuple[int, int]:
     """Lines of Python that run, and the most bytes of memory that are held."""
-    lines = 0
+    target, lines = TARGETS[name], 0
 
     def count(_frame: FrameType, event: str, _argument: Any) -> Any:
         nonlocal lines
@@ -68,7 +69,7 @@ def cost(target: Target, data: bytes) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("name", sorted(TARGETS))
-def test_work_and_memory_grow_no_faster_than_the_input(name: str) -> None:
+def test_work_and_memory_grow_no_faster_than_the_input(name: str, fresh_process: Executor) -> None:
     """Catches: a parser that begins again, or copies what is left, for each piece; room for what is only announced."""
     target = TARGETS[name]
 
@@ -76,7 +77,8 @@ def test_work_and_memory_grow_no_faster_than_the_input(name: str) -> None:
     @given(st.sampled_from(target.seeds), st.integers(0, 500), st.sampled_from((*WORDS[1:], *target.words)))
     def check(seed: bytes, at: int, piece: bytes) -> None:
         (few_lines, few_bytes), (lines, size) = (
-            cost(target, edited(seed, [Edit(at, 0, piece * count)])) for count in (FEW, MANY)
+            fresh_process.submit(cost, name, edited(seed, [Edit(at, 0, piece * count)])).result()
+            for count in (FEW, MANY)
         )
         assert lines < GROWTH_MAX * few_lines
         assert size < GROWTH_MAX * few_bytes + 100_000

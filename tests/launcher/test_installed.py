@@ -14,6 +14,7 @@ import pytest
 from tests.documentation.pages import printed, programs
 from tests.launcher.conftest import PROJECT, free_ports
 from tests.packaging.environments import Environment, copy_of_source, repository_of, run
+from tests.processes import PATIENCE_S
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
@@ -59,7 +60,7 @@ def vaultdb(installed: Environment, tmp_path: Path) -> Iterator[Callable[..., st
 
 def get(url: str) -> str:
     request = urllib.request.Request(url, headers={"Accept": "text/html, application/octet-stream"})
-    with urllib.request.urlopen(request, timeout=30) as answer:
+    with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
         text: str = answer.read().decode()
     return text
 
@@ -80,7 +81,7 @@ def test_an_installed_package_does_the_main_job(
     data = tmp_path / ".local" / "share" / "vaultdb"
     assert f"The data is stored in {data}." in vaultdb("start", "--detach")
     request = urllib.request.Request(f"http://127.0.0.1:{http[0]}/key/price", data=b"100.50", method="PUT")
-    urllib.request.urlopen(request, timeout=30).close()
+    urllib.request.urlopen(request, timeout=PATIENCE_S).close()
     assert get(f"http://127.0.0.1:{http[4]}/key/price") == "100.50"
     (program,) = programs("README.md")
     nodes = ",".join(f"127.0.0.1:{port}" for port in http)

@@ -22,6 +22,7 @@ from typing import Any
 from urllib.parse import quote
 
 from bench.cluster import LocalCluster, Reply
+from tests.processes import PATIENCE_S
 from tests.released import formats
 from tests.released.documents import Document
 from vaultdb import __version__
@@ -70,7 +71,7 @@ def running_on(data: Path | None = None, settings: dict[str, str] | None = None)
 
 def everything(cluster: LocalCluster, node: int) -> dict[str, str]:
     """Every key that `node` tells, with its value in hex."""
-    connection = http.client.HTTPConnection("127.0.0.1", cluster.base_port + node, timeout=30)
+    connection = http.client.HTTPConnection("127.0.0.1", cluster.base_port + node, timeout=PATIENCE_S)
     try:
         connection.request("GET", "/keys", headers={"Accept": "application/x-ndjson"})
         _, *rows, last = [json.loads(line) for line in connection.getresponse()]

@@ -13,6 +13,7 @@ import redis.asyncio
 
 from bench.cluster import LocalCluster
 from tests.documentation.pages import blocks
+from tests.processes import PATIENCE_S
 
 pytestmark = pytest.mark.system
 
@@ -92,10 +93,10 @@ def test_messages_cross_the_cluster() -> None:
         publisher, listener = (redis.Redis(port=cluster.ports(node)["native"]) for node in range(2))
         with listener.pubsub(ignore_subscribe_messages=True) as subscription:
             subscription.subscribe("prices")
-            subscription.get_message(timeout=30)
+            subscription.get_message(timeout=PATIENCE_S)
             for number in range(100):
                 publisher.publish("prices", number)
-            found = [subscription.get_message(timeout=30) for _ in range(100)]
+            found = [subscription.get_message(timeout=PATIENCE_S) for _ in range(100)]
         assert [int(message["data"]) for message in found if message] == list(range(100))
         assert publisher.dbsize() == 0
 

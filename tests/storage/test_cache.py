@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Sequence
+from concurrent.futures import Executor
 from pathlib import Path
 
 import pytest
@@ -100,19 +101,21 @@ def test_never_over_capacity_and_never_wrong(writes: list[tuple[dict[bytes, Vers
         assert cache.size_bytes == sum(cost(key, value) for key, value in held)
 
 
-def test_the_capacity_is_about_the_memory_it_takes() -> None:
-    """The fixed overhead is a measurement; this one tells when it no longer holds."""
-    entries = 50_000
+def allocated_and_counted(entries: int) -> tuple[int, int]:
     cache = Cache(1 << 40)
     tracemalloc.start()
     try:
-        before = tracemalloc.get_traced_memory()[0]
         for number in range(entries):
             cache.take_over({b"key%08d" % number: (b"%0100d" % number, 1_000_000 + number)})
-        taken = tracemalloc.get_traced_memory()[0] - before
+        return tracemalloc.get_traced_memory()[0], cache.size_bytes
     finally:
         tracemalloc.stop()
-    assert 0.8 < taken / cache.size_bytes < 1.25, f"{taken} bytes of memory counted as {cache.size_bytes}"
+
+
+def test_the_capacity_is_about_the_memory_it_takes(fresh_process: Executor) -> None:
+    """The fixed overhead of an entry was measured; this test fails when it no longer holds."""
+    allocated, counted = fresh_process.submit(allocated_and_counted, 50_000).result()
+    assert 0.8 < allocated / counted < 1.25, f"{allocated} bytes of memory counted as {counted}"
 
 
 class Unreachable:

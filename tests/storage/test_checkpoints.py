@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from tests.storage.databases import SMALL, FullDisk, entry, open_engine, plenty_of_room
 from tests.storage.harness import StorageNode
 from vaultdb import checkpoint
@@ -232,7 +232,7 @@ def test_closing_waits_for_no_long_hashing(bench: Bench, monkeypatch: pytest.Mon
 
     def slow(directory: Path, manifest: Manifest, *, on_bytes: Callable[[int], None]) -> Manifest:
         hashing.set()
-        assert go_on.wait(10)
+        assert go_on.wait(PATIENCE_S)
         return seal(directory, manifest, on_bytes=on_bytes)
 
     monkeypatch.setattr(checkpoints, "seal", slow)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from tests.storage.databases import SMALL, FullDisk, open_engine, plenty_of_room
 from vaultdb.clock import NS_PER_MS
 from vaultdb.errors import IoFailed
@@ -30,7 +30,7 @@ class GatedEngine(Engine):
     action: Callable[[], None] | None = None
 
     def flush(self) -> None:
-        assert self.gate.wait(10)
+        assert self.gate.wait(PATIENCE_S)
         if self.action is not None:
             self.action()
         super().flush()

@@ -41,7 +41,7 @@ def in_parallel(count: int, call: Callable[[int], Any]) -> list[Any]:
     together = threading.Barrier(count)
 
     def run(number: int) -> Any:
-        together.wait(30)
+        together.wait(PATIENCE_S)
         return call(number)
 
     with ThreadPoolExecutor(count) as threads:

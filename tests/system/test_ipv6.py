@@ -11,7 +11,7 @@ import pytest
 from bench.cluster import LocalCluster
 from tests.ipv6 import needs_ipv6
 from tests.monitor.browser import WatchedPage
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.long, needs_ipv6]
 
@@ -24,7 +24,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def monitor(cluster: LocalCluster, path: str) -> bytes:
-    connection = http.client.HTTPConnection("::1", cluster.monitor_port, timeout=10)
+    connection = http.client.HTTPConnection("::1", cluster.monitor_port, timeout=PATIENCE_S)
     try:
         connection.request("GET", path)
         return connection.getresponse().read()

@@ -66,7 +66,7 @@ class ReadersAt:
     def __exit__(self, *_: object) -> None:
         self._done.set()
         for thread in self._threads:
-            thread.join(20)
+            thread.join(PATIENCE_S)
             assert not thread.is_alive(), "a read did not end within 20 s"
 
     def _read(self) -> None:

@@ -16,7 +16,7 @@ import pytest
 
 from bench.cluster import ROOT, LocalCluster
 from bench.sse import Event, Watch
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import BATCH_OPERATIONS_MAX
 
@@ -352,7 +352,7 @@ def test_a_stop_is_not_held_up_by_watches(three: LocalCluster) -> None:
     ready = threading.Event()
     with ThreadPoolExecutor(1) as pool:
         following = pool.submit(lambda: asyncio.run(asyncio.wait_for(follow(ready), 60)))
-        assert ready.wait(30)
+        assert ready.wait(PATIENCE_S)
         cluster.launch("restart", "node1")
         ends = following.result(60)
     assert {event.kind for event in ends} == {"dropped"}

@@ -21,7 +21,7 @@ from bench.cluster import LocalCluster, Reply
 from tests.documentation.answers import is_shown
 from tests.documentation.pages import blocks, commands
 from tests.monitor.browser import WatchedPage
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import tokens
 from vaultdb.api.requests import routes
 from vaultdb.api.requests.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
@@ -194,7 +194,7 @@ class Guarded:
         """Of an answer whose body may never end. Each caller has an address of its own: refusals are counted by it."""
         source = f"127.1.{next(self._callers) // 250}.{next(self._callers) % 250 + 1}"
         port = self.cluster.ports(0)["http"]
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30, source_address=(source, 0))
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S, source_address=(source, 0))
         try:
             login = {} if name is None else tokens.headers(self.tokens[name])
             connection.request(method, target, body or None, login)
