@@ -23,7 +23,7 @@ from vaultdb.errors import ExitCode
 _WORD = "1"
 """Taken by every option that takes any text or number."""
 
-OF_DATA = ("del", "get", "incr", "put", "scan", "txn", "watch")
+OF_DATA = ("del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch")
 """Programs read everything that these write, and `export -`."""
 
 
@@ -55,7 +55,7 @@ def run(arguments: list[str], places: dict[str, str]) -> Document:
     is_data = arguments[0] in OF_DATA or arguments[:2] == ["export", "-"]
     if "--json" not in arguments:
         return result | ({"output": done.stdout} if is_data else {})
-    if is_data:
+    if is_data or arguments[0] in ("history", "retention"):
         return result | {"lines": [json.loads(line) for line in done.stdout.splitlines()]}
     with contextlib.suppress(ValueError):
         return result | {"json": json.loads(done.stdout)}

@@ -303,6 +303,19 @@ MEMORY USAGE none
 LPUSH l 1
 EVAL 1 0
 """
+SCRIPTS = """
+EVAL "return redis.call('SET', KEYS[1], ARGV[1])" 1 scripted one
+EVAL "return {1, 'two', {3.5}, true, false, redis.call('GET', KEYS[1])}" 1 scripted
+EVAL "return cjson.encode(cjson.decode(ARGV[1]))" 0 [1,2.5,null]
+EVAL "return redis.error_reply('LIMIT exceeded')" 0
+EVAL_RO "return redis.call('GET', KEYS[1])" 1 scripted
+SCRIPT LOAD "return 1"
+SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db ffffffffffffffffffffffffffffffffffffffff
+EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+SCRIPT FLUSH
+EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+"""
 HELLO = r"(?<=vaultdb_version\r\n)\$\d+\r\n[^\r]+|(?<=id\r\n:)\d+"
 """The version, and the number of the connection."""
 
@@ -312,7 +325,7 @@ def of_redis(connection: str) -> list[Document]:
     return [
         *(
             exchange
-            for lines in (STRINGS, HASHES, KEYS, TRANSACTIONS, CONNECTION)
+            for lines in (STRINGS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS)
             for exchange in ask_all(lines.split("\n")[1:-1], connection)
         ),
         ask("SET timed 1 EX 600", connection),
