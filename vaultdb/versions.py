@@ -53,6 +53,8 @@ COMMANDS_WITH_RETENTION = 4
 
 COMMANDS_WITH_NUMBERS = 5
 """From this version of `commands` on, transactions can compare values as decimal numbers."""
+COMMANDS_WITH_PURGE_RIGHT = 5
+"""From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
 
 
 def named(versions: Versions) -> dict[str, int]:
