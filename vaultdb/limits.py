@@ -23,6 +23,8 @@ RETENTION_KEY = KEYS_END + b"retention"
 """Of the rules of retention (kv/retention.py)."""
 PURGE_KEY = KEYS_END + b"purge"
 """The key whose past was purged last. Writing it is what purges (storage/purge.py)."""
+MESSAGE_PREFIX = b"\x00message\x00"
+"""A published message is a write under this prefix (api/resp/messages.py). Only subscribers see it."""
 VALUE_BYTES_MAX = 1 * MIB
 COMMAND_BYTES_MAX = 4 * MIB
 """Keys and values of one atomic command, in sum."""

@@ -203,7 +203,11 @@ async function showHistory(place, key, from = {}) {
   const table = h("table", { class: "plain-table keys-table key-history", "aria-label": "History" }, h("thead", {}, h("tr", {}, ...heads)), h("tbody", {}, ...rows));
   const older = h("button", { type: "button", class: "tool", hidden: !told.more }, "Older");
   older.addEventListener("click", () => showHistory(place, key, { revision: told.next_revision }));
-  place.replaceChildren(h("h3", {}, "History"), rows.length ? table : h("p", {}, "No change of this key is kept."), older);
+  const purges = (told.purges ?? []).map((purge) => {
+    const when = purge.time ? utc(Date.parse(purge.time)) : `revision ${integer(purge.revision)}`;
+    return h("p", {}, `Earlier values were purged at ${when}${purge.by ? ` by ${purge.by}` : ""}.`);
+  });
+  place.replaceChildren(h("h3", {}, "History"), rows.length ? table : h("p", {}, "No change of this key is kept."), ...purges, older);
 }
 
 function save(bytes, key) {

@@ -32,7 +32,17 @@ from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.api.resp.login import Login
 from vaultdb.clock import monotonic_ns
 from vaultdb.config import SecuritySettings
-from vaultdb.errors import BadRequest, Busy, Conflict, Forbidden, NotFound, TooMany, Unauthorized, Unavailable
+from vaultdb.errors import (
+    BadRequest,
+    Busy,
+    ChangeRefused,
+    Conflict,
+    Forbidden,
+    NotFound,
+    TooMany,
+    Unauthorized,
+    Unavailable,
+)
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 from vaultdb.wire.applied import AppliedTable
@@ -97,6 +107,18 @@ def test_rights_that_can_be_given() -> None:
     assert not DESK.covers(Rights(may=frozenset(("tokens",))))
 
 
+def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
+    purger, operator = Rights(purge=(b"a/",)), Rights(may=frozenset(("members",)))
+    for rights in (purger, operator):
+        rights.check_purge(b"a/1")
+        assert rights.covers(Rights(purge=(b"a/x",)))
+    for rights in (purger, DESK):
+        with pytest.raises(Forbidden, match="may not purge"):
+            rights.check_purge(b"b/1")
+        assert not rights.covers(Rights(purge=(b"a",)))
+    assert not DESK.covers(purger)
+
+
 class Stage(StoreKeys):
     """A door over the real state machine; `applied` is what storage would mark."""
 
@@ -155,6 +177,21 @@ def staged(story: Callable[[Stage], Awaitable[None]], **options: bool) -> None:
         await story(Stage(**options))
 
     asyncio.run(tell())
+
+
+def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(stage: Stage) -> None:
+        token, role = b'{"name": "dpo", "purge": ["a/"]}', b'{"purge": ["a/"]}'
+        with monkeypatch.context() as before:
+            before.setattr(Stage, "commands_in_use", 4)
+            await stage.make()
+            for operation, body in ((token_requests.CREATE, token), (token_requests.SET_ROLE, role)):
+                with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
+                    await stage.order(operation, "dpo", body)
+        await stage.order(token_requests.CREATE, body=token)
+        assert [one["purge"] for one in (await stage.order(token_requests.LIST))["tokens"]] == [[], ["a/"]]
+
+    staged(story)
 
 
 @pytest.mark.parametrize("has_marks", [True, False])

@@ -125,6 +125,7 @@ def test_the_history_of_a_key(stage: Stage) -> None:
         "oldest_revision": 0,
         "more": True,
         "next_revision": 1,
+        "purges": [],
     }
     rest = stage.get("/history?key=a&revision=1").json
     assert rest["changes"] == [{"revision": 1, "time_ms": 1001, "value": "1"}]
@@ -303,3 +304,12 @@ def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> Non
         with pytest.raises(Forbidden):
             asyncio.run(guard.open(plan))
     assert bool(asked) == may
+
+
+def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: Stage) -> None:
+    switch_times(stage.desk, 10_000, 0)
+    stage.desk.write({b"a": b"1"}, {b"a": b"2"})
+    assert stage.get("/key/a?at=1970-01-01t00:00:11.0019z").json == {"a": "1"}
+    assert stage.get("/key/a?at=1970-01-01T00:00:60Z").json == {"a": "2"}
+    future = stage.get("/key/a?at=9999-12-31T23:59:59-23:00")
+    assert (future.status, "in the future" in future.json["detail"]) == (400, True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -39,6 +40,20 @@ def test_rules_are_set_listed_and_removed(run: Run) -> None:
     assert run("retention", "list").stdout == "risk/\tall\n"
 
 
+@pytest.mark.parametrize("age", ["1825d", "1m30s", "1h500ms"])
+def test_an_age_is_listed_as_it_can_be_typed(run: Run, age: str) -> None:
+    assert run("retention", "set", "orders/", "--age", age).exit_code == 0
+    assert run("retention", "list").stdout == f"orders/\tthose of {age}\n"
+
+
+def test_a_ttl_and_a_timeout_are_durations(run: Run, node: MemoryNode) -> None:
+    assert run("put", "a", "1", "--ttl", "1h30m", "--timeout", "1m").exit_code == 0
+    node.advance(5_399)
+    assert run("get", "a").exit_code == 0
+    node.advance(2)
+    assert run("get", "a").exit_code != 0
+
+
 def test_a_prefix_does_nothing_to_the_terminal(run: Run) -> None:
     run("retention", "set", "\x1b[2J", "--all")
     assert run("retention", "list").stdout == "\\x1b[2J\tall\n"
@@ -68,4 +83,8 @@ def test_a_key_is_purged(run: Run, node: MemoryNode) -> None:
     told = run("history", "config").stdout
     assert "right" in told
     assert "hunter2" not in told
+    assert [line.split("\t")[::2] for line in told.splitlines()] == [["2", "put"], ["3", "earlier values purged"]]
+    purge = json.loads(run("history", "config", "--json").stdout.splitlines()[-1])
+    assert (purge["revision"], purge["purged"], "time" in purge) == (3, True, True)
+    assert len(run("history", "config", "--limit", "1").stdout.splitlines()) == 1
     assert "Write one KEY" in run("history", "a", "b").output

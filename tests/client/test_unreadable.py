@@ -134,3 +134,6 @@ def test_the_error_of_a_call_with_many_values_has_its_result(any_client: Any) ->
     assert [*map(masked, result(client.snapshot, "").values.values())] == expected
     outcome = result(client.txn, then=[Key(key).get() for key in "abc"])
     assert (outcome.succeeded, [masked(entry.value) for entry in outcome.results]) == (True, expected)
+    assert [*map(masked, result(client.at(outcome.revision).get_many, ["a", "b", "c"]).values())] == expected
+    assert [masked(version.value) for version in result(client.history, "b")] == ["unreadable", 2]
+    assert [masked(one.after.value) for one in result(client.diff, "", from_revision=1)] == expected

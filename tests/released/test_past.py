@@ -6,8 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from bench.cluster import LocalCluster
 from tests.released import past, state
+from tests.released.documents import Document
 from tests.released.releases import read
+from vaultdb.api.requests.times import text_of, time_of
 
 pytestmark = pytest.mark.system
 
@@ -19,6 +22,7 @@ def test_the_past_is_told_as_before(folder: Path, tmp_path: Path) -> None:
         assert past.answers(cluster, recorded["revision"]) == recorded["answers"]
         assert cluster.request(1, "GET", "/cluster/version").json["in_use"] == recorded["in_use"]
         assert cluster.request(1, "GET", "/retention").json["rules"] == recorded["rules"]
+        _check_times(cluster, recorded)
 
         cluster.launch("cluster", "upgrade")
         cluster.launch("retention", "set", "limits/", "--all")
@@ -28,3 +32,22 @@ def test_the_past_is_told_as_before(folder: Path, tmp_path: Path) -> None:
         for node in range(state.NODES):
             assert cluster.request(node, "GET", f"/key/limits/a?revision={before}").json == {"limits/a": "later"}
         cluster.digests()
+
+
+def _check_times(cluster: LocalCluster, recorded: Document) -> None:
+    """Just before each change and at its time, a read is exact, or refused because it is before the oldest time."""
+    for _ in range(30):  # so that only the rules have the recorded changes
+        cluster.put(1, "prices/a", "1")
+    answered = 0
+    for key in ("limits/a", "limits/b", "locks/eod", "locks/leased"):
+        changes = recorded["answers"][f"/history?key={key}&revision={recorded['revision']}"]
+        timed = [(time_of("", one["time"]) if "time" in one else 0, one.get("value")) for one in changes]
+        for asked_ms in {time_ms - before for time_ms, _ in timed if time_ms for before in (0, 1)}:
+            reply = cluster.request(1, "GET", f"/key/{key}?at={text_of(asked_ms)}")
+            if reply.status == 410:
+                assert asked_ms < time_of("", reply.json["oldest_time"])
+                continue
+            value = next((value for time_ms, value in timed if time_ms <= asked_ms), None)
+            assert (reply.status, reply.json.get(key)) == (404 if value is None else 200, value), reply
+            answered += 1
+    assert answered >= 4

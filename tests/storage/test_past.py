@@ -16,7 +16,7 @@ from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import Changes, Event, Position
 from vaultdb.storage import past as past_module
 from vaultdb.storage.engine import Engine
-from vaultdb.storage.layout import HISTORY_END, history_key
+from vaultdb.storage.layout import DATA, HISTORY_END, history_key
 from vaultdb.storage.past import ANSWER_BYTES_MAX, Question
 from vaultdb.storage.questions import QUESTIONS_MAX, Past, question_of
 from vaultdb.storage.walks import View
@@ -34,6 +34,7 @@ class Told(NamedTuple):
     oldest: int
     rows: list[Any]
     next: Any
+    purges: list[Any]
 
 
 class Desk:
@@ -320,7 +321,7 @@ def test_no_search_passes_over_what_was_deleted(desk: Desk, monkeypatch: pytest.
     monkeypatch.setattr(View, "_seek", noted)
     assert len(desk.ask(ipc.DIFFERENCES, b"", b"", 3).rows) == len(KEYS)
     assert desk.ask(ipc.VERSIONS, b"x", b"x\x00", ipc.NOW).rows == []
-    assert set(begun) == {history_key(1)}
+    assert {low for low in begun if low >= DATA} == {history_key(1)}
     view = desk.engine.view_with_history()
     taken, ended = view.take(history_key(2), HISTORY_END, 10, limits.MIB, reverse=True)
     assert ([key for key, _ in taken], ended) == ([history_key(4), history_key(3), history_key(2)], True)

@@ -15,7 +15,9 @@ from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.retention import Rule
 from vaultdb.storage import past_kept
+from vaultdb.storage.layout import kept_key
 from vaultdb.wire import ipc
+from vaultdb.wire.codec import pack
 
 PREFIX = b"b/"
 KEPT = [key for key in KEYS if key.startswith(PREFIX)]
@@ -113,7 +115,7 @@ def test_a_rule_by_count_does_not_hide_what_the_history_still_has(node: Node) ->
 
 
 def test_times_go_back_as_far_as_the_rule(node: Node) -> None:
-    """Beyond the history they are known to a second. Planted bug: only the times of the history are searched."""
+    """Planted bug: only the times of the history are searched."""
     node.write({b"b/1": b"0"})
     node.rule(Rule(PREFIX))
     node.rest()
@@ -124,8 +126,52 @@ def test_times_go_back_as_far_as_the_rule(node: Node) -> None:
         at[node.write({b"b/1": b"%d" % number})] = 5_000_000 + node.clock_ms
     desk = asking(node)
     for revision, time_ms in at.items():
-        assert desk.ask(ipc.MOMENT, b"b/1", b"b/1\x00", time_ms + 500).rows == [[revision]]
+        assert desk.ask(ipc.MOMENT, b"b/1", b"b/1\x00", time_ms + 500).rows[0][0] == revision
     assert desk.ask(ipc.MOMENT, b"c", b"c\x00", min(at.values())).rows == []
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_time_selects_the_exact_state_or_one_that_is_refused(node: Node, seed: int) -> None:
+    """Many revisions share a second, while rules remove changes and keys are purged."""
+    source = random.Random(seed)
+    node.rule(Rule(PREFIX, *source.choice(((0, 0), (0, 20), (15_000, 0)))), Rule(b"b/2"))
+    switch_times(asking(node), 5_000_000, 0)
+    node.rest()
+    first = node.engine.position().revision + 1
+    for number in range(200):
+        node.clock_ms += source.choice((0, 1, 30, 30, 400))
+        key = source.choice((*KEPT, b"c"))
+        is_purge = key == b"b/1" and number < 100 and source.random() < 0.1
+        node.write({limits.PURGE_KEY: key} if is_purge else {key: source.choice((None, b"%d" % number))})
+        if source.random() < 0.05:
+            node.rest()
+    node.rest()
+    node.check()
+    desk, history, answered = asking(node), node.history(), 0
+    for clock_ms in {clock_ms + more for clock_ms in node.clocks[first:] for more in (0, 29)}:
+        then = node.states[max(at for at, written_ms in enumerate(node.clocks) if written_ms <= clock_ms)]
+        for start, end in ((PREFIX, end_of_prefix(PREFIX)), (b"b/1", b"b/1\x00")):
+            for revision, _ in desk.ask(ipc.MOMENT, start, end, 5_000_000 + clock_ms).rows:
+                for key in KEPT:
+                    if start <= key < end and type(state := history.at(key, revision)) is not int:
+                        assert state == then.get(key), (key, clock_ms)
+                        answered += 1
+    assert answered > 300
+
+
+def test_messages_are_not_kept_and_those_of_an_earlier_release_go(node: Node) -> None:
+    message = limits.MESSAGE_PREFIX + b"news"
+    node.rule(Rule(b""))
+    node.rest()
+    published = node.write({message: b"hello", b"a": b"1"})
+    node.write({message: None})
+    assert [*node.rows()] == [b"a"]
+    node.engine.retention.replace((), {kept_key(message, published): pack((node.clock_ms, b"hello"))})
+    for _ in range(30):
+        node.write({b"c": b""})
+    assert asking(node).ask(ipc.KEYS, b"", b"", published).rows == [[b"a", b"1", published]]
+    node.rest()
+    assert [*node.rows()] == [b"a", b"c"]
 
 
 def test_what_was_purged_is_never_told(node: Node) -> None:

@@ -96,7 +96,7 @@ def test_a_question_about_the_past_waits_for_its_index(node: StorageNode) -> Non
     waiting = node.api.ask(ipc.PAST, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
     apply(node, 1, others(put(b"a", b"1")))
     apply(node, 2, others(put(b"a", b"2")))
-    assert node.api.expect(ipc.PAST_IS) == [waiting, 2, 2, 1, [[b"a", [b"1", 1], [b"2", 2]]], None]
+    assert node.api.expect(ipc.PAST_IS) == [waiting, 2, 2, 1, [[b"a", [b"1", 1], [b"2", 2]]], None, []]
 
 
 @pytest.mark.system

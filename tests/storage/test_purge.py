@@ -134,6 +134,7 @@ def test_after_any_mixture_only_last_changes_are_left(tmp_path: Path, monkeypatc
             node.engine.flush()  # small memtables would hold back writes
             node.rest()
         assert gone
+        node.check()
         past = stored(node)
         assert [value for value in gone if value in past] == []
         extent = node.engine.history.extent

@@ -310,7 +310,8 @@ def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, mon
         node.write({b"a": b"%d" % number})
     with monkeypatch.context() as full:
         full.setattr(node.engine, "amend", refuse)
-        node.upkeep.advance(node.now_ns + PASS_INTERVAL_NS)
+        for _ in range(3):  # the ranges before that of the key are empty
+            node.upkeep.advance(node.now_ns + PASS_INTERVAL_NS)
     assert not node.has_room
     node.has_room = True
     node.rest(node.check)

@@ -221,3 +221,18 @@ def test_only_those_who_may_see_a_key_see_its_past(cluster: GuardedNodes) -> Non
     for node in range(FOUNDERS):
         assert b"hunter2" not in cluster.ask("ada", node, "GET", "/history?key=limits/secret").body
         assert cluster.ask("ada", node, "GET", f"/key/limits/secret?revision={since - 1}").status == 410
+
+
+def test_a_token_may_purge_chosen_prefixes_and_is_recorded(cluster: GuardedNodes) -> None:
+    cluster.make("dpo", purge=["limits/"])
+    cluster.ask("ada", 0, "PUT", "/key/limits/personal", b"private")
+    kept = cluster.ask("ada", 0, "PUT", "/key/limits/personal", b"public").json["revision"]
+    assert cluster.ask("dpo", 1, "DELETE", "/history?key=prices/a").status == 403
+    assert cluster.ask("dpo", 1, "GET", "/history?key=limits/personal").status == 403
+    purged = cluster.ask("dpo", 1, "DELETE", "/history?key=limits/personal").json["revision"]
+    answers = [cluster.ask("ada", node, "GET", "/history?key=limits/personal").json for node in range(FOUNDERS)]
+    for answer in answers:
+        (purge,) = answer["purges"]
+        assert (purge["revision"], purge["by"], purge["time"]) == (purged, "dpo", answers[0]["purges"][0]["time"])
+        assert answer["oldest_revision"] == kept
+    cluster.digests(among=range(FOUNDERS))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from vaultdb import Client
+from vaultdb import Client, limits
 from vaultdb.client import RetentionRule
 from vaultdb.client.blocking_connections import Connection
 from vaultdb.errors import BadRequest, Compacted, NotFound, Unknown
@@ -118,3 +119,152 @@ def test_a_deleted_secret_is_erased_too(client: Client[bytes]) -> None:
     assert [(one.value, one.deleted) for one in client.history("a")] == [(None, True)]
     with pytest.raises(Compacted):
         client.at(secret).get("a")
+
+
+def time_of_last_change(client: Client[bytes], key: str) -> datetime:
+    time = client.history(key, limit=1)[0].time
+    assert time is not None
+    return time
+
+
+@pytest.mark.parametrize("is_trimmed", [True, False])
+def test_a_purge_is_recorded_and_other_times_stay_readable(
+    node: MemoryNode, client: Client[bytes], is_trimmed: bool
+) -> None:
+    client.set_retention("config/")
+    states = []
+    for value in (b"other", b"secret", b"secret", None, b"secret", b"right"):
+        key = "config/other" if value == b"other" else "config/a"
+        node.advance(0.1)
+        client.delete(key) if value is None else client.put(key, value)
+        states.append((client.history(key)[0].revision, time_of_last_change(client, key), value))
+    if is_trimmed:
+        be_loud(client)
+    node.advance(60)
+    for key in ("config/a", "config/other", "config/never"):
+        client.purge(key)
+    for revision, time, value in states:
+        moments: tuple[int | datetime, ...] = (revision, time, time + timedelta(milliseconds=99))
+        for moment in moments:
+            if value == b"secret":
+                with pytest.raises(Compacted, match="was purged at 20"):
+                    client.at(moment).get("config/a")
+                with pytest.raises(Compacted):
+                    list(client.at(moment).scan("config/"))
+            else:
+                expected = [b"right", b"other"] if value == b"right" else [b"other"]
+                assert [entry.value for entry in client.at(moment).scan("config/")] == expected
+    with pytest.raises(Compacted):
+        client.diff("config/", from_revision=states[1][0], to_revision=states[2][0])
+    client.purge("config/a")
+    be_loud(client)
+    history = client.history("config/a")
+    assert [change.value for change in history] == [b"right"]
+    assert [purge.time for purge in history.purges] == [states[-1][1] + timedelta(seconds=60)] * 2
+    assert "purged" in repr(history)
+    assert client.history("prices/A").purges == ()
+
+
+def test_reads_by_time_are_exact_beyond_the_shared_history(node: MemoryNode, client: Client[bytes]) -> None:
+    """Only one revision a second has a stored time there. Planted bugs: the last revision of that second is taken;
+    the revision that is right for the first key of `get_many` is used for the others.
+    """
+    client.set_retention("risk/")
+    keys = ["risk/A", "risk/B", "risk/C"]
+    state: dict[str, bytes] = {}
+    states = []
+    for number in range(15):
+        node.advance(0.15)
+        key = keys[number % 3]
+        state = {**state, key: b"%d" % number}
+        client.put(key, state[key])
+        client.put("prices/A", b"")
+        states.append((time_of_last_change(client, key), state))
+    node.advance(0.15)
+    be_loud(client)
+    for time, state in states:
+        for moment in (time, time + timedelta(microseconds=149_999)):
+            then = client.at(moment)
+            assert [then.get(key) for key in keys] == [state.get(key) for key in keys]
+            assert then.get_many(keys) == state
+            assert {entry.key: entry.value for entry in then.scan("risk/")} == state
+        changed = {
+            one.key: one.after.value for one in client.diff("risk/", from_revision=states[0][0], to_revision=time)
+        }
+        assert changed == dict(state.items() - states[0][1].items())
+
+
+def test_a_future_time_is_refused_but_a_clock_may_be_some_seconds_ahead(
+    node: MemoryNode, client: Client[bytes]
+) -> None:
+    client.put("a", b"1")
+    assert client.at(datetime.now(UTC) + timedelta(seconds=10)).get("a") == b"1"
+    tomorrow = datetime.now(UTC) + timedelta(days=1)
+    with pytest.raises(BadRequest, match="in the future"):
+        client.at(tomorrow).get("a")
+    with pytest.raises(BadRequest, match="in the future"):
+        client.diff("a", from_revision=0, to_revision=tomorrow)
+    node.advance(2 * 86_400)
+    assert client.at(tomorrow).get("a") == b"1"
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_messages_are_not_keys(client: Client[bytes], is_kept: bool) -> None:
+    """PUBLISH sets and deletes a key with a reserved prefix."""
+    message = limits.MESSAGE_PREFIX.decode() + "news"
+    if is_kept:
+        client.set_retention("")
+    before = client.put("a", b"1")
+    be_loud(client)
+    client.delete("prices/A")
+    start = client.put("a", b"1")
+    published = client.put(message, b"hello")
+    client.delete(message)
+    client.put_many({message: b"again", "prices/A": b"1"})
+    client.delete(message)
+    with client.watch("", from_revision=published) as watch:
+        assert next(watch).changes == {"prices/A": b"1"}
+    assert client.history(message) == []
+    assert client.diff(from_revision=start, to_revision=published) == []
+    if is_kept:
+        be_loud(client)
+    for revision in (before, start, published) if is_kept else (start, published):
+        assert [entry.key for entry in client.at(revision).scan("")] == ["a"]
+
+
+def test_a_value_from_before_a_recent_rule_is_in_the_history(client: Client[bytes]) -> None:
+    first = client.put("risk/A", b"old")
+    be_loud(client)
+    client.set_retention("risk/")
+    second = client.put("risk/A", b"new")
+    assert client.at(second - 1).entry("risk/A") == ("risk/A", b"old", first)
+    assert [change.value for change in client.history("risk/A")] == [b"new", b"old"]
+    # No rule covers this whole range.
+    assert [entry.value for entry in client.at(second - 1).scan("r")] == [b"old"]
+
+
+@pytest.mark.parametrize("age_s", [None, 3_600])
+def test_removing_an_inner_rule_leaves_the_past_of_other_keys(
+    node: MemoryNode, client: Client[bytes], age_s: int | None
+) -> None:
+    client.set_retention("", age_s=age_s)
+    client.set_retention("p/", age_s=60)
+    first = client.put_many({"risk": b"1", "p/a": b"1"})
+    for value in (b"2", b"3", b"4"):
+        node.advance(100)
+        last = client.put_many({"risk": value, "p/a": value})
+    client.set_retention("x")  # A change of the rules starts a removal pass.
+    client.remove_retention("p/")
+    be_loud(client)
+    assert client.at(first).get("risk") == b"1"
+    assert client.at(last).get("p/a") == b"4"
+    with pytest.raises(Compacted):
+        client.at(first).get("p/a")
+    if age_s is not None:
+        client.put("p/a", b"5")
+        node.advance(100)
+        be_loud(client)
+        node.advance(2 * age_s)
+        client.remove_retention("x")
+        with pytest.raises(Compacted):
+            client.at(last).get("p/a")

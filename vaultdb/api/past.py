@@ -16,12 +16,14 @@ from vaultdb.api.requests.range_requests import PastPlan
 from vaultdb.api.requests.responses import Response
 from vaultdb.api.requests.results import ReadIndex, ReadResult
 from vaultdb.api.room import Room
-from vaultdb.clock import deadline_after_ms
+from vaultdb.clock import deadline_after_ms, wall_ms
 from vaultdb.errors import BadRequest, Busy, Compacted, Unavailable
 from vaultdb.wire import ipc
 
 QUESTIONS_MAX = 8
 """The most questions under way. Each may read the whole history."""
+_CLOCK_SKEW_MS_MAX = 30_000
+"""A time that is at most this far in the future means "now" by a clock that is ahead."""
 
 State = Sequence[Any] | int | None
 """See storage/past.py."""
@@ -35,6 +37,7 @@ class PastAnswer(NamedTuple):
     oldest: int
     rows: list[Any]
     next: Any
+    purges: Sequence[Any] = ()
 
 
 class Past:
@@ -78,6 +81,9 @@ class Past:
     async def _revision_at(self, plan: PastPlan, time_ms: int) -> int:
         asked = plan._replace(what=ipc.MOMENT, revision=max(0, time_ms), until=ipc.NOW)
         found, _ = await self._ask(asked)
+        now_ms = max(wall_ms(), found.rows[0][1] if found.rows else 0)
+        if time_ms > now_ms + _CLOCK_SKEW_MS_MAX and found.next is None:
+            raise BadRequest(f"the requested time is in the future; the cluster's time is {times.text_of(now_ms)}")
         if found.rows:
             revision: int = found.rows[0][0]
             return revision
@@ -138,9 +144,12 @@ def _state_at(plan: PastPlan, found: PastAnswer) -> Sequence[Any] | None:
     """The state in the answer to a VALUE. Raises Compacted."""
     state: State = found.rows[0][1] if found.rows else None
     if isinstance(state, int):
-        raise _gone(
-            f"what the key was at revision {plan.revision}, if it existed, is no longer kept on this node", state
-        )
+        reason = "is no longer kept on this node"
+        if later := [purge for purge in found.purges if purge[0] > plan.revision]:
+            revision, time_ms, by = later[-1]
+            reason = f"was purged at {times.text_of(time_ms) if time_ms else f'revision {revision}'}"
+            reason += f" by {by}" if by else ""
+        raise _gone(f"what the key was at revision {plan.revision}, if it existed, {reason}", state)
     return state
 
 
@@ -163,8 +172,14 @@ def _history(plan: PastPlan, found: PastAnswer, _: ReadIndex) -> Response:
         "oldest_revision": found.oldest - 1,
         "more": found.next is not None,
         "next_revision": found.next,
+        "purges": [_purge(*purge) for purge in found.purges],
     }
     return _document(member("key", plan.range.start), "changes", rows, fields)
+
+
+def _purge(revision: int, time_ms: int, by: str | None) -> dict[str, Any]:
+    fields = {"revision": revision, "time": time_ms and times.text_of(time_ms), "by": by}
+    return {name: value for name, value in fields.items() if value}
 
 
 def _diff(plan: PastPlan, found: PastAnswer, _: ReadIndex) -> Response:

@@ -23,9 +23,9 @@ class KeysAndAdmin(Keys, Protocol):
     async def admin(self, request: AdminRequest) -> Fields: ...
 
 
-async def answer(node: KeysAndAdmin, request: AdminRequest) -> Fields:
+async def answer(node: KeysAndAdmin, request: AdminRequest, by: str = "") -> Fields:
     """Carry out one of OPERATIONS, and return the document to answer with. Raises Rejected, or Unknown for an order
-    that may have been carried out.
+    that may have been carried out. `by` is the name of the token that a purge is recorded with.
     """
     if request.operation == RETENTION:
         found = (await read(node, (limits.RETENTION_KEY,), LINEARIZABLE)).result()
@@ -35,7 +35,7 @@ async def answer(node: KeysAndAdmin, request: AdminRequest) -> Fields:
         raise ChangeRefused("the nodes may not all know this yet; `vaultdb cluster upgrade` switches it on")
     if request.operation == PURGE:
         key: bytes = request.argument
-        revision = (await write(node, [commands.PUT, [limits.PURGE_KEY, key]])).revision
+        revision = (await write(node, [commands.PUT, [limits.PURGE_KEY, key]], by=by)).revision
         return {"key": key.decode(errors="replace"), "revision": revision}
     if request.operation == RETAIN:
         rule: Rule = request.argument

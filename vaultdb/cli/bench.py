@@ -12,6 +12,7 @@ import click
 from vaultdb.cli import values
 from vaultdb.cli.connection import Reach, finds_nodes
 from vaultdb.cli.console import stops_cleaned_up
+from vaultdb.cli.durations import Duration
 from vaultdb.cli.measuring import WORKLOADS, Bench, Durations, Measured, Plan
 from vaultdb.cli.workloads import DISTRIBUTIONS
 from vaultdb.cli.workloads import WORKLOADS as YCSB
@@ -38,7 +39,7 @@ _HEADINGS = ("", "calls/s", *(f"p{percent}" for percent in _PERCENTILES), "longe
     help="How often each key is used; default: zipfian with --workload, otherwise uniform.",
 )
 @click.option(
-    "--seconds", type=click.FloatRange(0.1), default=5.0, metavar="N", help="Duration of each workload; default: 5."
+    "--seconds", type=Duration(minimum_s=0.1), default=5.0, metavar="N", help="Duration of each workload; default: 5."
 )
 @click.option(
     "--calls", type=click.IntRange(1, 1000), default=64, metavar="N", help="Number of concurrent calls; default: 64."

@@ -11,6 +11,7 @@ import click
 
 from vaultdb import tokens
 from vaultdb.cli import reached
+from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.reached import Place, Way
 from vaultdb.errors import PreconditionFailed, Unavailable, Undecided
@@ -54,7 +55,7 @@ def finds_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
 
     with_reach = click.option(
         "--timeout",
-        type=click.FloatRange(0, min_open=True),
+        type=Duration(),
         default=10.0,
         metavar="SECONDS",
         help="Time limit of each call; default: 10.",

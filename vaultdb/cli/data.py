@@ -11,6 +11,7 @@ import click
 from vaultdb.cli import completion, values
 from vaultdb.cli.connection import EXIT_NO, data_command, end
 from vaultdb.cli.console import DataCommand
+from vaultdb.cli.durations import Duration
 from vaultdb.cli.moments import MOMENT
 
 if TYPE_CHECKING:
@@ -64,9 +65,7 @@ def get(
 @data_command
 @KEY
 @click.argument("value", required=False)
-@click.option(
-    "--ttl", type=click.FloatRange(0, min_open=True), metavar="SECONDS", help="Delete the key after this time."
-)
+@click.option("--ttl", type=Duration(), metavar="SECONDS", help="Delete the key after this time (90, 30m, 7d).")
 @click.option(
     "--if-revision",
     type=click.IntRange(0),

@@ -10,6 +10,7 @@ from typing import get_args
 import click
 
 from vaultdb.cli import monitor_admin, values
+from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, admin_of, cluster_options, find_node
 from vaultdb.cluster import discovery, health, logfiles, processes, tables
 from vaultdb.config import LogLevel
@@ -27,11 +28,11 @@ WAIT_S = 60
     "patience_s",
     is_flag=False,
     flag_value=WAIT_S,
-    type=click.IntRange(0),
+    type=Duration(minimum_s=0),
     metavar="[SECONDS]",
     help=f"Wait until all members are healthy, for at most SECONDS (default {WAIT_S}); exit status 1 if they are not.",
 )
-def status(options: ClusterOptions, as_json: bool, patience_s: int | None) -> None:
+def status(options: ClusterOptions, as_json: bool, patience_s: float | None) -> None:
     """Show nodes and processes.
 
     Exit status 0 only if a leader and a quorum serve, or, with --wait, if all members are healthy.
@@ -41,7 +42,7 @@ def status(options: ClusterOptions, as_json: bool, patience_s: int | None) -> No
     is_asked = runs_here or discovery.may_be_elsewhere(cluster.config)
     observer = options.observer(cluster.config)
     if patience_s is not None:
-        found = health.wait(cluster.config, observer, 1000 * patience_s, lambda told: click.echo(told, err=True))
+        found = health.wait(cluster.config, observer, round(1000 * patience_s), lambda told: click.echo(told, err=True))
     else:
         found = health.judged(discovery.look(cluster.config), observer)
     seen, leader = found.seen, found.seen.leader_name

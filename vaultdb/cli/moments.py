@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, time, timedelta, tzinfo
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
 
-_DAYS = {"": 0, "today ": 0, "yesterday ": 1}
-_TIME = re.compile(r"(today |yesterday |)(\d{1,2}):(\d\d)(?::(\d\d))?")
+from vaultdb.client.times import utc_of
+from vaultdb.errors import BadRequest
 
-_AHEAD_S = 60
-"""The clock of this machine may be behind those of the nodes by this much."""
+_ZONE = re.compile(r"(.*[\dZz]) +([A-Za-z][\w+/-]+)")
+_TIME_OF_DAY = re.compile(r"(?:(TODAY|YESTERDAY) +)?(\d{1,2})(:\d\d.*)")
+_LEAP_SECOND = re.compile(r"(?<=\d:\d\d:)60(\.\d+)?")
 
 
 class MomentType(click.ParamType[int | datetime]):
@@ -22,24 +25,43 @@ class MomentType(click.ParamType[int | datetime]):
         text = str(value).strip()
         if text.isdecimal() and text.isascii():
             return int(text)
-        now = datetime.now()
         try:
-            found = time_of(text, now)
+            return utc_of(time_of(text, datetime.now(UTC)))
+        except BadRequest as error:
+            self.fail(str(error), param, ctx)
         except ValueError:
-            example = "'yesterday 10:32' or 2026-12-20T10:32:00Z"
+            example = "'yesterday 10:32', '10:32 America/New_York' or 2026-12-20T10:32:00Z"
             self.fail(f"{text!r} is neither a revision nor a time, such as {example}", param, ctx)
-        if found.timestamp() > now.timestamp() + _AHEAD_S:
-            self.fail(f"{text!r} is in the future", param, ctx)
-        return found
 
 
 def time_of(text: str, now: datetime) -> datetime:
-    """Without a zone it is local. Raises ValueError."""
-    if (found := _TIME.fullmatch(text)) is None:
-        return datetime.fromisoformat(text)
-    day, hour, minute, second = found.groups(default="0")
-    begun = now.replace(hour=int(hour), minute=int(minute), second=int(second), microsecond=0)
-    return begun - timedelta(days=_DAYS[day])
+    """Parse a time. It is local unless it has a zone or an offset, which also decides which day is today.
+
+    Raises ValueError, or BadRequest for a wrong zone.
+    """
+    zone = None
+    if named := _ZONE.fullmatch(text):
+        text, zone = named[1], _zone(named[2])
+    text = _LEAP_SECOND.sub("59.999", text.upper())
+    if found := _TIME_OF_DAY.fullmatch(text):
+        of_day = time.fromisoformat(found[2].zfill(2) + found[3])
+        today = now.astimezone(zone or of_day.tzinfo).date()
+        parsed = datetime.combine(today - timedelta(days=found[1] == "YESTERDAY"), of_day)
+    else:
+        parsed = datetime.fromisoformat(text)
+    if zone is not None and parsed.tzinfo is not None:
+        raise BadRequest("give either an offset or a time zone, not both")
+    return parsed if zone is None else parsed.replace(tzinfo=zone)
+
+
+def _zone(name: str) -> tzinfo:
+    """Abbreviations are refused: many are ambiguous, and EST would be an hour off in summer."""
+    if name.upper() in ("UTC", "GMT"):
+        return UTC
+    if "/" in name:
+        with contextlib.suppress(ZoneInfoNotFoundError, ValueError, OSError):
+            return ZoneInfo(name)
+    raise BadRequest(f"{name!r} is not the name of a time zone known here, such as America/New_York or UTC")
 
 
 MOMENT = MomentType()

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import re
-
 from vaultdb import tokens
 from vaultdb.client.admin import ClusterAdmin, Document, NotReached
 from vaultdb.config import Config
-from vaultdb.errors import BadRequest, Unavailable, VaultError
+from vaultdb.errors import Unavailable, VaultError
 from vaultdb.tls import trust_of
 
 _PATH = "/api/silences"
@@ -16,7 +14,6 @@ _GLANCE_S = 1.0
 """For a command that does not depend on the answer."""
 _HERE = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 """Where a monitor that listens everywhere is reached on its machine."""
-_DURATION = re.compile(r"(?:(\d{1,3})d)?(?:(\d{1,3})h)?(?:(\d{1,5})m)?")
 
 
 class MonitorAdmin(ClusterAdmin):
@@ -65,12 +62,3 @@ def sentences(config: Config) -> list[str]:
         return [str(silence["sentence"]) for silence in MonitorAdmin(config, _GLANCE_S).silences()["silences"]]
     except VaultError:
         return []
-
-
-def duration_ms(text: str) -> int:
-    """Of 30m, 2h, 1d or 1h30m. Raises BadRequest."""
-    found = _DURATION.fullmatch(text)
-    if not text or found is None:
-        raise BadRequest(f"{text!r} is not a duration; write it like 30m, 2h, 1h30m or 1d")
-    days, hours, minutes = (int(number or 0) for number in found.groups())
-    return ((days * 24 + hours) * 60 + minutes) * 60_000

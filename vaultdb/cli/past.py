@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 import click
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from vaultdb.client.blocking import Client
     from vaultdb.client.past import Moment
     from vaultdb.client.requests import Comparison, Operation
-    from vaultdb.client.values import Difference, Entry
+    from vaultdb.client.values import Difference, Entry, Purge
 
 _KEYS_MAX = limits.COMMAND_OPERATIONS_MAX // 2
 """Each takes a comparison and an operation."""
@@ -39,7 +40,7 @@ def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as
 
     Each line has the revision, the local time, the kind of change and the value, separated by tabs. The time is - if it
     was not recorded. The kind names the token that the write came with, if there was one, and tells why a key went that
-    nobody deleted.
+    nobody deleted. If earlier values were purged, the last lines say when and by whom.
     """
     values.only_one(as_json=as_json, as_hex=as_hex)
     *order, key = words
@@ -50,10 +51,10 @@ def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as
         click.echo(f"Erased the earlier values of {key}. Copies may remain on the disks: see docs/history.md.")
         return
     changes = client.history(key, limit=limit)
-    if not changes:
+    if not changes and not changes.purges:
         click.echo("No changes found.", err=True)
     for revision, value, deleted, time, by, cause in changes:
-        shown = "-" if time is None else time.astimezone().isoformat(timespec="milliseconds")
+        shown = _local(time)
         if as_json:
             told = {"time": shown} if time else {}
             told |= {name: one for name, one in (("by", by), ("cause", cause)) if one}
@@ -66,6 +67,22 @@ def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as
             click.echo(f"{revision}\t{shown}\tdeleted{made}")
         else:
             click.echo(f"{revision}\t{shown}\tput{made}\t{value.hex() if as_hex else values.text_of(value)}")
+    if len(changes) != limit:
+        for purge in changes.purges:
+            _show_purge(key, purge, as_json=as_json)
+
+
+def _show_purge(key: str, purge: Purge, *, as_json: bool) -> None:
+    if as_json:
+        known = ({"time": _local(purge.time)} if purge.time else {}) | ({"by": purge.by} if purge.by else {})
+        values.say_json(values.document(key, None, revision=purge.revision, **known, purged=True))
+    else:
+        author = f" by {purge.by}" if purge.by else ""
+        click.echo(f"{purge.revision}\t{_local(purge.time)}\tearlier values purged{author}")
+
+
+def _local(time: datetime | None) -> str:
+    return "-" if time is None else time.astimezone().isoformat(timespec="milliseconds")
 
 
 @click.command(cls=DataCommand)

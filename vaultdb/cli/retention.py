@@ -8,18 +8,14 @@ from typing import TYPE_CHECKING
 
 import click
 
+from vaultdb.cli import durations
 from vaultdb.cli.connection import data_command
 from vaultdb.cli.console import DataCommand, DescribedGroup
 from vaultdb.cli.data import AS_JSON
-from vaultdb.cli.monitor_admin import duration_ms
 from vaultdb.cli.values import text_of
 
 if TYPE_CHECKING:
     from vaultdb.client.blocking import Client
-    from vaultdb.client.values import RetentionRule
-
-_MS_PER_S = 1_000
-_UNITS = (("d", 86_400), ("h", 3_600), ("m", 60))
 
 
 @click.group("retention", cls=DescribedGroup)
@@ -31,16 +27,16 @@ def retention() -> None:
 @data_command
 @click.argument("prefix")
 @click.option("--all", "everything", is_flag=True, help="Keep all changes.")
-@click.option("--age", metavar="DURATION", help="Keep the changes of this time (30m, 2h, 1d).")
+@click.option("--age", type=durations.Duration(None), help="Keep the changes of this time (30m, 2h, 1d).")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Keep the last N changes of each key.")
-def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | None, count: int | None) -> None:
+def set_rule(client: Client[bytes], prefix: str, everything: bool, age: float | None, count: int | None) -> None:
     """Keep the changes of all keys that start with PREFIX ('' for every key), from now on.
 
     With --age and --count, those are kept that are within both limits. The rule with the longest prefix applies.
     """
     if everything == (age is not None or count is not None):
         raise click.UsageError("Write --all, or --age, --count or both.")
-    client.set_retention(prefix, age_s=None if age is None else duration_ms(age) / _MS_PER_S, count=count)
+    client.set_retention(prefix, age_s=age, count=count)
     click.echo(f"The changes of {_shown(prefix)} are kept from now on: {_kept(age, count)}.")
 
 
@@ -51,7 +47,9 @@ def list_rules(client: Client[bytes], as_json: bool) -> None:
     """Show all rules: the prefix and what is kept, separated by a tab."""
     rules = client.retention()
     for rule in rules:
-        click.echo(json.dumps(asdict(rule)) if as_json else f"{text_of(rule.prefix.encode())}\t{_told(rule)}")
+        click.echo(
+            json.dumps(asdict(rule)) if as_json else f"{text_of(rule.prefix.encode())}\t{_kept(rule.age_s, rule.count)}"
+        )
     if not rules:
         click.echo("There are no rules.", err=True)
 
@@ -69,21 +67,10 @@ def _shown(prefix: str) -> str:
     return json.dumps(prefix, ensure_ascii=False) if prefix else "every key"
 
 
-def _told(rule: RetentionRule) -> str:
-    return _kept(None if rule.age_s is None else _duration(int(rule.age_s)), rule.count)
-
-
-def _kept(age: str | None, count: int | None) -> str:
-    limits = [*([f"those of {age}"] if age else []), *([f"the last {count} of each key"] if count else [])]
+def _kept(age_s: float | None, count: int | None) -> str:
+    limits = [f"those of {durations.text_of(age_s)}"] if age_s else []
+    limits += [f"the last {count} of each key"] if count else []
     return ", at most ".join(limits) or "all"
-
-
-def _duration(seconds: int) -> str:
-    parts = []
-    for letter, unit in _UNITS:
-        count, seconds = divmod(seconds, unit)
-        parts += [f"{count}{letter}"] if count else []
-    return "".join(parts + ([f"{seconds}s"] if seconds else []))
 
 
 COMMANDS = (retention,)

@@ -7,6 +7,7 @@ import json
 import click
 
 from vaultdb.cli import monitor_admin
+from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
 
 
@@ -28,7 +29,7 @@ def silence(
     is_list = not words and not everything
     if len(rest) != (0 if is_end or is_list else 1) or (is_list and (is_end or reason)):
         raise click.UsageError("Write NODE DURATION, --all DURATION, NODE --end or --all --end; nothing to see a list.")
-    wanted_ms = monitor_admin.duration_ms(rest[0]) if rest else 0
+    wanted_ms = round(1000 * Duration(None).convert(rest[0], None, None)) if rest else 0
     monitor = monitor_admin.MonitorAdmin(options.here().config)
     if is_list:
         found = monitor.silences()

@@ -11,10 +11,10 @@ from rich.console import Console
 
 from vaultdb import clock, tokens
 from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cluster import tables
 
-_MS_PER_DAY = 24 * 3_600_000
 _RIGHTS = ("members", "backup", "tokens", "metrics")
 _JOIN = "join"
 """A right of tokens alone: they are good for one time then."""
@@ -28,6 +28,12 @@ _read = click.option(
 _write = click.option(
     "--write", metavar="PREFIX", multiple=True, help="Allow writing keys that start with PREFIX; repeatable."
 )
+_purge = click.option(
+    "--purge",
+    metavar="PREFIX",
+    multiple=True,
+    help="Allow purging the history of keys that start with PREFIX; repeatable.",
+)
 
 
 @click.group("token", cls=DescribedGroup)
@@ -40,27 +46,29 @@ def token() -> None:
 @click.argument("name", metavar="NAME")
 @_read
 @_write
+@_purge
 @click.option("--may", type=click.Choice((*_RIGHTS, _JOIN)), multiple=True, help="Allow this action; repeatable.")
-@click.option(
-    "--role", metavar="ROLE", help="Use the current rights of this role, instead of --read, --write and --may."
-)
+@click.option("--role", metavar="ROLE", help="Use the current rights of this role, instead of rights of its own.")
 @click.option(
     "--days",
-    type=click.FloatRange(0, min_open=True),
+    "ttl_s",
+    type=Duration("d"),
     metavar="N",
-    help="Let the token expire after N days; default: never, or an hour with --may join.",
+    help="Let the token expire after N days, or a duration such as 12h; default: never, or an hour with --may join.",
 )
 @click.option(
     "--file", type=click.Path(path_type=Path), metavar="FILE", help="Write the token to FILE, which only you can read."
 )
 def create(
     options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
-    role: str | None, days: float | None, file: Path | None,
+    role: str | None, purge: tuple[str, ...], ttl_s: float | None, file: Path | None,
 ) -> None:  # fmt: skip
     """Create a token and print it. It cannot be shown again, because the cluster stores only its hash."""
     wanted: dict[str, Any] = {"name": name, "role": role, "read": read, "write": write, "may": may}
-    if days is not None:
-        wanted["ttl_ms"] = int(days * _MS_PER_DAY)
+    if purge:  # nodes of release 0.2.0 refuse the field
+        wanted["purge"] = purge
+    if ttl_s is not None:
+        wanted["ttl_ms"] = round(1000 * ttl_s)
     _, admin = options.reach()
     if file is None:
         click.echo(admin.create_token(wanted)["token"])
@@ -103,13 +111,15 @@ def role() -> None:
 @click.argument("name", metavar="NAME")
 @_read
 @_write
+@_purge
 @click.option("--may", type=click.Choice(_RIGHTS), multiple=True, help="Allow this action; repeatable.")
 def set_role(
-    options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...]
-) -> None:
+    options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
+    purge: tuple[str, ...],
+) -> None:  # fmt: skip
     """Set the rights of a role and of all tokens that have it, on every node at once."""
     _, admin = options.reach()
-    admin.set_role(name, {"read": read, "write": write, "may": may})
+    admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
     click.echo(f"Set the role {name}.")
 
 

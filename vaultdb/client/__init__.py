@@ -17,7 +17,17 @@ if TYPE_CHECKING:
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import Mirror
     from vaultdb.client.requests import Bounded
-    from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
+    from vaultdb.client.values import (
+        Difference,
+        Entry,
+        Event,
+        History,
+        Outcome,
+        Purge,
+        RetentionRule,
+        Snapshot,
+        Version,
+    )
 
 __all__ = [
     "BYTES",
@@ -31,11 +41,13 @@ __all__ = [
     "Difference",
     "Entry",
     "Event",
+    "History",
     "Key",
     "Lease",
     "Lock",
     "Mirror",
     "Outcome",
+    "Purge",
     "RetentionRule",
     "Snapshot",
     "Version",
@@ -49,7 +61,7 @@ _HOMES = {
     "mirrors": ("Mirror",),
     "requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
-    "values": ("Difference", "Entry", "Event", "Outcome", "RetentionRule", "Snapshot", "Version"),
+    "values": ("Difference", "Entry", "Event", "History", "Outcome", "Purge", "RetentionRule", "Snapshot", "Version"),
 }
 
 

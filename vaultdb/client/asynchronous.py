@@ -20,7 +20,7 @@ from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
 from vaultdb.client.requests import Comparison, Delete, Operation, Read, increment_of, key_of
 from vaultdb.client.steps import Steps, run_async
-from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
+from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
 T = TypeVar("T")
@@ -148,7 +148,7 @@ class AsyncClient(BaseClient[V]):
         """The state at an earlier revision, or at a time of day (a datetime)."""
         return AsyncAt(self, moment)
 
-    async def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> list[Version[V]]:
+    async def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
         """The changes of a key, the last one first, as far as they are kept."""
         return await self._run(PastCalls(self._calls, read).history(key, limit))
 

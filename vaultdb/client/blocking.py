@@ -20,7 +20,7 @@ from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
 from vaultdb.client.requests import Comparison, Delete, Operation, Read, increment_of, key_of
 from vaultdb.client.steps import Steps, run
-from vaultdb.client.values import Difference, Entry, Event, Outcome, RetentionRule, Snapshot, Version
+from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
 T = TypeVar("T")
@@ -146,7 +146,7 @@ class Client(BaseClient[V]):
         """The state at an earlier revision, or at a time of day (a datetime)."""
         return At(self, moment)
 
-    def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> list[Version[V]]:
+    def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
         """The changes of a key, the last one first, as far as they are kept."""
         return self._run(PastCalls(self._calls, read).history(key, limit))
 

@@ -8,10 +8,12 @@ from datetime import datetime
 from typing import Any, Generic, TypeVar
 
 from vaultdb.client.calls import Calls
+from vaultdb.client.decoding import Decoder
 from vaultdb.client.following import Pages
 from vaultdb.client.requests import Past, Range, Read, integer_of, key_of, keys_of
 from vaultdb.client.steps import Steps
-from vaultdb.client.values import Difference, Entry, Version
+from vaultdb.client.times import utc_of
+from vaultdb.client.values import Difference, Entry, History, Purge, Version
 from vaultdb.errors import Compacted
 
 V = TypeVar("V")
@@ -23,18 +25,21 @@ _PAGE_ROWS = 1_000
 
 
 class PastCalls(Generic[V]):
+    """Serves one call of a client."""
+
     def __init__(self, calls: Calls[V], read: Read | None = None) -> None:
         self._calls = calls
+        self._decoder = Decoder(calls.codec)
         self._level = calls.core.level(calls.read_level if read is None else read)
 
-    def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[list[Version[V]]]:
+    def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
         """The changes up to `moment`, the last one first."""
         if limit is not None:
             limit = integer_of("limit is a number of changes above 0", limit, least=1)
         query: dict[str, str | int] = {"key": key_of(key)}
         if moment is not None:
             query |= named(moment, "revision", "at")
-        found: list[Version[V]] = []
+        found: History[V] = History()
         while True:
             query["limit"] = _PAGE_ROWS if limit is None else min(limit - len(found), _PAGE_ROWS)
             try:
@@ -42,10 +47,12 @@ class PastCalls(Generic[V]):
             except Compacted:
                 if not found:
                     raise
-                return found  # the rest has been discarded since the last page
+                return self._decoder.checked(found)  # the rest has been discarded since the last page
             found += [self._version(key, row) for row in document["changes"]]
+            purges = document.get("purges", ())  # nodes of release 0.2.0 do not list them
+            found.purges = tuple(Purge(row["revision"], _time_in(row), row.get("by")) for row in purges)
             if not document["more"] or len(found) == limit:
-                return found
+                return self._decoder.checked(found)
             query.pop("at", None)
             query["revision"] = document["next_revision"]
 
@@ -59,14 +66,27 @@ class PastCalls(Generic[V]):
         return self._calls.pages(span, limit, keys_only=keys_only, at=named(moment, "at_revision", "at"))
 
     def values(self, keys: Iterable[str], moment: Moment) -> Steps[dict[str, V]]:
-        """The values of those keys that there were, all at one revision. Each takes a question of its own."""
-        found: dict[str, V] = {}
+        """The values of those keys that existed, all at one revision. Each key takes a request of its own.
+
+        A node may resolve one time to different revisions for different keys, since it only guarantees the state of the
+        key that was asked for. The latest of these revisions is right for all keys.
+        """
+        states = {}
         for key in dict.fromkeys(keys_of(keys)):
-            pages = self.pages(Range.of_key(key), moment, 1, keys_only=False)
-            for _, value, _ in (yield from pages.next()).rows:
-                found[key] = self._calls.decode(key, value)
-            moment = pages.revision
-        return found
+            states[key] = yield from self._state(key, moment)
+        latest = max((revision for revision, _ in states.values()), default=0)
+        found: dict[str, V] = {}
+        for key, state in states.items():
+            _, values = state if state[0] == latest else (yield from self._state(key, latest))
+            for value in values:
+                found[key] = self._decoder.decode(key, value)
+        return self._decoder.checked(found)
+
+    def _state(self, key: str, moment: Moment) -> Steps[tuple[int, list[Any]]]:
+        """The revision that `moment` stands for, and a list with the key's value if it existed then."""
+        pages = self.pages(Range.of_key(key), moment, 1, keys_only=False)
+        rows = (yield from pages.next()).rows
+        return pages.revision, [value for _, value, _ in rows]
 
     def diff(self, span: Range, begin: Moment, until: Moment | None) -> Steps[list[Difference[V]]]:
         query: dict[str, str | int] = {**named(begin, "from_revision", "from"), "limit": _PAGE_ROWS}
@@ -80,7 +100,7 @@ class PastCalls(Generic[V]):
             document = yield from self._ask("/diff", query)
             found += [self._difference(row) for row in document["keys"]]
             if not document["more"]:
-                return found
+                return self._decoder.checked(found)
             for name in ("from", "to"):
                 query.pop(name, None)
                 query[f"{name}_revision"] = document[f"{name}_revision"]
@@ -91,9 +111,8 @@ class PastCalls(Generic[V]):
 
     def _version(self, key: str, row: dict[str, Any]) -> Version[V]:
         deleted = "deleted" in row
-        value = None if deleted else self._calls.decode(key, _bytes_in(row, "value"))
-        time = datetime.fromisoformat(row["time"]) if "time" in row else None
-        return Version(row["revision"], value, deleted, time, row.get("by"), row.get("cause"))
+        value = None if deleted else self._decoder.decode(key, _bytes_in(row, "value"))
+        return Version(row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"))
 
     def _difference(self, row: dict[str, Any]) -> Difference[V]:
         key = _bytes_in(row, "key").decode(errors="replace")
@@ -106,14 +125,18 @@ class PastCalls(Generic[V]):
     def _entry(self, key: str, state: dict[str, Any] | None) -> Entry[V]:
         if state is None:
             return Entry(key, None, 0)
-        return Entry(key, self._calls.decode(key, _bytes_in(state, "value")), state["revision"])
+        return Entry(key, self._decoder.decode(key, _bytes_in(state, "value")), state["revision"])
 
 
 def named(moment: Moment, revision: str, time: str) -> dict[str, str | int]:
     """One of these two parameters. Raises BadRequest."""
     if isinstance(moment, datetime):
-        return {time: moment.astimezone().isoformat()}
+        return {time: utc_of(moment).isoformat()}
     return {revision: integer_of("a revision is a number from 0 on, and a time a datetime", moment, least=0)}
+
+
+def _time_in(row: dict[str, Any]) -> datetime | None:
+    return datetime.fromisoformat(row["time"]) if "time" in row else None
 
 
 def _bytes_in(row: dict[str, Any], name: str) -> bytes:

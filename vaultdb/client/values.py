@@ -77,6 +77,27 @@ class Version(NamedTuple, Generic[V]):
     """Why the key went although no command deleted it: "ttl_over", "lease_ended" or "lease_revoked"."""
 
 
+@dataclass(frozen=True)
+class Purge:
+    """The record of a purge, which erased the earlier values of a key."""
+
+    revision: int
+    time: datetime | None
+    """The time of the purge in UTC, or None if it is not known."""
+    by: str | None
+    """The name of the token that the purge came with, if there was one."""
+
+
+class History(list[Version[V]]):
+    """The changes of a key, newest first."""
+
+    purges: tuple[Purge, ...] = ()
+    """The purges of the key, newest first. The changes that they erased are missing from the list."""
+
+    def __repr__(self) -> str:
+        return super().__repr__() + (f" purged by {self.purges!r}" if self.purges else "")
+
+
 class Difference(NamedTuple, Generic[V]):
     """A key that differs between two revisions."""
 

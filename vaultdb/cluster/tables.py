@@ -107,7 +107,8 @@ def _of_rights(*headings: str) -> Table:
 
 def _rights(row: dict[str, Any]) -> list[Text]:
     prefixes = [Text(", ".join(prefix or "every key" for prefix in row[what])) for what in ("read", "write")]
-    return [*prefixes, Text(", ".join(row["may"]))]
+    purges = [f"purge {prefix or 'every key'}" for prefix in row.get("purge", ())]
+    return [*prefixes, Text(", ".join([*row["may"], *purges]))]
 
 
 def versions(document: dict[str, Any]) -> Table:

@@ -47,7 +47,7 @@ from vaultdb.storage.layout import (
     decode,
     encode,
 )
-from vaultdb.storage.purge import Purge, ordered
+from vaultdb.storage.purge import Purge, ordered, record_rows
 from vaultdb.storage.retention import Retention
 from vaultdb.storage.walks import Row, Scan, View, take, take_keys
 from vaultdb.versions import Versions
@@ -191,6 +191,8 @@ class Engine:
         if limits.PURGE_KEY in changes:
             purges = (*purges, *ordered(events, self._revision_of))
             put(PURGES_KEY, pack(purges))
+            for key, record in record_rows(events):
+                put(key, record)
         put(POSITION_KEY, POSITION.pack(*position))
         size_bytes = batch.size_in_bytes()
         with self._translated:

@@ -1,12 +1,19 @@
 """Carries out the first order to purge a key (purge.py), in slices: in the history, and in the changes that are kept by
 key. A slice that is done again changes nothing, so an order that a restart interrupts begins anew.
+
+Among the kept changes, each run of erased values is replaced by one UNKNOWN row at the revision where the run began.
+Deletions stay, so the times at which the key did not exist remain readable.
 """
 
 from __future__ import annotations
 
+from itertools import zip_longest
+
 from vaultdb import limits
 from vaultdb.storage.engine import Engine
 from vaultdb.storage.layout import history_key, kept_from, kept_key, parse_kept_key
+from vaultdb.storage.retention import UNKNOWN, is_deletion
+from vaultdb.storage.walks import Row
 from vaultdb.wire.codec import unpack
 
 _SLICE_ROWS = 1_000
@@ -20,7 +27,6 @@ class Erasing:
         key, until, _ = self._purge
         self._low, self._high = b"", history_key(until + 1)
         self._kept_low, self._kept_high = kept_key(key, until), kept_from(key + b"\x00")
-        self._is_first = True
 
     def advance(self) -> bool:
         """Do a slice. True: that was all."""
@@ -30,8 +36,6 @@ class Erasing:
         if self._kept_low < self._kept_high:
             self._erase_kept()
             return False
-        if self._purge.key.startswith(self._engine.retention.prefixes):
-            self._engine.retention.forget_before(self._purge.key)
         self._engine.has_purged(self._purge)
         return True
 
@@ -48,13 +52,15 @@ class Erasing:
     def _erase_kept(self) -> None:
         rows, ended = self._engine.take(self._kept_low, self._kept_high, _SLICE_ROWS, _SLICE_BYTES)
         self._kept_low = self._kept_high if ended else rows[-1][0] + b"\x00"
-        if rows and self._is_first and self._is_last_change(*rows[0]):
-            del rows[0]
-        self._is_first = False
-        self._engine.retention.replace(rows)
-
-    def _is_last_change(self, row: bytes, packed: bytes) -> bool:
-        if self._purge.last:
-            return parse_kept_key(row)[1] == self._purge.last
-        change = unpack(packed)
-        return change is not None and change[1] is None
+        following, _ = self._engine.take(self._kept_low, self._kept_high, 1, _SLICE_BYTES)
+        erased: list[Row] = []
+        new: dict[bytes, bytes] = {}
+        for (row, packed), older in zip_longest(rows, [*rows, *following][1:]):
+            revision = parse_kept_key(row)[1]
+            if packed == UNKNOWN or is_deletion(packed) or revision == self._purge.last:
+                continue
+            erased.append((row, packed))
+            if older is None or is_deletion(older[1]):
+                new[row] = UNKNOWN
+                new |= self._engine.retention.moment_row(revision, unpack(packed)[0])
+        self._engine.retention.replace(erased, new)

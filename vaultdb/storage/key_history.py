@@ -6,6 +6,7 @@ may still have it.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from vaultdb import limits
@@ -22,8 +23,12 @@ from vaultdb.storage.layout import (
     moment_key,
     parse_kept_key,
 )
+from vaultdb.storage.retention import UNKNOWN
 from vaultdb.storage.walks import View
 from vaultdb.wire.codec import pack, unpack
+
+_TAKE_ROWS_MAX = 500
+_TAKE_BYTES = 64 * limits.KIB
 
 State = list[Any] | int | None
 """Of a key at some revision: [value, revision], or None if there was no such key. An int: it is not known, but it is
@@ -65,8 +70,8 @@ class KeyHistory:
         """The revision from which on all changes of the keys from `start` to before `end` are here; None if no rule
         keeps them, or does so only since a moment ago. b"" is no end.
         """
-        covering = [prefix for prefix in self._complete if start.startswith(prefix) and _ends_within(end, prefix)]
-        if not covering:
+        covering = [prefix for prefix in self._complete if _is_within(start, end, prefix)]
+        if not covering or _is_within(start, end, limits.MESSAGE_PREFIX):
             return None
         within = (prefix for prefix in self._complete if start <= prefix and (not end or prefix < end))
         found = [self._complete[prefix] for prefix in (max(covering, key=len), *within)]
@@ -81,6 +86,11 @@ class KeyHistory:
         since = self._since(key)
         state = self._find(key, max(revision, since))
         return since if revision < since and type(state) is not int else state
+
+    def recall(self, key: bytes, revision: int, unknown: int) -> State:
+        """The state of any key at `revision`, or `unknown` if no rule covered the key then."""
+        since = self.since(key, key + b"\x00")
+        return unknown if since is None or revision < since else self._find(key, revision)
 
     def changes(self, key: bytes, until: int, rows_max: int, bytes_max: int) -> tuple[list[Change], bool]:
         """The changes of `key`, which a rule keeps, up to the revision `until`, the last one first; and whether that
@@ -106,22 +116,46 @@ class KeyHistory:
         """
         found: list[tuple[bytes, State]] = []
         low, high = kept_range(start, end)
-        key = start
+        following = start
         for _ in range(keys_max):
             rows, _ = self._view.take(low, high, 1, limits.MIB)
             if not rows:
                 return found, None
             key, _ = parse_kept_key(rows[0][0])
-            state = self.at(key, revision)
-            if state is not None:
-                found.append((key, state))
-            low = kept_from(key + b"\x00")
-        return found, key + b"\x00"
+            if key.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 kept messages
+                following = commands.end_of_prefix(limits.MESSAGE_PREFIX)
+            else:
+                following = key + b"\x00"
+                if (state := self.at(key, revision)) is not None:
+                    found.append((key, state))
+            low = kept_from(following)
+        return found, following
 
-    def clock_ms(self, revision: int) -> int:
-        """The log time of `revision`, or up to a second less; 0: it is not known."""
+    def clocks(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[tuple[int, int]]]:
+        """The revision and log time of the changes in a range of keys that came after the revision `after` and up to
+        `until`, in small portions that may be empty.
+        """
+        low, high = kept_range(start, end)
+        keys = 1
+        while True:
+            # Short histories are read through, and long ones are skipped with a seek.
+            rows, ended = self._view.take(low, high, min(4 * keys, _TAKE_ROWS_MAX), _TAKE_BYTES)
+            names = [parse_kept_key(row) for row, _ in rows]
+            yield [
+                (revision, clock_ms)
+                for (_, revision), (_, packed) in zip(names, rows, strict=True)
+                if after < revision <= until and packed != UNKNOWN and (clock_ms := unpack(packed)[0])
+            ]
+            if ended:
+                return
+            keys = len({key for key, _ in names})
+            key, revision = names[-1]
+            low = kept_from(key + b"\x00") if revision <= after else kept_key(key, min(revision - 1, until))
+
+    def moment(self, revision: int) -> tuple[int, int]:
+        """The last revision up to this one whose log time is stored, and that time; zeros if there is none."""
         found = self._view.last(moment_key(0), moment_key(revision + 1))
-        return int.from_bytes(found[1], "big") if found else 0
+        return (int.from_bytes(found[0][len(MOMENTS) :], "big"), int.from_bytes(found[1], "big")) if found else (0, 0)
 
     @property
     def first_moment(self) -> int | None:
@@ -139,11 +173,14 @@ class KeyHistory:
         if not rows:
             return None
         row, packed = rows[0]
-        change = unpack(packed)
-        if change is None:
-            later = self._view.last(kept_from(key), row)
-            return self._view.position.revision if later is None else parse_kept_key(later[0])[1]
-        return None if change[1] is None else [change[1], parse_kept_key(row)[1]]
+        if packed != UNKNOWN:
+            value = unpack(packed)[1]
+            return None if value is None else [value, parse_kept_key(row)[1]]
+        while (later := self._view.last(kept_from(key), row)) is not None:
+            row, packed = later
+            if packed != UNKNOWN:
+                return parse_kept_key(row)[1]
+        return None  # the last change is never erased, so the key had none
 
 
 def with_gap(engine: Engine, gap: Gap) -> dict[bytes, bytes]:
@@ -152,6 +189,8 @@ def with_gap(engine: Engine, gap: Gap) -> dict[bytes, bytes]:
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
 
 
-def _ends_within(end: bytes, prefix: bytes) -> bool:
+def _is_within(start: bytes, end: bytes, prefix: bytes) -> bool:
+    if not start.startswith(prefix):
+        return False
     last = commands.end_of_prefix(prefix)
     return not last or (end != b"" and end <= last)

@@ -11,21 +11,26 @@
                                                       bytes each; missing while there are none
     0x00  meta          "complete"                    msgpack {prefix: revision | nil} of the rules of retention: from
                                                       there on the rows of the kind 0x05 have every change of the keys
-                                                      for which it is the longest; nil while these are being copied
+                                                      for which it is the longest; nil while these are being copied.
+                                                      It may have the prefixes of removed rules (retention.py)
     0x00  meta          "gaps"                        msgpack [[last, next, restored_ms], ...]: restored backups
                                                       (key_history.py); missing while there are none
     0x00  meta          "purges"                      msgpack [[key, until, last], ...]: orders to erase the past of a
                                                       key that are not carried out yet (purge.py)
+    0x00  meta          "purged", the SHA-256 of a    msgpack [clock_ms, by | nil]: the record of a purge
+                        key, and the complement of
+                        the purge's revision
     0x01  data          the key                       flags, 1 byte; revision, 7 bytes; with flag 1 a deadline (log
                                                       time, ms), 8 bytes; with flag 2 a lease, 8 bytes; the value
     0x02  bookkeeping   as the state machine says     sessions, answers, idempotency keys, leases (kv/rows.py)
     0x03  expiry index  as the state machine says     what is due when (kv/rows.py)
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
     0x05  kept change   the key, in which 0x00 is     msgpack [clock_ms, value | nil, ...]: what followed the keys in
-                        0x00 0x01; 0x00 0x00; the     its event comes last. nil alone, for revision 0: it is not known
-                        complement of its revision,   what the key was before its other rows
-                        8 bytes: the last comes first
-    0x06  moment        a revision, 8 bytes           its log time in ms, 8 bytes. One a second at most
+                        0x00 0x01; 0x00 0x00; the     its event comes last. nil alone: the key's state is unknown from
+                        complement of its revision,   this revision until its next row. With revision 0, older rows
+                        8 bytes: the last comes first were removed; with another one, values were purged
+    0x06  moment        a revision, 8 bytes           its log time in ms, 8 bytes. The revisions up to the next
+                                                      moment are less than a second later
     ====  ============  ============================  =================================================================
 
 All numbers are big-endian. Kinds 0x01 to 0x03 are the replicated state, which the state hash covers. The kinds from
@@ -37,6 +42,7 @@ format 1 is one of format 2 without bookkeeping and history.
 
 from __future__ import annotations
 
+import hashlib
 import struct
 
 from vaultdb.kv import rows
@@ -114,6 +120,15 @@ def parse_kept_key(row: bytes) -> tuple[bytes, int]:
 
 def moment_key(revision: int) -> bytes:
     return MOMENTS + revision.to_bytes(_NUMBER_BYTES, "big")
+
+
+def purge_record_key(key: bytes, revision: int) -> bytes:
+    """The records of one key sort newest first. They outlive the key, so they do not contain its name."""
+    return b"\x00purged" + hashlib.sha256(key).digest() + (_COMPLEMENT - revision).to_bytes(_NUMBER_BYTES, "big")
+
+
+def purge_record_revision(row: bytes) -> int:
+    return _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
 
 def encode(versioned: Versioned) -> bytes:

@@ -33,8 +33,8 @@ State = list[Any] | int | None
 """Of a key at some revision: [value, revision], or None if there was no such key. The present state goes on with
 deadline and lease if the key is bound to one. An int: it is not kept, and the first change that is, has that revision.
 """
-Recall = Callable[[bytes, int], State]
-"""Reads what a key, which a rule of retention keeps, was at a revision."""
+Recall = Callable[[bytes, int, int], State]
+"""Reads the state of a key at a revision from the kept changes. Returns its last argument if no rule covers the key."""
 
 
 class Question(NamedTuple):
@@ -55,7 +55,7 @@ class Question(NamedTuple):
 
 
 class _Changes:
-    """The changes of a range up to a revision, the last one first."""
+    """The changes of a range up to a revision, the last one first. Published messages are left out."""
 
     def __init__(self, view: View, question: Question, until: int, oldest: int) -> None:
         self._view = view
@@ -82,7 +82,7 @@ class _Changes:
             for revision, clock_ms, flat, *by in reversed(unpack(packed))
             if revision <= until
             for key, value in zip(flat[::2], flat[1::2], strict=True)
-            if start <= key < end
+            if start <= key < end and not key.startswith(limits.MESSAGE_PREFIX)
         ], ended
 
 
@@ -208,7 +208,7 @@ class Differences:
             return state
         if self._is_whole:
             return None
-        return state if self._recall is None else self._recall(key, self._revision)
+        return state if self._recall is None else self._recall(key, self._revision, state)
 
     def _row(self, key: bytes) -> list[Any]:
         before, after = self._before(key), self._states[key][1]
@@ -254,15 +254,23 @@ class Value:
 
 
 class Versions:
-    """The changes of one key up to a revision, the last one first. A value that is older than the history is the only
-    one.
+    """The changes of one key up to a revision, the last one first. A value that is older than the history ends the
+    list.
     """
 
-    def __init__(self, view: View, question: Question, until: int, oldest: int, present: Present) -> None:
+    def __init__(
+        self, view: View, question: Question, until: int, oldest: int, present: Present, first: State = None
+    ) -> None:
+        """`first` is the state of the key when its rule of retention began."""
+        self._older = (
+            [(first[1], 0, question.start, first[0], None)] if type(first) is list and first[1] < oldest else []
+        )
         self.rows: list[Any] = []
         self.next: Any = None
+        self.known_from = 0
+        """The revision of the last row, if the change before it was erased."""
         self._changes: _Changes | None = None
-        self._rows_max = question.rows_max
+        self._rows_max, self._oldest = question.rows_max, oldest
         self._bytes = 0
         self._times = Times(view)
         found = present(question.start)
@@ -276,12 +284,13 @@ class Versions:
         if self._changes is None:
             return True
         changes, ended = self._changes.take()
-        for revision, clock_ms, _, value, by in changes:
+        for revision, clock_ms, _, value, by in [*changes, *self._older] if ended else changes:
             if value is ERASED:
+                self.known_from = self.rows[-1][0] if self.rows else 0
                 return True  # so were all before it
             self._bytes += _ROW_FRAMING_BYTES + len(value or b"")
             if len(self.rows) == self._rows_max or (self.rows and self._bytes > ANSWER_BYTES_MAX):
-                self.next = revision
+                self.next = max(revision, self._oldest - 1)
                 return True
-            self.rows.append([revision, clock_ms, value, self._times.of(revision, clock_ms), by])
+            self.rows.append([revision, clock_ms, value, clock_ms and self._times.of(revision, clock_ms), by])
         return ended

@@ -34,9 +34,12 @@ class KeptVersions:
             [revision, clock_ms, value, times.of(revision, clock_ms) if clock_ms else 0, by]
             for revision, clock_ms, value, by in changes
         ]
-        self.next: Any = None if is_all or not changes else changes[-1].revision - 1
         before = changes[-1].revision - 1 if changes else last
-        self.unknown_until = before if is_all and type(kept.at(question.start, before)) is int else -1
+        is_cut = type(kept.at(question.start, before)) is int
+        self.next: Any = None if is_all or is_cut or not changes else before
+        self.known_from = before + 1 if changes and is_cut else 0
+        """The revision of the last row, if the change before it was removed or erased."""
+        self.unknown_until = before if is_cut else -1
         """The rule has dropped the key's changes up to this revision; -1 if the rows end for another reason."""
 
     def advance(self) -> bool:
@@ -86,7 +89,7 @@ class KeptRange:
 
     def _difference(self, key: bytes, before: dict[bytes, State], after: dict[bytes, State]) -> list[Any] | None:
         earlier, later = before.get(key), after.get(key)
-        if earlier == later:
+        if earlier == later and type(later) is not int:
             return None
         if type(later) is list and (present := self._present(key)) is not None and present[1] == later[1]:
             later = [*present]

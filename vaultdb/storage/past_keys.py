@@ -14,6 +14,7 @@ _LOOKED_AT_MAX = 10_000
 _SLICE_KEYS = 500
 _SLICE_BYTES = 64 * limits.KIB
 _ROW_FRAMING_BYTES = 16
+_MESSAGES = DATA + limits.MESSAGE_PREFIX
 
 
 class Keys:
@@ -53,7 +54,7 @@ class Keys:
         self._looked_at += len(rows)
         for row, stored in rows:
             value, revision, *_ = decode(stored)
-            if revision <= self._question.revision:
+            if revision <= self._question.revision and not row.startswith(_MESSAGES):
                 self._states[row[len(DATA) :]] = [value, revision]
                 self._bytes += len(row) + len(value)
         if ended:

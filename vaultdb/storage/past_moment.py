@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from vaultdb import limits
@@ -9,16 +10,22 @@ from vaultdb.kv import rows
 from vaultdb.storage.key_history import Gap, KeyHistory
 from vaultdb.storage.layout import HISTORY, history_key
 from vaultdb.storage.past import Question, Times
+from vaultdb.storage.retention import MOMENT_INTERVAL_MS
 from vaultdb.storage.walks import View
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
 
 _DISPUTED_MS = 5_000
 """By less than this the clocks of any two machines may differ."""
+_SLICE_PORTIONS = 10
 
 
 class Moment:
-    """The last revision whose recorded time is not later than the one asked about, found by halves.
+    """The last revision whose recorded time is not later than the one asked about, found by binary search.
+
+    Beyond the shared history, only about one revision a second has its time stored, but every kept change has its own.
+    So within that second, the result is the last change of the requested keys that is not later. Those keys were then
+    exactly as they were at the time, even if other keys changed in between.
 
     Recorded time stands still for long if the clock of a leader was far ahead of the next one's. Then a later revision
     may have been written before the time asked about, and nobody knows which of the clocks was right.
@@ -29,6 +36,7 @@ class Moment:
         self.rows: list[Any] = []
         self.next: Any = None
         self._view = view
+        self._question = question
         self._time_ms = question.revision
         self._oldest, self._current = oldest, until
         self._kept, self._history_oldest = kept, oldest
@@ -36,24 +44,58 @@ class Moment:
         if kept is not None and since is not None:
             self._oldest = min(oldest, max(since, kept.first_moment or oldest))
         self._low, self._high = self._oldest - 1, until
+        self._slices = self._search()
 
     def advance(self) -> bool:
-        if self._low < self._high:
+        return next(self._slices, True)
+
+    def _search(self) -> Iterator[bool]:
+        """Yield False after each slice."""
+        while self._low < self._high:
             middle = (self._low + self._high + 1) // 2
             if self._time_of(middle) <= self._time_ms:
                 self._low = middle
             else:
                 self._high = middle - 1
-            return False
+            yield False
         if self._is_disputed():
             self.next = [ipc.DISPUTED, 0]
-        elif (gap := self._gap()) is not None:
+            return
+        if (gap := self._gap()) is not None:
             self.next = [gap.next, gap.restored_ms]
-        elif self._time_of(self._low):
-            self.rows = [[self._low]]
-        elif self._low < self._current:
-            self.next = [self._low + 1, self._time_of(self._low + 1)]
-        return True
+            return
+        if self._time_of(self._low) and self._latest_time_of(self._low) > self._time_ms:
+            yield from self._search_last_second()
+        if self._time_of(self._low):
+            now_ms = Times(self._view).of(self._current + 1, self._view.position.clock_ms)
+            self.rows = [[self._low, now_ms]]
+        elif (first := max(self._low + 1, self._oldest)) <= self._current:
+            self.next = [first, self._latest_time_of(first)]
+
+    def _search_last_second(self) -> Iterator[bool]:
+        """Go back to the last moment, and from there forward to the last change that is not too late."""
+        assert self._kept is not None, "the shared history has exact times"
+        self._low, _ = self._kept.moment(self._high)
+        portions = self._kept.clocks(self._question.start, self._question.end, self._low, self._high)
+        for number, portion in enumerate(portions, 1):
+            for revision, clock_ms in portion:
+                if not self._low < revision <= self._high:
+                    continue
+                if Times(self._view).of(revision, clock_ms) <= self._time_ms:
+                    self._low = revision
+                else:
+                    self._high = revision - 1
+            if self._low == self._high:
+                return
+            if number % _SLICE_PORTIONS == 0:
+                yield False
+
+    def _latest_time_of(self, revision: int) -> int:
+        """The upper bound of a revision's recorded time. `_time_of` is the lower bound."""
+        if self._kept is None or revision >= self._history_oldest:
+            return self._time_of(revision)
+        stored, clock_ms = self._kept.moment(revision)
+        return Times(self._view).of(revision, clock_ms if stored == revision else clock_ms + MOMENT_INTERVAL_MS - 1)
 
     def _is_disputed(self) -> bool:
         low, high = rows.time_from(max(self._low + 1, self._oldest)), rows.time_from(self._current + 1)
@@ -77,7 +119,7 @@ class Moment:
     def _clock_of(self, revision: int) -> int:
         """Log time. Beyond the history, up to a second less."""
         if self._kept is not None and revision < self._history_oldest:
-            return self._kept.clock_ms(revision)
+            return self._kept.moment(revision)[1]
         found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))
         assert found is not None, "all revisions from the oldest on are there"
         first = int.from_bytes(found[0][len(HISTORY) :], "big")

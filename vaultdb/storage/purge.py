@@ -2,16 +2,22 @@
 
 The last change stays, so that those who follow the changes end with the present value. The order is stored in the same
 batch as that write. From then on nobody is told an earlier value: those who follow the changes get them without it
-(polls.py), and questions about the past wait (questions.py) until all is erased (erasing.py).
+(polls.py), and questions about the past wait (questions.py) until all is erased (erasing.py). The same batch
+stores a record of the purge, which is never removed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.machine import Event
+from vaultdb.storage.layout import REVISION_MAX, purge_record_key, purge_record_revision
+from vaultdb.storage.walks import Row, View
+from vaultdb.wire.codec import pack, unpack
+
+_RECORDS_LISTED_MAX = 100
 
 
 class Purge(NamedTuple):
@@ -40,6 +46,20 @@ def ordered(events: Sequence[Event], stored_revision: Callable[[bytes], int]) ->
                 last = 0 if _values(earlier)[key] is None else earlier[0]
         found.append(Purge(key, event[0], last))
     return found
+
+
+def record_rows(events: Sequence[Event]) -> Iterator[Row]:
+    """The rows that record the purges among `events`."""
+    for event in events:
+        if (key := _values(event).get(limits.PURGE_KEY)) is not None:
+            yield purge_record_key(key, event[0]), pack((event[1], event[3] if len(event) > 3 else None))
+
+
+def records(view: View, key: bytes) -> list[tuple[int, int, str | None]]:
+    """The revision, log time and author of the latest purges of `key`, newest first."""
+    span = purge_record_key(key, REVISION_MAX), purge_record_key(key, 0)
+    rows, _ = view.take(*span, _RECORDS_LISTED_MAX, limits.MIB)
+    return [(purge_record_revision(row), *unpack(packed)) for row, packed in rows]
 
 
 def _values(event: Event) -> dict[bytes, Any]:

@@ -11,9 +11,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from vaultdb.kv.machine import Versioned
+from vaultdb.storage import purge
 from vaultdb.storage.engine import Engine
 from vaultdb.storage.key_history import KeyHistory
-from vaultdb.storage.past import Differences, Question, Recall, Search, Value, Versions
+from vaultdb.storage.past import Differences, Question, Search, Times, Value, Versions
 from vaultdb.storage.past_kept import KeptRange, KeptValue, KeptVersions
 from vaultdb.storage.past_keys import Keys
 from vaultdb.storage.past_moment import Moment
@@ -89,18 +90,18 @@ class Past:
             return
         search = None if kept is None or since is None else self._kept_search(kept, since, question, until, view)
         if search is None:
-            recall = kept.at if kept is not None and since is not None and since <= question.revision else None
-            search = self._search(question, until, view, recall)
+            search = self._search(question, until, view, kept, since)
         self._under_way.append(_UnderWay(question, search, view, first))
 
-    def _search(self, question: Question, until: int, view: View, recall: Recall | None) -> Search:
-        """`recall`: for what the history does not have."""
+    def _search(self, question: Question, until: int, view: View, kept: KeyHistory | None, since: int | None) -> Search:
+        """A search in the history. `kept` supplies the values that are older than it."""
+        recall = None if kept is None else kept.recall
         about = (view, question, until, self._engine.history.extent.oldest, self._present)
         match question.what:
             case ipc.VALUE:
                 return Value(*about)
             case ipc.VERSIONS:
-                return Versions(*about)
+                return Versions(*about, None if kept is None or since is None else kept.at(question.start, since))
             case ipc.KEYS:
                 return Keys(*about, recall)
         return Differences(*about, recall)
@@ -138,10 +139,17 @@ class Past:
         if not is_over and not work.search.advance():
             self._under_way.append(work)
             return
-        position = work.view.position
-        work.view.close()
         if not is_over:
-            self._answer(work.question, work.oldest, position, work.search.rows, work.search.next)
+            self._finish(*work)
+        work.view.close()
+
+    def _finish(self, question: Question, search: Search, view: View, oldest: int) -> None:
+        if isinstance(search, Versions | KeptVersions):
+            oldest = max(oldest, search.known_from + 1)
+        records = purge.records(view, question.start) if question.what in (ipc.VALUE, ipc.VERSIONS) else []
+        times = Times(view)
+        purges = [[revision, times.of(revision, clock_ms), by] for revision, clock_ms, by in records]
+        self._answer(question, oldest, view.position, search.rows, search.next, purges)
 
     def _put_off(self, now_ns: int) -> None:
         """Ask all questions anew once the purge is over: their views have what is being erased."""
@@ -164,7 +172,8 @@ class Past:
         position: tuple[int, int, int] | None = None,
         rows: list[Any] | None = None,
         rest: Any = None,
+        purges: list[Any] | None = None,
     ) -> None:
         applied_index, revision, _ = position or self._engine.position()
-        answer = [applied_index, revision, oldest, rows or [], rest]
+        answer = [applied_index, revision, oldest, rows or [], rest, purges or []]
         self._reply(question.sender, [ipc.PAST_IS, question.instance_id, question.batch, *answer])

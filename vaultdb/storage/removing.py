@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import chain
 
+from vaultdb import limits
 from vaultdb.kv.retention import Rule, ranges
 from vaultdb.storage.engine import Engine
 from vaultdb.storage.layout import (
@@ -23,9 +24,8 @@ from vaultdb.storage.layout import (
     moment_key,
     parse_kept_key,
 )
-from vaultdb.storage.retention import UNKNOWN, Extent
+from vaultdb.storage.retention import Extent, is_deletion
 from vaultdb.storage.walks import Row
-from vaultdb.wire.codec import unpack
 
 _Range = tuple[bytes, bytes, Rule | None, int]
 """(low, high, rule, cutoff): what was before the revision `cutoff` is not kept."""
@@ -92,7 +92,8 @@ class Removing:
         for low, high, rule, cutoff in self._kept_ranges():
             if first < high:
                 yield max(low, first), high, rule, cutoff
-        oldest = min((since or 0 for since in self._kept.complete.values()), default=REVISION_MAX)
+        starts = [since or 0 for since in self._kept.complete.values()]
+        oldest = self._kept.last_moment(min(starts)) if starts else REVISION_MAX
         yield MOMENTS, moment_key(oldest), None, 0
         for low, high, rule, cutoff in self._kept_ranges() if self._first else ():
             if low < first:
@@ -101,8 +102,8 @@ class Removing:
     def _kept_ranges(self) -> Iterator[_Range]:
         rules = {rule.prefix: rule for rule in self._kept.rules}
         clock_ms = self._engine.position().clock_ms
-        for start, end, prefix in ranges(rules):
-            if prefix is None:
+        for start, end, prefix in ranges({*rules, limits.MESSAGE_PREFIX}):
+            if prefix is None or prefix.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 kept messages
                 yield *kept_range(start, end), None, 0
                 continue
             rule = rules[prefix]
@@ -134,7 +135,7 @@ class Removing:
         key, revision = parse_kept_key(row[0])
         if key != self._key:
             self._key, self._changes, self._going_from, self._is_whole = key, 0, None, False
-        if row[1] == UNKNOWN:
+        if revision == 0:
             return self._is_whole
         if self._going_from is not None:
             return True
@@ -146,9 +147,9 @@ class Removing:
         if revision > self._cutoff:
             return False
         # It is what the key was at the cutoff. Without a row, there was no such key.
-        is_deletion = unpack(row[1])[1] is None
-        self._going_from, self._is_whole = row[0] if is_deletion else row[0] + b"\x00", True
-        return is_deletion
+        goes = is_deletion(row[1])
+        self._going_from, self._is_whole = row[0] if goes else row[0] + b"\x00", True
+        return goes
 
     def _remove_oldest(self, low: bytes, high: bytes) -> None:
         with contextlib.closing(self._engine.view_with_history()) as view:

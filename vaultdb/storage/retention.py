@@ -7,15 +7,17 @@ longer keeps is removed, by upkeep.py.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from vaultdb import limits
 from vaultdb.kv import retention
 from vaultdb.kv.machine import Changes, Event
 from vaultdb.kv.retention import Rule
+from vaultdb.kv.rows import parse_formats
 from vaultdb.storage.layout import (
     COMPLETE_KEY,
+    FORMAT_KEY,
     KEPT_EXTENT,
     KEPT_KEY,
     MOMENTS,
@@ -27,10 +29,12 @@ from vaultdb.storage.walks import Row
 from vaultdb.wire.codec import pack, packer, unpack
 
 UNKNOWN = pack(None)
-"""The row under revision 0 of a key, if it is not known what it was before the next row."""
+"""The row that marks the state of a key as unknown until its next row (layout.py)."""
+COMMANDS_WITH_REMOVED_RULES = 5
 ROW_WEIGHT = 128
 """A row takes about as long as so many bytes, beside its own."""
-_MOMENT_INTERVAL_MS = 1_000
+MOMENT_INTERVAL_MS = 1_000
+"""A revision gets a moment if its log time is at least this much later than that of the last moment."""
 
 
 class Rows(Protocol):
@@ -60,7 +64,9 @@ class Extent(NamedTuple):
 class Rules(NamedTuple):
     rules: list[Rule]
     complete: dict[bytes, int | None]
-    """By prefix, the revision from which on all changes are kept; None while present values are still to be copied."""
+    """By prefix, the revision from which on all changes are kept; None while present values are still to be copied. The
+    prefix of a removed rule stays for as long as its keys have a shorter past than the other keys of the outer rule.
+    """
 
 
 class Step(NamedTuple):
@@ -84,7 +90,7 @@ class Retention:
         self.added_weight = 0
         """Of the rows that writes have added since the database was opened."""
         self._use(Rules(retention.parsed(rules), {} if complete is None else unpack(complete)))
-        self._next_moment_ms = self._moment(REVISION_MAX)[1] + _MOMENT_INTERVAL_MS
+        self._next_moment_ms = self._moment(REVISION_MAX)[1] + MOMENT_INTERVAL_MS
 
     def _use(self, rules: Rules) -> None:
         self.rules, self.complete = rules
@@ -107,6 +113,8 @@ class Retention:
         next_moment_ms = self._next_moment_ms
         if rules.rules and events and events[-1][1] >= next_moment_ms:
             next_moment_ms = self._add_moments(rows, events)
+        if rules.rules and rules.rules is not self.rules and events:  # so that the start of a rule has an exact time
+            rows[moment_key(events[-1][0])] = events[-1][1].to_bytes(8, "big")
         if prefixes:
             self._add_changes(rows, events, prefixes)
         if not rows and rules.rules is self.rules:
@@ -124,7 +132,7 @@ class Retention:
         for revision, clock_ms, *_ in events:
             if clock_ms >= next_moment_ms:
                 rows[moment_key(revision)] = clock_ms.to_bytes(8, "big")
-                next_moment_ms = clock_ms + _MOMENT_INTERVAL_MS
+                next_moment_ms = clock_ms + MOMENT_INTERVAL_MS
         return next_moment_ms
 
     def _add_changes(
@@ -134,7 +142,7 @@ class Retention:
         for event in events:
             flat = event[2]
             for key, value in (flat,) if len(flat) == 2 else zip(flat[::2], flat[1::2], strict=True):
-                if key.startswith(prefixes) and key < limits.KEYS_END:
+                if key.startswith(prefixes) and key < limits.KEYS_END and not key.startswith(limits.MESSAGE_PREFIX):
                     rows[kept_key(key, event[0])] = pack_change((event[1], value, *event[3:]))
 
     def done(self, step: Step) -> None:
@@ -146,7 +154,7 @@ class Retention:
             self._use(step.rules)
 
     def replace(self, old: Iterable[Row], new: Mapping[bytes, bytes] | None = None) -> None:
-        """Remove the `old` rows, and write `new` ones, which are not there yet."""
+        """Remove the `old` rows, and write `new` ones, which are either among the old ones or not there yet."""
         new = new or {}
         rows: dict[bytes, bytes | None] = {}
         count, size_bytes = self.extent
@@ -169,9 +177,18 @@ class Retention:
         if self._db.rows((row,)) == [None]:
             self.replace((), {row: UNKNOWN})
 
+    def moment_row(self, revision: int, clock_ms: int) -> dict[bytes, bytes]:
+        """The row that preserves the log time of a change that is being erased, if one is needed."""
+        is_needed = clock_ms and 0 < self.last_moment(revision) < revision
+        return {moment_key(revision): clock_ms.to_bytes(8, "big")} if is_needed else {}
+
+    def last_moment(self, revision: int) -> int:
+        """The last revision up to this one that has a moment, or 0."""
+        return self._moment(revision)[0]
+
     def is_complete(self, prefix: bytes, since: int) -> None:
         """All changes of the keys with this prefix are kept from the revision `since` on, and none before."""
-        complete = {**self.complete, prefix: max(since, self.complete[prefix] or 0)}
+        complete = _normalised({**self.complete, prefix: max(since, self.complete[prefix] or 0)}, self.prefixes)
         if complete != self.complete:
             self._db.amend({COMPLETE_KEY: pack(complete)})
             self.complete = complete
@@ -204,12 +221,33 @@ class Retention:
         for rule in rules:
             before = retention.longest(self.complete, rule.prefix)
             complete[rule.prefix] = None if before is None else self.complete[before]
-        for prefix, since in self.complete.items():
-            now = retention.longest(complete, prefix)
-            if now is not None and (present := complete[now]) is not None:
-                complete[now] = max(present, since or 0)  # the other is complete: upkeep.py takes the longest first
+        prefixes = [*complete]
+        complete = _normalised(self.complete | complete, prefixes)
+        if parse_formats(self._db.rows((FORMAT_KEY,))[0]).commands < COMMANDS_WITH_REMOVED_RULES:
+            # Release 0.2.0 would not advance the prefix of a removed rule together with an outer rule that has an age.
+            aging = {rule.prefix for rule in rules if rule.age_ms}
+            for prefix in complete.keys() - set(prefixes):
+                if (outer := retention.longest(prefixes, prefix)) in aging:
+                    complete[outer] = max(complete[outer] or 0, complete.pop(prefix) or 0)
         return Rules(rules, complete)
 
 
 def _prefixes(rules: Rules) -> tuple[bytes, ...]:
     return tuple(rule.prefix for rule in rules.rules)
+
+
+def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) -> dict[bytes, int | None]:
+    """`complete` without those prefixes of removed rules that make no difference. `prefixes` are those of the rules."""
+    found = {prefix: complete[prefix] for prefix in prefixes}
+    for prefix in sorted(complete.keys() - found.keys()):
+        outer, nearest = retention.longest(prefixes, prefix), retention.longest(found, prefix)
+        if outer is not None and nearest is not None and (outer_since := found[outer]) is not None:
+            since = max(outer_since, complete[prefix] or 0)  # it is complete too: upkeep.py takes the longest first
+            if since != found[nearest]:
+                found[prefix] = since
+    return found
+
+
+def is_deletion(packed: bytes) -> bool:
+    """Whether a kept row records the deletion of its key."""
+    return packed != UNKNOWN and unpack(packed)[1] is None

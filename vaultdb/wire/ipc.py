@@ -94,7 +94,7 @@ storage → api
         Answer to HISTORY: events (kv/store.py) without a gap from from_revision on, in as many bytes as were asked for,
         or one event. revision: of the state now, so there may be more. oldest: the first revision whose event is there.
         When that is above from_revision there are no events: those in between are gone.
-    PAST_IS, instance_id, batch, applied_index, revision, oldest, rows, next
+    PAST_IS, instance_id, batch, applied_index, revision, oldest, rows, next, purges
         Answer to PAST. revision: the current one. oldest: the first revision whose event is there; without rows if that
         is more than one above the revision asked about, or if that is above the current one; BUSY_VIEWS if too many
         questions are under way. next: the key or revision where the rest begins, nil without any. Rows, by what:
@@ -103,10 +103,12 @@ storage → api
         revision of the first change that is. Only the present state has deadline and lease.
         VERSIONS: [revision, clock_ms, value | nil, time_ms, by | nil], the last change first. Log time and recorded
         time are 0 if they are not known. by: as in an event.
-        MOMENT: [revision]. Without any, next is [revision, time_ms] of the first one whose time is known.
+        MOMENT: [revision, now_ms], with the recorded time of the current state. Without any, next is [revision,
+        time_ms] of the first one whose time is known.
         KEYS: [key, value, revision]. There may be few of them, or none, and a next key. Without rows, next may be a
         number: what one of the keys was is not kept, and this is the first revision at which all that storage looked
         at are known.
+        purges: for VALUE and VERSIONS, [revision, time_ms, by | nil] of the latest purges of the key, newest first.
     RESULTS, instance_id, [[request, outcome, revision, count], ...], came_ns
         Of commands whose origin is this node and this api instance. outcome: DONE; REFUSED, the command was
         malformed; FAILED, it changed nothing. revision: of this command, or the current one when it changed nothing.

@@ -13,8 +13,6 @@ from tests.monitor.alerts.receivers import WebReceiver
 from tests.monitor.alerts.test_monitor import command
 from tests.monitor.fakes import FakeCluster
 from tests.monitor.waiting import eventually
-from vaultdb.cli.monitor_admin import duration_ms
-from vaultdb.errors import BadRequest
 
 Run = Callable[..., subprocess.CompletedProcess[str]]
 
@@ -60,13 +58,6 @@ def test_nobody_is_told_of_a_node_in_maintenance(
         eventually("it tells of what still holds", lambda: '"node1"' in str(receiver.bodies).replace("'", '"'))
         process.terminate()
         assert "Alerts about node1 are sent again" in process.communicate()[1]
-
-
-def test_durations() -> None:
-    assert [duration_ms(text) // 60_000 for text in ("30m", "2h", "1h30m", "1d")] == [30, 120, 90, 1440]
-    for text in ("", "2", "2x", "h", "-2h", "1m1h", "2 h", "²h"):
-        with pytest.raises(BadRequest, match="is not a duration; write it like 30m"):
-            duration_ms(text)
 
 
 @pytest.mark.parametrize("words", [["node1"], ["--all"], ["node1", "2h", "3h"], ["--end"], ["node1", "2h", "--end"]])

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, TypeVar
 
+from vaultdb.api import retention
 from vaultdb.api.access import keeper
 from vaultdb.api.access.rights import BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.access.table import Token
@@ -20,7 +21,7 @@ from vaultdb.api.node.node import Node
 from vaultdb.api.node.reads import OnValues
 from vaultdb.api.node.writes import Names, OnOutcomes, Outcome
 from vaultdb.api.requests import once as once_names
-from vaultdb.api.requests.cluster_requests import AdminRequest
+from vaultdb.api.requests.cluster_requests import PURGE, AdminRequest
 from vaultdb.api.requests.json_rows import Row
 from vaultdb.api.requests.levels import Level
 from vaultdb.api.requests.range_requests import PastPlan, RangePlan, ScanPlan, WatchPlan
@@ -210,6 +211,9 @@ class Guard(AwaitableKeys):
         """Any token may ask who the members are, since clients look for the leader. A token for joining is used up
         before its node is added, even if adding the node then fails.
         """
+        if request.operation == PURGE:
+            self._rights.check_purge(request.argument)
+            return await retention.answer(self._node, request, by=self._visitor.name)
         if request.adds_one_member and JOIN in self._rights.may and MEMBERS not in self._rights.may:
             await keeper.spend(self._node, self._visitor.token)
         elif not request.is_for_anybody:

@@ -17,7 +17,9 @@ from vaultdb.api.requests.levels import LINEARIZABLE
 from vaultdb.api.requests.results import Fields
 from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.clock import wall_ms
-from vaultdb.errors import Forbidden
+from vaultdb.errors import ChangeRefused, Forbidden
+
+COMMANDS_WITH_PURGE_RIGHT = 5
 
 
 async def answer(node: Keys, asks: Token, plan: TokenPlan, body: bytes) -> tuple[int, Fields]:
@@ -72,4 +74,13 @@ async def spend(node: Keys, token: Token) -> None:
 
 async def _change(node: Keys, change_table: Callable[[Table], Table]) -> int:
     """Change the table, and return the revision from which the change is in effect."""
-    return await change(node, limits.TOKENS_KEY, lambda value: table.packed(change_table(table.parsed(value))))
+
+    def changed(value: bytes | None) -> bytes:
+        new = change_table(table.parsed(value))
+        holders: list[Token | table.Role] = [*new.tokens, *new.roles]
+        # An older node would ignore the right, and drop it when it changes the table.
+        if node.commands_in_use < COMMANDS_WITH_PURGE_RIGHT and any(one.rights.purge for one in holders):
+            raise ChangeRefused('the right "purge" needs a newer format; run `vaultdb cluster upgrade` first')
+        return table.packed(new)
+
+    return await change(node, limits.TOKENS_KEY, changed)

@@ -20,7 +20,7 @@ NAMES = (MEMBERS, BACKUP, TOKENS, METRICS, JOIN)
 the state of the nodes; add one member, once.
 """
 
-MESSAGE = b"\x00message\x00"
+MESSAGE = limits.MESSAGE_PREFIX
 """The prefix that makes the name of a channel the key of its messages (api/resp/messages.py). The rules for that key
 are those for the name.
 """
@@ -41,6 +41,8 @@ class Rights(NamedTuple):
     """Prefixes of keys. b"" allows every key."""
     write: tuple[bytes, ...] = ()
     may: frozenset[str] = frozenset()
+    purge: tuple[bytes, ...] = ()
+    """Prefixes of the keys whose history may be purged. The right "members" allows that for every key."""
 
     @property
     def reads_all(self) -> bool:
@@ -51,6 +53,7 @@ class Rights(NamedTuple):
         return (
             all(prefix.startswith(self.read) for prefix in other.read)
             and all(prefix.startswith(self.write) for prefix in other.write)
+            and all(map(self.may_purge, other.purge))
             and other.may <= (self.may | {JOIN} if MEMBERS in self.may else self.may)
         )
 
@@ -59,6 +62,9 @@ class Rights(NamedTuple):
 
     def may_write(self, key: bytes) -> bool:
         return key.startswith(self.write) or _is_like_one(key, self.write)
+
+    def may_purge(self, key: bytes) -> bool:
+        return MEMBERS in self.may or key.startswith(self.purge)
 
     # All of these raise Forbidden, whether or not the keys exist.
 
@@ -74,6 +80,11 @@ class Rights(NamedTuple):
     def check_write(self, key: bytes) -> None:
         if not self.may_write(key):
             raise Forbidden(f"this token may not write {shown(key)}").naming(key=key.decode(errors="replace"))
+
+    def check_purge(self, key: bytes) -> None:
+        if not self.may_purge(key):
+            message = f'this token may not purge {shown(key)}: it needs the right "purge" for it, or "{MEMBERS}"'
+            raise Forbidden(message).naming(key=key.decode(errors="replace"))
 
     def check_range(self, start: bytes, end: bytes, *, writes: bool = False) -> None:
         """Check the range from `start` up to but not including `end`, which is b"" for no end. A single rule must allow

@@ -1,9 +1,11 @@
 """All tokens and roles of the cluster, as they stand under one key of the replicated state that no client can name.
 Pure.
 
-    {"tokens": [{"name", "sha256", "role", "read": [prefix], "write": [prefix], "may": [right], "expires_ms",
-                 "created_ms"}],
-     "roles": [{"name", "read", "write", "may"}]}
+    {"tokens": [{"name", "sha256", "role", "read": [prefix], "write": [prefix], "purge": [prefix], "may": [right],
+                 "expires_ms", "created_ms"}],
+     "roles": [{"name", "read", "write", "purge", "may"}]}
+
+"purge" is missing in tables that were written by release 0.2.0 or earlier.
 
 They are a single value, which each node keeps in memory, so an unknown token is refused without asking anybody. A token
 with a role has the rights that the role has now; its own are ignored. Times are of the wall clock, in ms; `expires_ms`
@@ -37,11 +39,12 @@ class WantedRole:
 
     read: Prefixes = ()
     write: Prefixes = ()
+    purge: Prefixes = ()
     may: tuple[Literal["members", "backup", "tokens", "metrics"], ...] = ()
 
     @property
     def rights(self) -> Rights:
-        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may))
+        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may), _prefixes(self.purge))
 
 
 @dataclass(frozen=True, config=STRICT)
@@ -53,13 +56,14 @@ class WantedToken:
     """The role whose rights the token gets. Without a role it has the rights that follow."""
     read: Prefixes = ()
     write: Prefixes = ()
+    purge: Prefixes = ()
     may: tuple[Literal["members", "backup", "tokens", "metrics", "join"], ...] = ()
     ttl_ms: Annotated[int, Field(ge=1, le=limits.TTL_MS_MAX)] | None = None
     """The token's lifetime from now on, by the wall clock. Without it the token does not expire."""
 
     @property
     def rights(self) -> Rights:
-        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may))
+        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may), _prefixes(self.purge))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -123,13 +127,15 @@ def wanted(body: bytes) -> WantedToken:
     """Parse a request for a token. Raises BadRequest, naming the field."""
     found = _valid(_WANTED, body, '{"name": "desk7", "read": ["prices/"]}')
     if found.role is not None:
-        if found.read or found.write or found.may:
+        if any(found.rights):
             raise BadRequest('a token has the rights of its role, or its own: leave out "role", or the others')
         return found
-    if not (found.read or found.write or found.may):
-        raise BadRequest('the token could do nothing: name a "role", prefixes in "read" or "write", or rights in "may"')
+    if not any(found.rights):
+        raise BadRequest(
+            'the token could do nothing: name a "role", prefixes in "read", "write" or "purge", or rights in "may"'
+        )
     if JOIN in found.may:
-        if found.read or found.write or len(found.may) > 1:
+        if found.read or found.write or found.purge or len(found.may) > 1:
             raise BadRequest(f'a token with the right "{JOIN}" has no other: it is void once it was used')
         return found if found.ttl_ms is not None else dataclasses.replace(found, ttl_ms=JOIN_TTL_MS)
     return found
@@ -227,13 +233,16 @@ def _sentence(error: ValidationError) -> str:
 
 
 def _rights(row: Mapping[str, Any]) -> Rights:
-    return Rights(_prefixes(row["read"]), _prefixes(row["write"]), frozenset(row["may"]))
+    return Rights(
+        _prefixes(row["read"]), _prefixes(row["write"]), frozenset(row["may"]), _prefixes(row.get("purge", ()))
+    )
 
 
 def _document(rights: Rights) -> dict[str, Any]:
     return {
         "read": [prefix.decode() for prefix in rights.read],
         "write": [prefix.decode() for prefix in rights.write],
+        "purge": [prefix.decode() for prefix in rights.purge],
         "may": sorted(rights.may),
     }
 

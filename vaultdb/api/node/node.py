@@ -168,7 +168,7 @@ def read(node: Keys, keys: Sequence[bytes], level: Level) -> asyncio.Future[Valu
 
 
 def write(
-    node: Keys, command: Command, once: Once | None = None, *, queued: bool = False
+    node: Keys, command: Command, once: Once | None = None, *, queued: bool = False, by: str = ""
 ) -> asyncio.Future[WriteResult]:
     """Propose one command. The future ends with its result or error."""
     future: asyncio.Future[WriteResult] = asyncio.get_running_loop().create_future()
@@ -180,7 +180,7 @@ def write(
         else:
             settle(future, outcome, None)
 
-    node.propose((command,), then, None if once is None else (once,), queued=queued)
+    node.propose((command,), then, None if once is None else (once,), queued=queued, by=by)
     return future
 
 

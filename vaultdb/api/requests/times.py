@@ -4,24 +4,26 @@ Pure.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from vaultdb.api.requests.levels import REVISION_MAX, number_in
-from vaultdb.clock import NS_PER_MS, NS_PER_S
 from vaultdb.errors import BadRequest, shown
 from vaultdb.wire import ipc
 
-_MS_PER_S = NS_PER_S // NS_PER_MS
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MS = timedelta(milliseconds=1)
+_LEAP_SECOND = re.compile(r"(?<=\d\d:\d\d:)60(\.\d+)?")
 
 
 def time_of(name: str, text: str) -> int:
-    """The time in the parameter `name`, in ms since 1970. Raises BadRequest."""
+    """The time in the parameter `name`, in whole ms since 1970, rounded down. Raises BadRequest."""
     try:
-        found = datetime.fromisoformat(text)
+        found = datetime.fromisoformat(_LEAP_SECOND.sub("59.999", text.upper()))
         if found.tzinfo is None:
             raise ValueError("no offset")
-        return round(found.timestamp() * _MS_PER_S)
+        return (found - _EPOCH) // _MS
     except (ValueError, OverflowError) as error:
         sentence = f"{name}={shown(text)} is no time such as 2026-12-20T10:32:00Z"
         raise BadRequest(f"{sentence} (in an address, + is written as %2B)") from error
@@ -38,8 +40,4 @@ def state_in(given: Mapping[str, str], revision: str, time: str) -> tuple[int, i
 
 def text_of(time_ms: int) -> str:
     """Of times before 1970, that year's beginning: nothing was recorded then."""
-    return (
-        datetime.fromtimestamp(max(0, time_ms) / _MS_PER_S, UTC)
-        .isoformat(timespec="milliseconds")
-        .replace("+00:00", "Z")
-    )
+    return (_EPOCH + max(0, time_ms) * _MS).isoformat(timespec="milliseconds").replace("+00:00", "Z")

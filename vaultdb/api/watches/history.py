@@ -47,15 +47,16 @@ class History:
         self._open: set[Inquiry[Changes | None]] = set()
         self._stopped = False
 
-    async def ask(self, from_revision: int, *, sort_keys: bool = False) -> Changes | None:
+    async def ask(self, from_revision: int, *, for_watches: bool = False) -> Changes | None:
         """The events from `from_revision` on. There are none if nothing happened for a while, or if they are not kept
         any more, in which case `oldest` is above `from_revision`. None if storage did not answer. The keys of an event
-        are in the order in which they were written, or sorted, so that the part that matches a range is a slice.
+        are in the order in which they were written. With `for_watches` they are sorted, so that the part that matches a
+        range is a slice, and published messages are left out.
         """
         if self._stopped:
             return None
         fields = (from_revision, PAGE_BYTES, deadline_after_ms(WAIT_MS))
-        parse = partial(_changes_of, sort_keys)
+        parse = partial(_changes_of, for_watches)
         question = Inquiry(deadline_after_ms(WAIT_MS + _SPARE_MS), ipc.HISTORY, fields, parse, lambda _: None)
         self._open.add(question)
         try:
@@ -68,13 +69,13 @@ class History:
             self._open.discard(question)
 
     async def page(self, from_revision: int) -> Changes | None:
-        """Like `ask` with sorted keys, for revisions of the past."""
+        """Like `ask` for watches, for revisions of the past."""
         async with self._room:
             for page in self._pages:
                 first, last = page.events[0][0], page.events[-1][0]
                 if first <= from_revision <= last:
                     return page._replace(events=page.events[from_revision - first :])
-            changes = await self.ask(from_revision, sort_keys=True)
+            changes = await self.ask(from_revision, for_watches=True)
             if changes is not None and changes.events:
                 self._pages.append(changes)
             return changes
@@ -90,17 +91,18 @@ class History:
         self._pages.clear()
 
 
-def _changes_of(sort_keys: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> Changes | None:
+def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> Changes | None:
     purges = any(limits.PURGE_KEY in event[2] for event in events)
-    return Changes(revision, oldest, [_for_clients(event, sort_keys) for event in events], purges)
+    return Changes(revision, oldest, [_for_clients(event, for_watches) for event in events], purges)
 
 
-def _for_clients(event: Sequence[Any], sort_keys: bool) -> Event:
+def _for_clients(event: Sequence[Any], for_watches: bool) -> Event:
     """The event without the keys that the cluster keeps for itself."""
     revision, clock_ms, flat, by = event if len(event) == 4 else (*event, None)
+    hidden = (limits.KEYS_END, limits.MESSAGE_PREFIX) if for_watches else limits.KEYS_END
     if len(flat) == 2:
-        return revision, clock_ms, flat if len(flat[0]) <= limits.KEY_BYTES_MAX else [], by
-    pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if len(pair[0]) <= limits.KEY_BYTES_MAX]
-    if sort_keys:
+        return revision, clock_ms, [] if flat[0].startswith(hidden) else flat, by
+    pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if not pair[0].startswith(hidden)]
+    if for_watches:
         pairs.sort(key=itemgetter(0))
     return revision, clock_ms, [part for pair in pairs for part in pair], by

@@ -91,7 +91,7 @@ class Tail:
     async def _read(self) -> None:
         while True:
             asked_ns = monotonic_ns()
-            changes = await self._history.ask(self.position + 1, sort_keys=True)
+            changes = await self._history.ask(self.position + 1, for_watches=True)
             if changes is None:
                 await asyncio.sleep(RETRY_S)
             elif changes.oldest > self.position + 1:

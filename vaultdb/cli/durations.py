@@ -1,0 +1,54 @@
+"""Durations on the command line. Every duration that a command prints, such as 1825d or 3m25s, can be typed again."""
+
+from __future__ import annotations
+
+import math
+import re
+
+import click
+
+_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
+_DURATION = re.compile("".join(rf"(?:(\d{{1,15}}(?:\.\d+)?) ?{unit} ?)?" for unit in _UNITS_MS), re.ASCII)
+
+
+class Duration(click.ParamType[float]):
+    """Converts a duration to seconds."""
+
+    name = "duration"
+
+    def __init__(self, unit: str | None = "s", *, minimum_s: float | None = None) -> None:
+        """`unit` applies to a plain number, which is refused if it is None. Without `minimum_s`, any positive duration
+        is accepted.
+        """
+        self._unit = unit
+        self._minimum_s = minimum_s
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Raises UsageError."""
+        text = str(value).strip()
+        seconds = self._milliseconds(text) / 1000
+        if not math.isfinite(seconds):
+            self.fail(f"{text!r} is not a duration; write it like 45s, 30m, 1h30m or 7d", param, ctx)
+        if self._minimum_s is None and seconds <= 0:
+            self.fail(f"{text!r} is too short; it must be more than 0", param, ctx)
+        if self._minimum_s is not None and seconds < self._minimum_s:
+            self.fail(f"{text!r} is too short; the minimum is {text_of(self._minimum_s)}", param, ctx)
+        return seconds
+
+    def _milliseconds(self, text: str) -> float:
+        """NaN if the text is not a duration."""
+        if text and (found := _DURATION.fullmatch(text)):
+            return sum(float(count) * unit for count, unit in zip(found.groups("0"), _UNITS_MS.values(), strict=True))
+        try:
+            return math.nan if self._unit is None else float(text) * _UNITS_MS[self._unit]
+        except ValueError:
+            return math.nan
+
+
+def text_of(seconds: float) -> str:
+    """Format a duration to the millisecond, such as 1d12h."""
+    rest, text = round(1000 * seconds), ""
+    for name, unit in _UNITS_MS.items():
+        count, rest = divmod(rest, unit)
+        text += f"{count}{name}" if count else ""
+    return text or "0s"
