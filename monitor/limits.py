@@ -62,6 +62,12 @@ ALERTS_QUEUED_MAX = 100
 ALERT_AGE_MS_MAX = 24 * 60 * 60 * 1000
 """An older message is not tried again."""
 ALERT_TIMEOUT_MS = 10_000
+MAIL_TIMEOUT_MS = 5 * 60_000
+"""The time for one reply of a mail server, and half of that for its reply to the content (RFC 5321, 4.5.3.2)."""
+MAIL_TEST_TIMEOUT_MS = 30_000
+"""The same for a test message, for which someone is waiting."""
+ALERT_RETRY_AFTER_MS_MAX = HOUR_MS
+"""A longer Retry-After is shortened to this."""
 ALERT_PAUSE_MS_MIN = 1_000
 ALERT_PAUSE_MS_MAX = 60_000
 """Between two attempts; it doubles up to this."""

@@ -4,7 +4,7 @@
 
     alerts ─► digest ─► message
       ├─────► courier
-      ├─────► heartbeat ─► calling
+      ├─────► heartbeat ─► calling ─► proxies
       └─────► receivers ─► webhooks, mail
 
 `digest` decides what a receiver is told and when, and makes a `message` of it. A `courier` delivers it in a thread of

@@ -13,7 +13,7 @@ from monitor.alerts.courier import Courier
 from monitor.alerts.digest import Digest
 from monitor.alerts.heartbeat import Heartbeat
 from monitor.alerts.ledger import Ledger
-from monitor.alerts.mail import Mail
+from monitor.alerts.mail import Mail, place_of
 from monitor.alerts.webhooks import Webhook
 from monitor.store import Store
 from vaultdb.clock import wall_ms
@@ -26,9 +26,7 @@ def receivers_of(settings: MonitorSettings) -> list[Webhook | Mail]:
     receivers: list[Webhook | Mail] = [
         Webhook(number, webhook) for number, webhook in enumerate(settings.webhook, start=1)
     ]
-    if settings.mail.to:
-        receivers.append(Mail(settings.mail))
-    return receivers
+    return receivers + [Mail(settings.mail, recipient) for recipient in dict.fromkeys(settings.mail.to)]
 
 
 def heartbeat_of(settings: MonitorSettings) -> Heartbeat | None:
@@ -43,7 +41,10 @@ class Alerts:
         """`lasting` remembers what an earlier monitor has found."""
         self._heartbeat = heartbeat_of(config.monitor)
         self._ways: list[_Way] = []
-        entries = ledger.load(store, lasting)
+        # Release 0.2.0 has one ledger for all recipients of mail.
+        to = config.monitor.mail.to
+        heirs = {_mark(place_of(*to)): [_mark(place_of(one)) for one in to]} if len(to) > 1 else {}
+        entries = ledger.load(store, lasting, heirs)
         for receiver in receivers_of(config.monitor):
             known = Ledger(_mark(receiver.place), store, entries)
             self._ways.append(_Way(Digest(config.cluster.name, receiver.severity, known), known, Courier(receiver)))

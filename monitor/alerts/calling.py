@@ -8,12 +8,16 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from monitor import limits
+from monitor.alerts.proxies import proxy_for
 from vaultdb import hosts, tls, tokens
+from vaultdb.clock import wall_ms
 from vaultdb.errors import ConfigInvalid, Unavailable
 
 _TIMEOUT_S = limits.ALERT_TIMEOUT_MS / 1000
@@ -22,9 +26,13 @@ _PASSING = (408, 425, 429)
 
 
 class Undelivered(Unavailable):
-    """`is_final`: another attempt would fail as well. The sentence never has the URL, which may be a secret."""
+    """A failed attempt. The message never contains the URL, which may be a secret.
 
-    def __init__(self, reason: str, *, is_final: bool = False) -> None:
+    `is_final` means that the alert must not be sent again. `retry_after_ms` is how long the receiver wants no request.
+    """
+
+    def __init__(self, reason: str, *, is_final: bool = False, retry_after_ms: int = 0) -> None:
+        self.retry_after_ms = retry_after_ms
         self.is_final = is_final
         super().__init__(reason)
 
@@ -55,37 +63,71 @@ def url_of(url: str | None, url_file: str) -> str:
 def call(url: str, content: dict[str, Any] | None = None) -> None:
     """POST `content` as JSON, or GET without it. Redirects are not followed. Raises Undelivered."""
     parts = urlsplit(url)
-    is_tls = parts.scheme == "https"
+    trust = tls.Trust() if parts.scheme == "https" else None
+    host, port = parts.hostname or "", parts.port or (80 if trust is None else 443)
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     headers = {"User-Agent": "vaultdb-monitor", "Connection": "close"}
     if content is not None:
         headers["Content-Type"] = "application/json"
-    connection = tls.connection(
-        parts.hostname or "", parts.port or (443 if is_tls else 80), tls.Trust() if is_tls else None, _TIMEOUT_S
-    )
     try:
-        connection.connect()
-        with deadline(lambda: connection.sock):
+        proxy = proxy_for(parts.scheme, host, port)
+    except ValueError as error:
+        raise Undelivered(str(error), is_final=True) from error
+    if proxy is None:
+        connection, via = tls.connection(host, port, trust, _TIMEOUT_S), ""
+    else:
+        connection = tls.connection(proxy.host, proxy.port, trust, _TIMEOUT_S)
+        via = f" (through the proxy {hosts.with_port(proxy.host, proxy.port)})"
+        if trust is None:
+            target, headers = f"http://{parts.netloc}{target}", headers | proxy.headers
+        else:
+            connection.set_tunnel(host.removesuffix("."), port, {"Host": hosts.with_port(host, port), **proxy.headers})
+    try:
+        with deadline(lambda: connection.sock, 2 * _TIMEOUT_S):
             body = None if content is None else json.dumps(content).encode()
             connection.request("GET" if body is None else "POST", target, body, headers)
-            status = connection.getresponse().status
+            response = connection.getresponse()
+            response.close()
     except TimeoutError as error:
-        raise Undelivered(f"no answer within {_TIMEOUT_S:.0f} s") from error
+        raise Undelivered(f"no answer within {_TIMEOUT_S:.0f} s{via}") from error
     except (OSError, UnicodeError) as error:  # the latter for a host that is no name
         reason = tls.reason(error) if isinstance(error, OSError) else "its host is not a name"
-        raise Undelivered(reason[:1].lower() + reason[1:]) from error
+        raise Undelivered(reason[:1].lower() + reason[1:] + via) from error
     except http.client.HTTPException as error:
-        raise Undelivered("the answer is not HTTP") from error
+        raise Undelivered(f"the answer is not HTTP{via}") from error
     finally:
         connection.close()
+    status = response.status
     if 300 <= status < 400:
-        raise Undelivered(f"it redirects (HTTP status {status}), which is not followed", is_final=True)
+        raise Undelivered(f"it redirects (HTTP status {status}), which is not followed{via}", is_final=True)
     if not 200 <= status < 300:
-        raise Undelivered(f"it answers with HTTP status {status}", is_final=status < 500 and status not in _PASSING)
+        raise Undelivered(
+            f"it answers with HTTP status {status}{via}",
+            is_final=status < 500 and status not in _PASSING,
+            retry_after_ms=_retry_after_ms(response.headers),
+        )
+
+
+def _retry_after_ms(headers: http.client.HTTPMessage) -> int:
+    """Read Retry-After, which has seconds or a date (RFC 9110, 10.2.3). Return 0 if it is missing or malformed."""
+    text = headers.get("Retry-After", "").strip()
+    if text.isascii() and text.isdigit():
+        wait_ms = 1000 * float(text)
+    else:  # the date is compared with the receiver's own clock if possible
+        wait_ms = (_date_ms(text) or 0) - (_date_ms(headers.get("Date", "")) or wall_ms())
+    return int(max(0, min(wait_ms, limits.ALERT_RETRY_AFTER_MS_MAX)))
+
+
+def _date_ms(text: str) -> float | None:
+    try:
+        date = parsedate_to_datetime(text)
+    except (ValueError, OverflowError):
+        return None
+    return 1000 * date.replace(tzinfo=date.tzinfo or UTC).timestamp()
 
 
 @contextlib.contextmanager
-def deadline(connection: Callable[[], socket.socket | None]) -> Iterator[None]:
+def deadline(connection: Callable[[], socket.socket | None], seconds: float) -> Iterator[None]:
     """End a connection that takes too long altogether: its own timeout begins anew with every byte."""
 
     def end() -> None:
@@ -93,7 +135,7 @@ def deadline(connection: Callable[[], socket.socket | None]) -> Iterator[None]:
             if (found := connection()) is not None:
                 found.shutdown(socket.SHUT_RDWR)
 
-    timer = threading.Timer(2 * _TIMEOUT_S, end)
+    timer = threading.Timer(seconds, end)
     timer.daemon = True
     timer.start()
     try:

@@ -19,6 +19,8 @@ from vaultdb.logs import logger
 class Receiver(Protocol):
     name: str
     severity: Severity
+    needs_order: bool
+    """True if a message that has overtaken an older one has to be sent again after it."""
 
     def send(self, message: Message) -> None:
         """Takes a bounded time. Raises Undelivered."""
@@ -42,6 +44,8 @@ class Courier:
         self._sleep_ms = sleep_ms
         self._wall_ms = wall_ms
         self._waiting: queue.Queue[Message] = queue.Queue(limits.ALERTS_QUEUED_MAX)
+        self._not_before_ms = 0
+        """The time until which the receiver has asked for no requests."""
         self._current: Message | None = None
         self._next: Message | None = None
         """It went first, and must follow again in its place."""
@@ -70,12 +74,13 @@ class Courier:
         pause_ms = limits.ALERT_PAUSE_MS_MIN
         while True:
             try:
-                self.receiver.send(message)
+                self._send(message)
             except Undelivered as error:
                 if error.is_final or self._wall_ms() + pause_ms - message.at_ms > limits.ALERT_AGE_MS_MAX:
                     self._give_up(message, str(error))
                     break
-                if pause_ms == limits.ALERT_PAUSE_MS_MAX and self._newer_arrives():
+                # A receiver that limits the rate has nothing against this message in particular.
+                if pause_ms == limits.ALERT_PAUSE_MS_MAX and not error.retry_after_ms and self._newer_arrives():
                     self._send_or_give_up(message)
                     break
                 if pause_ms == limits.ALERT_PAUSE_MS_MIN:
@@ -87,11 +92,28 @@ class Courier:
             pause_ms = min(2 * pause_ms, limits.ALERT_PAUSE_MS_MAX)
         self._current = None
 
+    def _send(self, message: Message) -> None:
+        """Make one attempt, once the receiver's Retry-After has passed. Raises Undelivered."""
+        if self._not_before_ms and (wait_ms := self._not_before_ms - self._wall_ms()) > 0:
+            self._sleep_ms(min(wait_ms, limits.ALERT_RETRY_AFTER_MS_MAX))  # the clock may have been set back
+        self._not_before_ms = 0
+        try:
+            self.receiver.send(message)
+        except Undelivered as error:
+            if error.retry_after_ms:
+                self._not_before_ms = self._wall_ms() + error.retry_after_ms
+            raise
+
     def _newer_arrives(self) -> bool:
         try:
             self._next = self._next or self._waiting.get_nowait()
-            self.receiver.send(self._next)
-        except (queue.Empty, Undelivered):
+            self._send(self._next)
+        except queue.Empty:
+            return False
+        except Undelivered as error:
+            if error.is_final and self._next is not None:
+                self._give_up(self._next, str(error))
+                self._next = None
             return False
         return True
 
@@ -100,14 +122,16 @@ class Courier:
         a finding must not come before its beginning.
         """
         try:
-            self.receiver.send(message)
+            self._send(message)
         except Undelivered as error:
             self._give_up(message, f"newer ones arrive, and of this one the receiver says: {error}")
-            assert self._next is not None
-            self._has_arrived(self._next)
-            self._next = None
         else:
             self._has_arrived(message)
+            if self.receiver.needs_order:
+                return
+        assert self._next is not None
+        self._has_arrived(self._next)
+        self._next = None
 
     def close(self) -> None:
         """Log what does not arrive before the process ends. The next monitor goes on with it."""

@@ -5,7 +5,7 @@ closes what this one opened, and announces nothing twice.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from monitor.alerts.message import Event, Message
@@ -27,15 +27,24 @@ class Entry:
     ended: Ended | None = None
 
 
-def load(store: Store, lasting: Lasting) -> list[Entry]:
+def load(store: Store, lasting: Lasting, heirs: Mapping[str, Sequence[str]] | None = None) -> list[Entry]:
     """Those of all receivers, as an earlier monitor left them. What `lasting` does not remember has ended, perhaps
-    while the receiver was not in the configuration.
+    while the receiver was not in the configuration. `heirs` maps a former receiver to those that take over its entries.
     """
+    entries = []
+    for entry in store.load(KIND, Entry):
+        if heirs is None or entry.receiver not in heirs:
+            entries.append(entry)
+            continue
+        for heir in heirs[entry.receiver]:
+            entries.append(replace(entry, receiver=heir))
+            store.put(KIND, _key(heir, entry.finding), wall_ms(), entries[-1])
+        store.drop(KIND, _key(entry.receiver, entry.finding))
     return [
         entry
         if entry.ended is not None or lasting.knows(entry.finding)
         else replace(entry, ended=Ended(entry.finding, 0, is_least=True))
-        for entry in store.load(KIND, Entry)
+        for entry in entries
     ]
 
 
@@ -75,13 +84,14 @@ class Ledger:
                 self._note(replace(entry, has_arrived=entry.has_arrived or has_arrived))
             elif entry.ended is not None:
                 del self._entries[item.finding.subject]
-                self._store.drop(KIND, self._key(item.finding))
+                self._store.drop(KIND, _key(self._receiver, item.finding))
 
     def _note(self, entry: Entry) -> None:
         """On disk only if the receiver has heard of it."""
         self._entries[entry.finding.subject] = entry
         if entry.has_arrived:
-            self._store.put(KIND, self._key(entry.finding), wall_ms(), entry)
+            self._store.put(KIND, _key(self._receiver, entry.finding), wall_ms(), entry)
 
-    def _key(self, finding: Finding) -> str:
-        return json.dumps([self._receiver, *finding.subject])
+
+def _key(receiver: str, finding: Finding) -> str:
+    return json.dumps([receiver, *finding.subject])

@@ -1,88 +1,143 @@
-"""Mail as a receiver."""
+"""Mail as a receiver, by SMTP (RFC 5321)."""
 
 from __future__ import annotations
 
+import contextlib
+import email.policy
+import hashlib
+import re
 import smtplib
 from email.message import EmailMessage
-from email.utils import format_datetime, make_msgid
+from email.utils import format_datetime
 
 from monitor import limits
 from monitor.alerts.calling import Undelivered, deadline, secret_in
-from monitor.alerts.message import Message
+from monitor.alerts.message import Event, Message
 from vaultdb import tls
 from vaultdb.config import MailSettings
 from vaultdb.health.findings import Severity
 
-_REFUSED_FOR_GOOD = 500
-"""Replies of SMTP from this one on."""
+_POLICY = email.policy.SMTP.clone(cte_type="7bit")
+"""Not every server supports 8BITMIME."""
+_TOO_MANY_RECIPIENTS = 552
+"""As a reply to RCPT, this code is a temporary failure (RFC 5321, 4.5.3.1.10)."""
 
 
 class Mail:
-    def __init__(self, settings: MailSettings) -> None:
+    """One recipient. Each has its own transactions and retries, so a full mailbox does not affect the others."""
+
+    needs_order = False
+    """Mail programs sort by the Date header."""
+
+    def __init__(self, settings: MailSettings, recipient: str) -> None:
         self._settings = settings
-        self.name = f"mail to {', '.join(settings.to)}"
+        self._recipient = recipient
+        self.name = self.place = place_of(recipient)
         self.severity = Severity(settings.severity)
-        self.place = self.name
 
     def send(self, message: Message) -> None:
         """Raises Undelivered."""
+        is_test = message.event is Event.TEST
+        timeout_s = (limits.MAIL_TEST_TIMEOUT_MS if is_test else limits.MAIL_TIMEOUT_MS) / 1000
         try:
-            refused = self._hand_over(letter(message, self._settings))
-        except smtplib.SMTPRecipientsRefused as error:
-            refused = error.recipients
+            self._submit(letter(message, self._settings).as_bytes(), timeout_s)
         except smtplib.SMTPResponseException as error:
-            raise Undelivered(_words(error.smtp_code, error.smtp_error), is_final=_is_final(error.smtp_code)) from error
-        except smtplib.SMTPException as error:
-            raise Undelivered(str(error)) from error
+            raise _refusal(error.smtp_code, error.smtp_error) from error
         except UnicodeError as error:
             raise Undelivered("the host of the mail server is not a name") from error
-        except TimeoutError as error:
-            raise Undelivered("no answer from the mail server in time") from error
         except OSError as error:
+            if _is_timeout(error):
+                raise Undelivered("no answer from the mail server in time") from error
+            if isinstance(error, smtplib.SMTPException):
+                raise Undelivered(str(error)) from error
             raise Undelivered(f"the mail server cannot be reached: {tls.reason(error)}") from error
-        if refused:
-            reasons = "; ".join(f"{address}: {_words(*reply)}" for address, reply in refused.items())
-            # Another attempt would bring a second copy to those who have it.
-            is_final = len(refused) < len(self._settings.to) or all(_is_final(code) for code, _ in refused.values())
-            raise Undelivered(reasons, is_final=is_final)
 
-    def _hand_over(self, mail: EmailMessage) -> dict[str, tuple[int, bytes]]:
-        """The recipients that the server refused, if it took others."""
+    def _submit(self, content: bytes, timeout_s: float) -> None:
         settings = self._settings
         password = secret_in(settings.password_file, "password") if settings.user else ""
         if not (settings.user + password).isascii():
             raise Undelivered("the user and the password for the mail server must be ASCII")
-        timeout_s = limits.ALERT_TIMEOUT_MS / 1000
         server: smtplib.SMTP
         if settings.encryption == "tls":
             server = smtplib.SMTP_SSL(settings.host, settings.port, timeout=timeout_s, context=tls.Trust().context())
         else:
             server = smtplib.SMTP(settings.host, settings.port, timeout=timeout_s)
-        with deadline(lambda: server.sock), server:
-            if settings.encryption == "starttls":
-                server.starttls(context=tls.Trust().context())
-            if settings.user:
-                server.login(settings.user, password)
-            return server.send_message(mail)
+        try:
+            with deadline(lambda: server.sock, 4 * timeout_s):
+                if settings.encryption == "starttls":
+                    server.starttls(context=tls.Trust().context())
+                if settings.user:
+                    server.login(settings.user, password)
+                self._begin(server)
+                server.send(re.sub(rb"(?m)^\.", b"..", content) + b".\r\n")
+            _confirm(server, 2 * timeout_s)
+        finally:
+            _quit(server)
+
+    def _begin(self, server: smtplib.SMTP) -> None:
+        """Send the commands that precede the content."""
+        server.ehlo_or_helo_if_needed()
+        _expect(2, *server.mail(self._settings.sender or ""))
+        code, reply = server.rcpt(self._recipient)
+        if code == _TOO_MANY_RECIPIENTS:
+            raise Undelivered(str(_refusal(code, reply)))
+        _expect(2, code, reply)
+        _expect(3, *server.docmd("DATA"))
+
+
+def place_of(*recipients: str) -> str:
+    return f"mail to {', '.join(recipients)}"
 
 
 def letter(message: Message, settings: MailSettings) -> EmailMessage:
-    mail = EmailMessage()
+    """Return the mail. Its Message-ID is the same in every attempt, so that a mailbox can discard a duplicate."""
+    digest = hashlib.blake2b(repr((message.cluster, message.lines)).encode(), digest_size=12).hexdigest()
+    mail = EmailMessage(_POLICY)
     mail["Subject"] = message.headline
     mail["From"] = settings.sender
     mail["To"] = ", ".join(settings.to)
     mail["Date"] = format_datetime(message.time)
-    mail["Message-ID"] = make_msgid(domain=(settings.sender or "").rpartition("@")[2])
+    mail["Message-ID"] = f"<{message.at_ms}.{digest}@{(settings.sender or '').rpartition('@')[2]}>"
     mail["Auto-Submitted"] = "auto-generated"
     source = f"Sent by the monitor of the VaultDB cluster {message.cluster}."
     mail.set_content("\n\n".join([*message.lines, source]) + "\n")
     return mail
 
 
-def _is_final(code: int) -> bool:
-    return code >= _REFUSED_FOR_GOOD
+def _confirm(server: smtplib.SMTP, timeout_s: float) -> None:
+    """Wait for the reply to the content. A server that is merely slow has the mail, so it is not sent again then."""
+    assert server.sock is not None
+    server.sock.settimeout(timeout_s)
+    try:
+        with deadline(lambda: server.sock, 2 * timeout_s):
+            _expect(2, *server.getreply())
+    except smtplib.SMTPServerDisconnected as error:
+        if not _is_timeout(error):
+            raise  # a lost connection counts as 451 (RFC 5321, 3.8)
+        reason = f"the mail server received the mail, but did not confirm it within {timeout_s:.0f} s"
+        raise Undelivered(reason, is_final=True) from error
 
 
-def _words(code: int, reply: bytes | str) -> str:
+def _quit(server: smtplib.SMTP) -> None:
+    """End the session. The outcome of the mail does not depend on the reply."""
+    timeout_s = limits.ALERT_TIMEOUT_MS / 1000
+    with contextlib.suppress(OSError), deadline(lambda: server.sock, timeout_s):
+        if server.sock is not None:
+            server.sock.settimeout(timeout_s)
+            server.quit()
+    server.close()
+
+
+def _is_timeout(error: OSError) -> bool:
+    """smtplib reports a timeout as a closed connection."""
+    return isinstance(error, TimeoutError) or isinstance(error.__context__, TimeoutError)
+
+
+def _expect(first_digit: int, code: int, reply: bytes) -> None:
+    if code // 100 != first_digit:
+        raise _refusal(code, reply)
+
+
+def _refusal(code: int, reply: bytes | str) -> Undelivered:
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
-    return f"the mail server answers {code} {' '.join(text.split())}"
+    return Undelivered(f"the mail server answers {code} {' '.join(text.split())}", is_final=code >= 500)

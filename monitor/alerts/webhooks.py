@@ -16,6 +16,8 @@ _SUMMARY_CHARACTERS_MAX = 1024
 
 
 class Webhook:
+    needs_order = True
+
     def __init__(self, number: int, settings: WebhookSettings) -> None:
         """`number`: its place among the webhooks of the configuration, from 1."""
         self._settings = settings

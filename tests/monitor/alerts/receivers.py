@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import select
+import socket
 import socketserver
 import ssl
 import threading
@@ -13,7 +16,13 @@ from typing import Any
 class WebReceiver:
     """Answers with `answers` in turn, and then with 200."""
 
-    def __init__(self, *answers: int) -> None:
+    def __init__(self, *answers: int, certificate: tuple[str, str] | None = None) -> None:
+        self.headers: dict[str, str] = {}
+        """Extra headers of the responses."""
+        self.logins: list[str | None] = []
+        """The header Proxy-Authorization of each request."""
+        self.tunnel_port = 0
+        """The port on loopback to which CONNECT leads, whichever host the request names."""
         self.answers = list(answers)
         self.requests: list[tuple[str, str, Any]] = []
         """Method, path and JSON of each."""
@@ -23,7 +32,10 @@ class WebReceiver:
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["Content-Length"] or 0))
                 receiver.requests.append((self.command, self.path, json.loads(body) if body else None))
-                self.send_response(receiver.answers.pop(0) if receiver.answers else 200)
+                receiver.logins.append(self.headers["Proxy-Authorization"])
+                self.send_response_only(receiver.answers.pop(0) if receiver.answers else 200)
+                for name, value in receiver.headers.items():
+                    self.send_header(name, value)
                 self.send_header("Location", "/elsewhere")
                 self.send_header("Content-Length", "0")
                 self.end_headers()
@@ -32,11 +44,22 @@ class WebReceiver:
                 self.headers["Content-Length"] = "0"
                 self.do_POST()
 
+            def do_CONNECT(self) -> None:
+                self.do_GET()
+                if receiver.tunnel_port:
+                    with socket.create_connection(("127.0.0.1", receiver.tunnel_port)) as target:
+                        _relay(self.connection, target)
+
             def log_message(self, *_: Any) -> None:
                 pass
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self._server.server_port}"
+        self.port = self._server.server_port
+        self.url = f"http://127.0.0.1:{self.port}"
+        if certificate is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(*certificate)
+            self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
         threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
 
     @property
@@ -48,13 +71,29 @@ class WebReceiver:
         self._server.server_close()
 
 
+def _relay(one: socket.socket, other: socket.socket) -> None:
+    with contextlib.suppress(OSError):
+        while data := (source := select.select([one, other], [], [])[0][0]).recv(65_536):
+            (other if source is one else one).sendall(data)
+
+
+SILENCE, HANG_UP = "silence", "hang up"
+"""Replies of a MailServer that are none."""
+
+
 class MailServer:
-    """Speaks as much SMTP as a client of the standard library needs. `replies` replace those to the named commands."""
+    """Speaks as much SMTP as a client of the standard library needs.
+
+    `replies` replace those to the named commands. END names the end of the content, and an address its RCPT.
+    """
 
     def __init__(self, certificate: tuple[str, str] | None = None, **replies: str) -> None:
         """With a certificate and its key it offers STARTTLS, and a login after that."""
         self.commands: list[str] = []
         self.letters: list[str] = []
+        self.recipients: list[str] = []
+        """The recipient of each letter."""
+        self.replies = replies
         server = self
 
         class Handler(socketserver.StreamRequestHandler):
@@ -63,10 +102,13 @@ class MailServer:
                 while line := self.rfile.readline().decode().strip():
                     server.commands.append(line)
                     verb = line.split(maxsplit=1)[0].upper()
+                    if verb == "RCPT":
+                        self._recipient = line.partition("<")[2].rstrip(">")
+                        verb = self._recipient if self._recipient in replies else verb
                     self._say(replies.get(verb) or self._reply(verb))
                     if verb == "STARTTLS":
                         self._encrypt()
-                    elif verb == "DATA":
+                    elif verb == "DATA" and verb not in replies:
                         self._read_letter()
                     elif verb == "QUIT":
                         return
@@ -90,10 +132,16 @@ class MailServer:
                 while (line := self.rfile.readline().decode().rstrip("\r\n")) != ".":
                     lines.append(line)
                 server.letters.append("\n".join(lines))
-                self._say("250 taken")
+                server.recipients.append(self._recipient)
+                self._say(replies.get("END", "250 taken"))
 
             def _say(self, text: str) -> None:
-                self.connection.sendall(f"{text}\r\n".encode())
+                if text == SILENCE:
+                    self.rfile.read()
+                elif text == HANG_UP:
+                    self.connection.shutdown(socket.SHUT_RDWR)
+                else:
+                    self.connection.sendall(f"{text}\r\n".encode())
 
         self._server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True

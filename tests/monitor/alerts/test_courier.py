@@ -20,6 +20,7 @@ class Receiver:
 
     name = "test"
     severity = Severity.INFO
+    needs_order = True
 
     def __init__(self, *faults: Undelivered) -> None:
         self.faults = list(faults)
@@ -138,6 +139,40 @@ def test_the_order_is_kept_when_the_receiver_was_away(clock: Clock, tries: int) 
     courier.deliver()
     assert receiver.taken[-2:] == [first, second]
     assert [courier.outcomes.get_nowait() for _ in range(2)] == [(first, True), (second, True)]
+
+
+@pytest.mark.parametrize("tries", [20, 21])
+def test_an_accepted_mail_is_not_repeated_to_restore_the_order(clock: Clock, tries: int) -> None:
+    receiver = Receiver(*[Undelivered("away")] * tries)
+    receiver.needs_order = False
+    courier = courier_to(receiver, clock)
+    for message in (begun(), ended(), begun(finding(node="node1"))):
+        courier.take(message)
+    while courier.outcomes.qsize() < 3:
+        courier.deliver()
+    assert len(receiver.taken) == len(set(receiver.taken)) == 3
+
+
+def test_a_newer_message_that_fails_for_good_is_tried_once(clock: Clock) -> None:
+    away = [Undelivered("away")] * 7
+    receiver = Receiver(*away, Undelivered("not confirmed", is_final=True), *away)
+    courier = courier_to(receiver, clock)
+    courier.take(begun())
+    courier.take(ended())
+    courier.deliver()
+    assert receiver.taken == [begun()]
+    assert [courier.outcomes.get_nowait() for _ in range(2)] == [(ended(), False), (begun(), True)]
+
+
+def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
+    receiver = Receiver(*[Undelivered("busy", retry_after_ms=90_000)] * 9)
+    courier = courier_to(receiver, clock)
+    courier.take(begun())
+    courier.take(ended())
+    courier.deliver()
+    courier.deliver()
+    assert clock.now_ms - NOW_MS == 9 * 90_000
+    assert receiver.taken == [begun(), ended()]
 
 
 def test_the_oldest_go_when_too_many_wait(clock: Clock) -> None:

@@ -2,32 +2,48 @@
 
 from __future__ import annotations
 
+import contextlib
 import email
 import email.policy
+import hashlib
+import smtplib
 from collections.abc import Callable
+from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from monitor import limits
+from monitor.alerts import ledger, mail
+from monitor.alerts.alerts import Alerts
 from monitor.alerts.calling import Undelivered
 from monitor.alerts.mail import Mail
+from monitor.store import Store
 from tests.certificates import made_certificates
-from tests.monitor.alerts.messages import begun, finding
-from tests.monitor.alerts.receivers import MailServer
+from tests.monitor.alerts.messages import NOW_MS, begun, finding
+from tests.monitor.alerts.receivers import HANG_UP, SILENCE, MailServer
+from tests.processes import wait_until
+from vaultdb.cluster import defaults
 from vaultdb.config import MailSettings
+from vaultdb.health.lasting import Lasting
 
 Start = Callable[..., MailServer]
 
 
-def mail_over(server: MailServer, **settings: Any) -> Mail:
+def settings_for(server: MailServer, **settings: Any) -> MailSettings:
     """Two people get it."""
     plain: dict[str, Any] = {
         "to": ("a@example.com", "b@example.com"),
         "sender": "vaultdb@example.com",
         "encryption": "none",
     }
-    return Mail(MailSettings(port=server.port, **(plain | settings)))
+    return MailSettings(port=server.port, **(plain | settings))
+
+
+def mail_over(server: MailServer, **settings: Any) -> Mail:
+    return Mail(settings_for(server, **settings), "a@example.com")
 
 
 def test_a_letter_has_what_is_wrong(mail_server: Start) -> None:
@@ -61,8 +77,12 @@ def test_the_login_is_encrypted(mail_server: Start, tmp_path: Path, monkeypatch:
     [
         ({"MAIL": "451 later"}, False, "the mail server answers 451 later"),
         ({"DATA": "554 no"}, True, "the mail server answers 554 no"),
-        ({"RCPT": "450 busy"}, False, "a@example.com: the mail server answers 450 busy; b@"),
-        ({"RCPT": "550 unknown"}, True, "a@example.com: the mail server answers 550 unknown; b@"),
+        ({"RCPT": "450 busy"}, False, "the mail server answers 450 busy"),
+        ({"RCPT": "550 unknown"}, True, "the mail server answers 550 unknown"),
+        ({"RCPT": "552 too many recipients"}, False, "the mail server answers 552"),
+        ({"END": "451 later"}, False, "the mail server answers 451 later"),
+        ({"END": "554 spam", "QUIT": HANG_UP}, True, "the mail server answers 554 spam"),
+        ({"END": HANG_UP}, False, "Connection unexpectedly closed"),
     ],
 )
 def test_a_refusal_is_an_error(mail_server: Start, replies: dict[str, str], is_final: bool, reason: str) -> None:
@@ -70,6 +90,90 @@ def test_a_refusal_is_an_error(mail_server: Start, replies: dict[str, str], is_f
         mail_over(mail_server(**replies)).send(begun())
     assert caught.value.is_final == is_final
     assert str(caught.value).startswith(reason)
+
+
+@pytest.mark.parametrize("reply", ["250 ok", "421 closing", "what?", HANG_UP, SILENCE])
+def test_the_reply_to_quit_does_not_matter(mail_server: Start, reply: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ALERT_TIMEOUT_MS", 50)
+    server = mail_server(QUIT=reply)
+    mail_over(server).send(begun())
+    assert len(server.letters) == 1
+
+
+def test_a_mail_that_is_not_confirmed_in_time_is_not_sent_again(
+    mail_server: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    confirm, timeouts_s = mail._confirm, []
+
+    def impatiently(server: smtplib.SMTP, timeout_s: float) -> None:
+        timeouts_s.append(timeout_s)
+        confirm(server, 0.05)
+
+    monkeypatch.setattr(mail, "_confirm", impatiently)
+    monkeypatch.setattr(mail, "deadline", lambda *_: contextlib.nullcontext())
+    with pytest.raises(Undelivered, match="did not confirm") as caught:
+        mail_over(mail_server(END=SILENCE)).send(begun())
+    assert caught.value.is_final
+    assert timeouts_s == [600], "RFC 5321, 4.5.3.2.6"
+
+
+def test_the_content_is_ascii_with_doubled_dots_and_a_stable_id(mail_server: Start) -> None:
+    server = mail_server()
+    message = replace(begun(replace(finding(), why="größer")), cluster="a\n.b")
+    mail_over(server).send(message)
+    mail_over(server).send(message)
+    assert server.letters[0] == server.letters[1]
+    assert server.letters[0].isascii()
+    assert "\n..b" in server.letters[0]
+
+
+class Monitor:
+    """Runs the alerts of a monitor, whose only receivers are those of `settings_for`."""
+
+    def __init__(self, server: MailServer, directory: Path, lasting: Lasting) -> None:
+        config = defaults.load(data_dir=str(directory))
+        config = replace(config, monitor=replace(config.monitor, mail=settings_for(server)))
+        self.store, self._lasting = Store(directory, {ledger.KIND: limits.WEEK_MS}), lasting
+        self.alerts = Alerts(config, self.store, lasting)
+        self._minutes = count(1)
+
+    def see(self, *nodes: str) -> None:
+        """Let two minutes pass in which these nodes are down."""
+        for _ in range(2):
+            now_ms = 60_000 * next(self._minutes)
+            self._lasting.follow([finding(node=node) for node in nodes], NOW_MS + now_ms)
+            self.alerts.follow(self._lasting, now_ms * 10**6, NOW_MS + now_ms, lambda _: False)
+            self.alerts.turn(now_ms * 10**6)
+
+
+def test_a_deferred_recipient_is_retried_alone(mail_server: Start, tmp_path: Path) -> None:
+    """The other recipient gets no second copy, and does not wait for later alerts."""
+    server = mail_server(**{"b@example.com": "451 greylisted"})
+    monitor = Monitor(server, tmp_path, Lasting())
+    monitor.see("node1")
+    monitor.see("node1", "node2")
+    wait_until(lambda: len(server.recipients) == 2 and "rcpt TO:<b@example.com>" in server.commands, "b is deferred")
+    server.replies.clear()
+    wait_until(lambda: len(server.recipients) >= 4, "b has both mails")
+    assert server.recipients == ["a@example.com"] * 2 + ["b@example.com"] * 2
+    assert server.letters[:2] == server.letters[2:]
+    monitor.store.close()
+
+
+def test_what_the_last_release_announced_to_all_recipients_stays_open(mail_server: Start, tmp_path: Path) -> None:
+    store, lasting = Store(tmp_path, {ledger.KIND: limits.WEEK_MS}), Lasting()
+    old = ledger.Ledger(hashlib.blake2b(b"mail to a@example.com, b@example.com", digest_size=8).hexdigest(), store)
+    old.tell(finding())
+    old.sent(begun(), has_arrived=True)
+    store.close()
+    lasting.remember([finding()], NOW_MS)
+    server = mail_server()
+    monitor = Monitor(server, tmp_path, lasting)
+    monitor.see("node3")
+    monitor.see()
+    wait_until(lambda: len(server.letters) >= 2, "both have a mail")
+    assert ["resolved: node3" in letter for letter in server.letters] == [True, True]
+    monitor.store.close()
 
 
 def test_a_server_without_encryption_gets_nothing(mail_server: Start) -> None:

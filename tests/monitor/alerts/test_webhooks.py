@@ -83,6 +83,26 @@ def test_a_refusal_is_an_error(receiver: WebReceiver, status: int, is_final: boo
     assert len(receiver.requests) == 1
 
 
+@pytest.mark.parametrize(
+    ("value", "wait_s"),
+    [
+        ("120", 120),
+        ("Wed, 21 Oct 2015 07:29:30 GMT", 90),
+        ("Wed Oct 21 07:29:30 2015", 90),
+        ("Wed, 21 Oct 2015 07:00:00 GMT", 0),
+        ("9" * 400, 3_600),
+        ("-5", 0),
+        ("soon", 0),
+    ],
+)
+def test_retry_after_is_read(receiver: WebReceiver, value: str, wait_s: int) -> None:
+    receiver.answers.append(429)
+    receiver.headers = {"Retry-After": value, "Date": "Wed, 21 Oct 2015 07:28:00 GMT"}
+    with pytest.raises(Undelivered) as caught:
+        Webhook(1, WebhookSettings(url=receiver.url)).send(begun())
+    assert caught.value.retry_after_ms == 1000 * wait_s
+
+
 def test_a_url_may_come_from_a_file(receiver: WebReceiver, tmp_path: Path) -> None:
     """It is a secret: others may not read the file, and no message shows it. Once the file is right, it is used."""
     file = tmp_path / "hook"
