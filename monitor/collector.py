@@ -99,7 +99,7 @@ class NodeView:
     def judged(self) -> Seen:
         """For the judge: one late answer changes nothing."""
         if self.contact is Contact.DOWN and self.seen is not None:
-            return self.seen
+            return replace(self.seen, service=None if self.status is None else self.status.service)
         if self.contact is Contact.UNKNOWN:
             return Seen(address=self.address, is_awaited=True)
         ahead_ms = 0 if self.seen is None else self.seen.clock_ahead_ms
@@ -199,9 +199,8 @@ class Collector:
         self.version += 1
         self._follow_membership()
         self.cluster = Cluster(tuple(view.judged for view in self.nodes), wall_ms, self._observer)
-        silent = {seen.name for seen in self.cluster.nodes if seen.status is None}
         is_complete = bool(self.cluster.answers) and not any(seen.is_awaited for seen in self.cluster.nodes)
-        self.lasting.follow(judge(self.cluster), wall_ms, silent, is_complete=is_complete)
+        self.lasting.follow(judge(self.cluster), wall_ms, self.cluster.silent, is_complete=is_complete)
         self.history.look(wall_ms, accepts=self.cluster.accepts_writes)
         self._follow_leader(now_ns)
         for finding in self.lasting.begun:

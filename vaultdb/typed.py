@@ -7,7 +7,10 @@ import shlex
 import sys
 from pathlib import Path
 
-_OPTIONS = ("--config", "--data")
+LOCAL_CONFIG = Path("config/local.toml")
+"""The configuration that commands look for in the working directory. launcher.py looks next to itself instead."""
+_OPTIONS = ("--config", "--data", "--set")
+_SYSTEM_PATH = ("/usr/local/bin", "/usr/bin", "/bin")
 
 
 def program() -> str:
@@ -21,15 +24,32 @@ def program() -> str:
     return name if os.path.dirname(given) in os.get_exec_path() else shlex.quote(given)
 
 
+def absolute_program() -> tuple[str, ...]:
+    """Return the words that start this program from any directory, and also under sudo, which has its own PATH."""
+    path = Path(os.path.abspath(sys.argv[0]))
+    if not sys.argv[0] or path.name in ("__main__.py", "-c"):
+        return _printable(sys.executable), "-m", "vaultdb.cli"
+    if path.suffix == ".py":
+        return "python3", _printable(str(path))
+    return (path.name if str(path.parent) in _SYSTEM_PATH else _printable(str(path)),)
+
+
 def options() -> tuple[str, ...]:
-    """Those with which other commands find the same cluster, valid in any directory. Bytes that are not UTF-8 become
-    question marks, because a sentence cannot hold them.
-    """
+    """Return the options with which other commands find the same cluster, from any directory and any shell."""
     found: list[str] = []
     words = iter(sys.argv[1:])
     for word in words:
         name, equals, value = word.partition("=")
         if name in _OPTIONS:
-            path = os.path.abspath(value if equals else next(words, ""))
-            found += [name, path.encode(errors="replace").decode()]
-    return tuple(found)
+            value = value if equals else next(words, "")
+            found += [name, value if name == "--set" else os.path.abspath(value)]
+    if "--config" not in found and not sys.argv[0].endswith("launcher.py") and os.path.lexists(LOCAL_CONFIG):
+        found += ["--config", os.path.abspath(LOCAL_CONFIG)]
+    if "--data" not in found and os.path.isabs(data_dir := os.environ.get("VAULTDB_DATA_DIR", "")):
+        found += ["--data", data_dir]
+    return tuple(map(_printable, found))
+
+
+def _printable(word: str) -> str:
+    """Replace bytes that are not UTF-8 with question marks, because a message cannot hold them."""
+    return word.encode(errors="replace").decode()

@@ -41,7 +41,7 @@ class Digest:
                 continue
             if self._takes_back_end(finding):
                 self._ledger.tell(_for_others(finding))
-            elif not is_silenced(finding):
+            elif lasting.is_announced(finding) and not is_silenced(finding):
                 told = _for_others(finding)
                 self._ledger.tell(told)
                 self._items[Event.BEGUN].append(Item(told))

@@ -158,7 +158,7 @@ def test_where_a_majority_was_wiped_nobody_is_told_to_change_members(tmp_path: P
             member.start()
         cluster.run(5_000)
         for notice in (lives(member)["notice"] for member in wiped):
-            assert "add it again" not in notice
+            assert "`rebuild`" not in notice
             assert "`vaultdb restore`" in notice
         leader.propose(7)
         cluster.until(lambda: bool(leader.answers_to(7)))

@@ -360,7 +360,9 @@ def test_a_wiped_node_neither_votes_nor_stands_until_it_is_admitted_anew(cluster
     wiped.wipe()
     wiped.start()
     cluster.until(lambda: not lives(wiped)["admitted"])
-    assert "add it again" in lives(wiped)["notice"]
+    assert "`rebuild`" in lives(wiped)["notice"]
+    assert lives(wiped)["lost_data"]
+    assert not lives(leader)["lost_data"]
     leader.kill()
     lagging.start()
     cluster.run(5_000)

@@ -95,13 +95,15 @@ def test_one_loss_from_no_quorum() -> None:
 def test_without_a_token_nothing_is_claimed_of_the_cluster() -> None:
     """Planted: "no quorum" on the page of a monitor whose token was revoked."""
     why = "the token has expired"
-    observer = Observer("the monitor", token_file="/etc/vaultdb/keys/token")
+    observer = Observer("the monitor", token_file="/etc/vaultdb/keys/token", is_command=False)
     findings = found(*(seen(i, why, wants_token=True) for i in range(5)), observer=observer)
     assert [*findings] == ["no_token"]
     assert findings["no_token"].text(NOW_MS) == (
         "The monitor has no valid token: the token has expired; it cannot tell how the cluster is until you put one"
-        " with the right `metrics` into /etc/vaultdb/keys/token. Run: vaultdb token create monitor --may metrics"
+        " with the right `metrics` into /etc/vaultdb/keys/token."
+        " Run: vaultdb token create monitor-2027-01-15-0800 --may metrics"
     )
+    assert found(*(seen(i, why, wants_token=True) for i in range(5)))["no_token"].cure == "", "it needs a token too"
 
 
 def test_nothing_is_claimed_before_the_first_answer() -> None:

@@ -66,7 +66,8 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
     assert [*findings] == ["rebuild"]
     assert findings["rebuild"].text(NOW_MS) == (
         "node2 has lost data and is not rebuilt by itself: node3 must be up and caught up first;"
-        " its clients have to use another node. On vault2, run: vaultdb rebuild node2"
+        " its clients have to use another node. On vault2, run: sudo vaultdb rebuild node2"
+        " --config /etc/vaultdb/production.toml"
     )
 
 

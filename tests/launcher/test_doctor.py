@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import pwd
 import socket
+import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -36,6 +38,7 @@ def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
     monkeypatch.setenv("XDG_CACHE_HOME", str(cluster.directory / "cache"))
     monkeypatch.setattr(view, "PATIENCE_S", 30.0)
     monkeypatch.setattr(doctor, "sync_ms", lambda _: 1.0)
+    monkeypatch.setattr(platform, "machine", lambda: "x86_64")
     return configuration.load(cluster.directory / "config.toml", environment={})
 
 
@@ -107,6 +110,7 @@ def test_what_is_wrong_is_named_with_its_cure(
     assert warnings.keys() == {"disk speed", "memory", "open files"}
     assert warnings["disk speed"].startswith("The disk of node")
     assert "takes 250 ms a sync" in warnings["disk speed"]
+    assert checks["open files"]["command"] is None, "no unit runs the node"
     assert "dmesg" in checks["disk speed"]["command"]
     with socket.create_server(("127.0.0.1", config.nodes[1].http_port)):
         status, checks = examine()
@@ -135,7 +139,7 @@ def test_clocks_and_releases_are_compared_with_the_other_nodes(config: Config, e
     with closing(FakeNode(config.nodes[1], membership(config.nodes))) as other:
         other.status["version"] = "0.0.1"
         _, checks = examine("node0")
-        assert checks["clocks"] | {"text": ""} == {"name": "clocks", "verdict": "ok", "text": "", "command": None}
+        assert [checks["clocks"][field] for field in ("verdict", "command", "host")] == ["ok", None, None]
         assert checks["release"]["text"].startswith("node1 runs 0.0.1, and ")
         other.status["api"] = {"time_ms": 1_000}
         _, checks = examine("node0")
@@ -171,6 +175,24 @@ def test_a_closed_data_directory_is_one_of_the_checks(
     assert checks["data"]["text"].startswith(f"{config.data_path} cannot be read: Permission denied; check as ")
     assert checks["data"]["command"].startswith("sudo -u ")
     assert {"configuration", "memory", "release"} < checks.keys()
+
+
+def test_arm_is_mentioned(examine: Examine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(platform, "machine", lambda: "aarch64")
+    status, checks = examine()
+    assert (status, checks["processor"]["verdict"]) == (0, "warning")
+    assert checks["processor"]["text"].startswith("aarch64 is not x86-64, so the api's cache and its use of the leader")
+
+
+def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, examine: Examine) -> None:
+    setting = ("--set", f"backup.target_dir={cluster.directory}/my backups/daily")
+    check = examine(*setting)[1]["backups"]
+    assert (check["verdict"], "does not exist" in check["text"]) == ("warning", True)
+    subprocess.run(["sh", "-c", check["command"]], check=True)
+    assert examine(*setting)[1]["backups"]["verdict"] == "ok"
+    check = examine("--set", f"backup.target_dir={cluster.directory}/config.toml")[1]["backups"]
+    assert (check["verdict"], "Not a directory" in check["text"]) == ("warning", True)
+    subprocess.run(["sh", "-c", check["command"]], check=True, capture_output=True)
 
 
 def test_a_closed_directory_of_backups_is_reported(cluster: LaunchedCluster, config: Config, examine: Examine) -> None:

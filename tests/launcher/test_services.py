@@ -14,7 +14,7 @@ import pytest
 
 from tests.launcher.conftest import LaunchedCluster
 from tests.processes import wait_until
-from vaultdb.cluster.units import Unit, unit_of
+from vaultdb.service import Unit, unit_of
 
 
 @pytest.fixture

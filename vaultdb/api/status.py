@@ -48,6 +48,7 @@ def compose(
         "api": api,
         "processes": supervisor.get("processes", []),
         "starts": supervisor.get("starts"),
+        "service": supervisor.get("service"),
         "exposure": node.config.exposure,
         "degraded": [
             *(silent or ([] if unready is None else ["reads"])),

@@ -26,14 +26,12 @@ def examine(options: ClusterOptions, name: str | None, as_json: bool) -> None:
     """
     checks = _checks(options, name)
     if as_json:
-        click.echo(
-            json.dumps(
-                {"checks": [{**check._asdict(), "command": check.command or None} for check in checks]}, indent=2
-            )
-        )
+        rows = [check._asdict() | {"command": check.command or None, "host": check.host or None} for check in checks]
+        click.echo(json.dumps({"checks": rows}, indent=2))
     else:
         for check in checks:
-            cure = f". Run: {check.command}" if check.command and check.verdict is not Verdict.OK else ""
+            place = f"On {check.host}, run" if check.host else "Run"
+            cure = f". {place}: {check.command}" if check.command and check.verdict is not Verdict.OK else ""
             click.echo(values.text_of(f"{check.verdict:<8} {check.name:<14} {check.text}{cure}".encode()))
     sys.exit(1 if any(check.verdict is Verdict.ERROR for check in checks) else 0)
 
@@ -45,8 +43,8 @@ def _checks(options: ClusterOptions, name: str | None) -> list[Check]:
         return [Check("configuration", Verdict.ERROR, str(error))]
     chosen = doctor.nodes_here(config) if name is None else [find_node(config, name)]
     if not chosen:
-        sentence = "no node of the configuration has an address of this machine; name the one that is to run here"
-        return [Check("configuration", Verdict.ERROR, sentence, f"{options.command_line('doctor')} NODE")]
+        sentence = "no node of the configuration has an address of this machine; pass the name of the one for it"
+        return [Check("configuration", Verdict.ERROR, sentence)]
     return list(doctor.examine(config, options.observer(config), chosen))
 
 

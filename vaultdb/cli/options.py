@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from vaultdb import typed
 from vaultdb.cli.console import interrupts_as, leave_at_once
 from vaultdb.errors import Unavailable
 from vaultdb.typed import program
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from vaultdb.config import Config, NodeConfig
     from vaultdb.health.cluster import Observer
 
-LOCAL_CONFIG = Path("config/local.toml")
+LOCAL_CONFIG = typed.LOCAL_CONFIG
 """Looked for in the working directory. Where it is missing, defaults.LOCAL is used."""
 ADMIN_SPARE_MS = 2_000
 """Beyond the time in which a node answers by itself."""
@@ -110,7 +111,7 @@ class ClusterOptions:
 
     @property
     def _words(self) -> tuple[str, ...]:
-        given = (("--config", self.config_path), ("--data", self.data_dir))
+        given = (("--config", self.config_path), ("--data", self.data_dir), *(("--set", one) for one in self.overrides))
         return tuple(word for name, value in given if value for word in (name, value))
 
     def command_line(self, command: str) -> str:
@@ -119,11 +120,13 @@ class ClusterOptions:
 
     def observer(self, config: Config) -> Observer:
         """This program, as the judge of health speaks of it."""
-        from vaultdb import tokens
+        from vaultdb import service, tokens
         from vaultdb.health.cluster import Observer
 
         token_file = tokens.place(config.security.token_file)
-        return Observer(program=program(), options=self._words, token_file=token_file)
+        return Observer(
+            program=program(), options=self._words, token_file=token_file, is_packaged=service.is_packaged()
+        )
 
 
 def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import platform
 import pwd
 import resource
 import shlex
@@ -20,7 +21,7 @@ from typing import NamedTuple
 
 import psutil
 
-from vaultdb import __version__, disks, hosts, limits
+from vaultdb import __version__, disks, hosts, limits, typed
 from vaultdb.certificates import certificates_of
 from vaultdb.clock import NS_PER_MS, monotonic_ns, wall_ms
 from vaultdb.cluster import discovery, preflight, processes
@@ -33,8 +34,10 @@ from vaultdb.health.cluster import Cluster, Observer, Seen
 from vaultdb.health.findings import Severity
 from vaultdb.health.judge import judge
 from vaultdb.health.reading import Sync, read_status
+from vaultdb.service import unit_of
 from vaultdb.supervisor import memory, open_files
 from vaultdb.supervisor.ownership import check_restored, check_space, lock_holder, nearest_existing
+from vaultdb.wire import applied
 
 SYNCS = 9
 """The number of syncs that are measured."""
@@ -54,6 +57,8 @@ class Check(NamedTuple):
     """The result and, if something is wrong, the cure."""
     command: str = ""
     """Empty: there is nothing to type."""
+    host: str = ""
+    """The machine on which to run the command, or empty for this one."""
 
 
 def nodes_here(config: Config) -> list[NodeConfig]:
@@ -71,6 +76,7 @@ def examine(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) ->
     yield from _start(config, observer, chosen)
     yield _open_files(config, chosen)
     yield _memory(config, len(chosen))
+    yield from _processor()
     yield from _compared(config, observer, chosen)
 
 
@@ -117,8 +123,10 @@ def _owner(path: Path) -> str:
         return f"#{uid}"
 
 
-def _as_owner(path: Path, observer: Observer) -> str:
-    return f"sudo -u {shlex.quote(_owner(path))} {observer.command('doctor')}"
+def _as_owner(path: Path, config: Config, observer: Observer) -> str:
+    """Return this command for the owner of `path`, who has another PATH and another default data directory."""
+    data = () if "--data" in observer.options else ("--data", str(config.data_path))
+    return shlex.join(["sudo", "-u", _owner(path), *typed.absolute_program(), "doctor", *observer.options, *data])
 
 
 def _is_here(host: str) -> bool:
@@ -146,17 +154,17 @@ def _start(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) -> 
 
     path = config.data_path
     try:
-        yield _tried("data", check_data, str(path), f"df -h {nearest_existing(path)}")
+        yield _tried("data", check_data, str(path), shlex.join(["df", "-h", str(nearest_existing(path))]))
     except OSError as error:
         sentence = f"{path} cannot be read: {error.strerror}; check as the user {_owner(path)}"
-        yield Check("data", Verdict.ERROR, sentence, _as_owner(path, observer))
+        yield Check("data", Verdict.ERROR, sentence, _as_owner(path, config, observer))
     used = f"{_names(running)} running" if running else ""
     free = f"free for {_names(stopped)}" if stopped else ""
     ports = ", ".join(filter(None, (used, free)))
     if closed:
         path = closed[0].lock_path
         sentence = f"this user cannot see which of these run: {_names(closed)}; check as the user {_owner(path)}"
-        yield Check("ports", Verdict.WARNING, sentence, _as_owner(path, observer))
+        yield Check("ports", Verdict.WARNING, sentence, _as_owner(path, config, observer))
     if ports:
         yield _tried("ports", lambda: preflight.check_ports_of(stopped), ports, "sudo ss -ltnp")
     yield _tried("keys", check_keys, "usable" if config.security.has_tls else "none are configured")
@@ -172,11 +180,12 @@ def _tried(name: str, check: Callable[[], None], well: str, command: str = "") -
 
 def _open_files(config: Config, chosen: Sequence[NodeConfig]) -> Check:
     """The limit of a node that runs, else that of this shell."""
-    whose, allowed = "this shell", resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    whose, allowed, unit = "this shell", resource.getrlimit(resource.RLIMIT_NOFILE)[1], None
     for node in chosen:
         for supervisor in processes.of_node(node)[:1]:
             try:
                 whose, allowed = node.name, psutil.Process(supervisor.pid).rlimit(psutil.RLIMIT_NOFILE)[1]
+                unit = unit_of(supervisor.pid)
             except psutil.Error:  # it belongs to another user
                 continue
     wanted = open_files.wanted(config.api.connections_max)
@@ -184,9 +193,14 @@ def _open_files(config: Config, chosen: Sequence[NodeConfig]) -> Check:
         return Check("open files", Verdict.OK, f"{whose} may have any number")
     if allowed >= wanted:
         return Check("open files", Verdict.OK, f"{whose} may have {allowed:,}")
+    text = f"{whose} may have {allowed:,}, and a node may need {wanted:,}"
+    if unit is None:
+        cure = f"raise the hard limit (ulimit -Hn) to {open_files.OPEN_FILES_MAX} where the node is started"
+        return Check("open files", Verdict.WARNING, f"{text}; {cure}")
     cure = f"set LimitNOFILE={open_files.OPEN_FILES_MAX} in its unit"
-    sentence = f"{whose} may have {allowed:,}, and a node may need {wanted:,}; {cure}"
-    return Check("open files", Verdict.WARNING, sentence, "sudo systemctl edit vaultdb")
+    return Check(
+        "open files", Verdict.WARNING, f"{text}; {cure}", ("" if unit.is_users else "sudo ") + unit.systemctl("edit")
+    )
 
 
 def _memory(config: Config, nodes: int) -> Check:
@@ -204,6 +218,22 @@ def _memory(config: Config, nodes: int) -> Check:
     return Check("memory", Verdict.OK, sizes)
 
 
+def _processor() -> Iterator[Check]:
+    if not applied.is_supported():
+        effect = "so the api's cache and its use of the leader's lease are off; reads are correct, but slower"
+        yield Check("processor", Verdict.WARNING, f"{platform.machine()} is not x86-64, {effect}")
+
+
+def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> Check:
+    """Another user can only help if the directory belongs to that user."""
+    text = f"{node.data_dir} cannot be written to: {error.strerror}"
+    directory = nearest_existing(node.data_dir)
+    if isinstance(error, PermissionError) and directory.lstat().st_uid != os.geteuid():
+        command = _as_owner(directory, node.config, observer)
+        return Check("disk speed", Verdict.ERROR, f"{text}; check as the user {_owner(directory)}", command)
+    return Check("disk speed", Verdict.ERROR, text, shlex.join(["namei", "-l", str(directory)]))
+
+
 def _compared(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) -> Iterator[Check]:
     """Disks, certificates, clocks and releases."""
     views = {view.node.name: view for view in discovery.look(config).nodes}
@@ -212,8 +242,7 @@ def _compared(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) 
         try:
             here.append(_measured(node, views.get(node.name)))
         except OSError as error:
-            sentence = f"{node.data_dir} cannot be written to: {error.strerror}; check as the user of the node"
-            yield Check("disk speed", Verdict.ERROR, sentence, f"sudo -u vaultdb {observer.command('doctor')}")
+            yield _unwritable(node, error, observer)
     names = {node.name for node in chosen}
     others = [view for name, view in views.items() if name not in names]
     cluster = Cluster((*here, *(view.seen for view in others)), wall_ms(), observer)
@@ -222,7 +251,8 @@ def _compared(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) 
         found = [one for one in findings if one.code in codes and (one.node in names or one.code == machines.CLOCK_OFF)]
         for finding in found:
             verdict = Verdict.ERROR if finding.severity is Severity.CRITICAL else Verdict.WARNING
-            yield Check(well.name, verdict, finding.sentence(cluster.now_ms), finding.order.command)
+            host = "" if finding.node in names else finding.order.host
+            yield Check(well.name, verdict, finding.sentence(cluster.now_ms), finding.order.command, host)
         if not found:
             yield well
     yield from _releases(list(views.values()), cluster, names)
@@ -234,18 +264,19 @@ def _backups(directory: str, here: Sequence[Seen]) -> Check:
     """A running node knows better than this user whether it may look there."""
     told = [seen.status.machine.backups for seen in here if seen.status is not None]
     faults = [one.fault for one in told if one is not None]
-    well = "can be read"
     if not faults:
         try:
             os.stat(f"{directory}/.")  # the dot: whether it may be entered, too
-        except (FileNotFoundError, NotADirectoryError):
-            well = "is not on this machine"
+        except FileNotFoundError:
+            sudo = [] if os.access(nearest_existing(Path(directory)), os.W_OK) else ["sudo"]
+            text = f"{directory} does not exist, so no node on this machine reports missing backups"
+            return Check("backups", Verdict.WARNING, text, shlex.join([*sudo, "mkdir", "-p", directory]))
         except OSError as error:
             faults = [error.strerror or str(error)]
     if any(faults):
         sentence = f"{directory} cannot be read: {max(faults)}; the user of the node needs access to it"
         return Check("backups", Verdict.WARNING, sentence, shlex.join(["namei", "-l", directory]))
-    return Check("backups", Verdict.OK, f"{directory} {well}")
+    return Check("backups", Verdict.OK, f"{directory} can be read")
 
 
 def _measured(node: NodeConfig, view: NodeView | None) -> Seen:
@@ -304,7 +335,7 @@ def _releases(views: Sequence[NodeView], cluster: Cluster, here: Collection[str]
     told = [(view, view.status.version) for view in views if view.status is not None and view.status.version]
     odd = [(view, version) for view, version in told if version != __version__]
     for view, version in odd:
-        command = commands.restart(cluster, view.seen).command if view.node.name in here else ""
+        command = commands.reinstall(cluster, view.seen).command if view.node.name in here else ""
         sentence = f"{view.node.name} runs {version}, and {__version__} is installed here; see docs/upgrading.md"
         yield Check("release", Verdict.WARNING, sentence, command)
     if not odd:

@@ -16,9 +16,9 @@ from typing import Any
 from vaultdb import limits, tls, tokens
 from vaultdb.clock import wall_ms
 from vaultdb.config import Config, NodeConfig
-from vaultdb.errors import ConfigInvalid, Forbidden, Unauthorized, Unavailable
+from vaultdb.errors import ConfigInvalid, ExitCode, Forbidden, Unauthorized, Unavailable
 from vaultdb.health.cluster import Cluster, Observer, Seen, clock_ahead_ms
-from vaultdb.health.reading import NodeStatus, read_process, read_status, rebuild_told
+from vaultdb.health.reading import NodeStatus, read_process, read_service, read_status, rebuild_told
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import Identity
 
@@ -49,10 +49,14 @@ class NodeView:
     """Why it does not serve, in its own words (api/node/readiness.py)."""
     wants_token: bool = False
     """It answers, but tells nothing to whom this program shows itself as."""
+    awaits_cluster: bool = False
+    """It cannot check this program's token, because it has no data and waits to be added to a cluster."""
     distrust: str = ""
     """Why its certificate is not accepted, when that is why it did not answer."""
     clock_ahead_ms: int = 0
     """By how much its wall clock was ahead of this machine's when it answered, at least; negative: behind."""
+    is_damaged: bool = False
+    """It has ended because its data is damaged."""
 
     @cached_property
     def status(self) -> NodeStatus | None:
@@ -74,6 +78,8 @@ class NodeView:
             distrust=self.distrust,
             processes=tuple(read_process(process) for process in self.processes),
             clock_ahead_ms=self.clock_ahead_ms,
+            service=read_service((self.supervisor or {}).get("service")),
+            is_damaged=self.is_damaged,
         )
 
     @property
@@ -115,7 +121,7 @@ class NodeView:
     @property
     def is_awaited(self) -> bool:
         """It has heard of a cluster that it is no member of, and has no data."""
-        return self.status is not None and self.status.is_awaited
+        return self.awaits_cluster or (self.status is not None and self.status.is_awaited)
 
     @property
     def cluster_id(self) -> str | None:
@@ -242,6 +248,7 @@ def look_at_node(node: NodeConfig, timeout_s: float = HTTP_TIMEOUT_S) -> NodeVie
             is_refused=isinstance(error.__cause__, ConnectionRefusedError),
             is_refusing=error.__cause__ is None,
             wants_token=not isinstance(error, Unavailable),
+            awaits_cluster=bool(error.about.get("awaits_cluster")),
             distrust=tls.distrust(error.__cause__),
             processes=seen.processes or rebuild_told(error.about),
         )
@@ -253,8 +260,9 @@ def look_at_files(node: NodeConfig) -> NodeView:
     if not _is_of_the_living(written):
         elsewhere = _read_elsewhere(node)
         if not _is_of_the_living(elsewhere):
-            failure = written.get("reason") if written and written.get("state") == "failed" else None
-            return NodeView(node, None, None, failure)
+            failed = written if written and written.get("state") == "failed" else {}
+            is_damaged = failed.get("exit_code") == ExitCode.CORRUPT_DATA
+            return NodeView(node, None, None, failed.get("reason"), is_damaged=is_damaged)
         written = elsewhere
     assert written is not None
     return NodeView(node, None, written, None, list(written.get("processes", [])))
@@ -311,7 +319,7 @@ def fetch(node: NodeConfig, path: str, timeout_s: float) -> dict[str, Any]:
     if response.status != 200:
         kind = {401: Unauthorized, 403: Forbidden}.get(response.status, Unavailable)
         refusal = kind(str(body.get("detail") or f"HTTP status {response.status}"))
-        raise refusal.naming(rebuild=body["rebuild"]) if "rebuild" in body else refusal
+        raise refusal.naming(**{name: body[name] for name in ("rebuild", "awaits_cluster") if name in body})
     return body
 
 

@@ -607,6 +607,7 @@ class Driver:
             "sync": self._disk_speed.figures(),
             "admitted": not self._admission.is_silenced,
             "notice": self._admission.notice,
+            "lost_data": self._admission.has_lost_data,
             "foreign": self._admission.foreign(self._turned_ns),
             "address_faults": self._reachability.faults,
             "peers": status.peers_of(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vaultdb.health import commands
+from vaultdb.health import commands, members
 from vaultdb.health.cluster import Cluster, Seen
-from vaultdb.health.findings import NO_ORDER, Finding, Order, Severity, capital
+from vaultdb.health.findings import NO_ORDER, Finding, Order, Severity, capital, stamp
 
 NO_TOKEN = "no_token"
 SPLIT = "split"
@@ -25,19 +25,21 @@ def no_token(cluster: Cluster) -> Iterator[Finding]:
     if cluster.wants_token:
         observer = cluster.observer
         place = observer.token_file or "its place"
+        # A command would need the missing token to create one, and a token with the old name may still exist.
+        create = observer.command("token", "create", f"monitor-{stamp(cluster.now_ms)}", "--may", "metrics")
         yield Finding(
             code=NO_TOKEN,
             severity=Severity.WARNING,
             what=f"{capital(observer.name)} has no valid token",
             why=next(seen.silence for seen in cluster.nodes if seen.wants_token),
             effect=f"it cannot tell how the cluster is until you put one with the right `metrics` into {place}",
-            order=Order(observer.command("token", "create", "monitor", "--may", "metrics")),
+            order=NO_ORDER if observer.is_command else Order(create),
         )
 
 
 def split(cluster: Cluster) -> Iterator[Finding]:
     if len(cluster.clusters) > 1:
-        told = "; ".join(f"{', '.join(members)} (id {one})" for one, members in cluster.clusters.items())
+        told = "; ".join(f"{', '.join(names)} (id {one})" for one, names in cluster.clusters.items())
         yield Finding(
             code=SPLIT,
             severity=Severity.CRITICAL,
@@ -47,6 +49,7 @@ def split(cluster: Cluster) -> Iterator[Finding]:
                 "to keep one of them, stop all nodes, move the data directories of the other clusters' nodes away, and"
                 " start again: those nodes then join it"
             ),
+            witnesses=tuple(min(cluster.clusters.values(), key=len)),
         )
 
 
@@ -61,6 +64,7 @@ def states_differ(cluster: Cluster) -> Iterator[Finding]:
         return
     groups = sorted((sorted(names) for names in states.values()), key=len, reverse=True)
     odd = groups[-1][0] if len(groups[0]) > len(groups[1]) else ""
+    order = next((commands.rebuild(cluster, seen) for seen in cluster.nodes if seen.name == odd), NO_ORDER)
     yield Finding(
         code=STATES_DIFFER,
         severity=Severity.CRITICAL,
@@ -68,7 +72,8 @@ def states_differ(cluster: Cluster) -> Iterator[Finding]:
         why="; ".join(" and ".join(names) for names in groups),
         effect="clients may read wrong values",
         node=odd,
-        order=Order(cluster.observer.command("rebuild", odd)) if odd else NO_ORDER,
+        order=order,
+        witnesses=tuple(groups[-1] if odd else [name for names in groups for name in names]),
     )
 
 
@@ -76,7 +81,7 @@ def no_quorum(cluster: Cluster) -> Iterator[Finding]:
     if cluster.wants_token or cluster.is_starting or len(cluster.reached) >= cluster.quorum:
         return
     missing = _missing(cluster)
-    order = commands.restart(cluster, missing[0]) if missing else NO_ORDER
+    order = members.revive(cluster, missing[0]) if missing else NO_ORDER
     if not cluster.answers:
         is_refusing = any(seen.is_refusing for seen in cluster.nodes)
         yield Finding(
@@ -121,7 +126,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding]:
     up, voters = len(cluster.reached), len(cluster.voters)
     if cluster.leader is not None and up == cluster.quorum < voters:
         missing = _missing(cluster)
-        order = commands.restart(cluster, missing[0]) if missing else NO_ORDER
+        order = members.revive(cluster, missing[0]) if missing else NO_ORDER
         yield Finding(
             code=QUORUM_AT_RISK,
             severity=Severity.WARNING,
@@ -150,7 +155,8 @@ def releases_differ(cluster: Cluster) -> Iterator[Finding]:
         why=", ".join(f"{version} on {' and '.join(seen.name for seen in on)}" for version, on in releases.items()),
         effect="what only the newer release can do fails or is switched off",
         since_ms=cluster.now_ms - int(1000 * min(uptimes_s)),
-        order=Order("vaultdb --version", rarest[0].host),
+        order=commands.version(cluster, rarest[0]),
+        witnesses=tuple(seen.name for seen in rarest),
     )
 
 

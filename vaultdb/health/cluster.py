@@ -11,6 +11,7 @@ from typing import NamedTuple
 from vaultdb import hosts, typed
 from vaultdb.config import NodeAddress
 from vaultdb.health.reading import NodeStatus, Process
+from vaultdb.service import Service, is_packaged
 
 
 class Leadership(NamedTuple):
@@ -41,6 +42,10 @@ class Seen:
     """Its processes, where the observer sees more of them than the node tells."""
     clock_ahead_ms: int = 0
     """By how much its wall clock was ahead of the observer's when it answered, at least; negative: behind."""
+    service: Service | None = None
+    """How it is run, if the observer knows that although the node does not answer."""
+    is_damaged: bool = False
+    """It has stopped because its data is damaged."""
 
     @property
     def name(self) -> str:
@@ -72,11 +77,16 @@ class Observer:
     """With which the program finds this cluster."""
     token_file: str = ""
     """Where it looks for its token."""
+    is_command: bool = True
+    """False for a monitor or a node, whose findings are read in another shell or on another machine."""
+    is_packaged: bool = False
+    """Its machine has the Debian package, so the machines of the nodes probably have it too."""
 
     @classmethod
     def here(cls, name: str, token_file: str = "") -> Observer:
         """A process that runs for long. Its commands are those of the program that started it."""
-        return cls(name, typed.program(), typed.options(), token_file)
+        program = shlex.join(typed.absolute_program())
+        return cls(name, program, typed.options(), token_file, is_command=False, is_packaged=is_packaged())
 
     def command(self, *words: str) -> str:
         """A command of VaultDB, as it can be typed."""
@@ -181,6 +191,11 @@ class Cluster:
     def is_starting(self) -> bool:
         """Nothing is known yet."""
         return not self.answers and any(seen.is_awaited for seen in self.nodes)
+
+    @property
+    def silent(self) -> set[str]:
+        """The names of the nodes that do not report their state, or report it without their consensus process."""
+        return {seen.name for seen in self.nodes if seen.status is None or not seen.status.consensus_serves}
 
     def name_of(self, node_id: int) -> str:
         for seen in self.nodes:

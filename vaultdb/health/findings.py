@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -55,6 +56,8 @@ class Finding:
 
     topic: str = ""
     """Codes of one topic take turns: a node that was down and is now silent has not recovered. Empty: the code."""
+    witnesses: tuple[str, ...] = ()
+    """The nodes besides `node` that have to answer before the finding is known to have ended."""
 
     @property
     def subject(self) -> tuple[str, str, str]:
@@ -95,6 +98,11 @@ class Finding:
 def capital(text: str) -> str:
     """As the beginning of a sentence."""
     return text[:1].upper() + text[1:]
+
+
+def stamp(at_ms: int) -> str:
+    """Return the minute in UTC, for a name that an advised command creates."""
+    return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d-%H%M")
 
 
 def duration(seconds: float) -> str:

@@ -28,7 +28,25 @@ _TOLD_BY_NODE = {
     machines.CLOCK_OFF,
     machines.CERTIFICATE,
 }
-"""Only the node itself can say that such a finding has ended, so it lasts while the node is silent."""
+"""These findings are still shown while their node is silent. Its other findings stay open without being shown."""
+_OF_MEMBER = (
+    {members.DOWN, members.SILENT, members.UNREACHED},
+    {members.NO_REPORT},
+    {members.REBUILD},
+    {members.NOT_A_MEMBER, members.NOT_ADMITTED},
+    {members.RECEIVING},
+    {members.NOT_SERVING},
+    {members.BEHIND},
+)
+"""The states of a member, the worst first. The rules report only the first one that applies."""
+_NEED_LEADER = {availability.QUORUM_AT_RISK, members.NOT_SERVING, members.BEHIND, machines.SLOW_WRITES}
+_REPLACES = {
+    availability.NO_QUORUM: {availability.NO_LEADER, *_NEED_LEADER},
+    availability.NO_LEADER: _NEED_LEADER,
+    machines.DISK_FULL: {machines.DISK_FILLS},
+    **{code: set().union(*_OF_MEMBER[rank + 1 :]) for rank, codes in enumerate(_OF_MEMBER) for code in codes},
+}
+"""For each code, the milder ones that cannot be found while it holds for the cluster or for the same node."""
 CALM_MS = 5_000
 """A finding that is found again within this time has not ended."""
 
@@ -77,13 +95,26 @@ class Lasting:
     def knows(self, finding: Finding) -> bool:
         return finding.subject in self._episodes
 
+    def is_announced(self, finding: Finding) -> bool:
+        """Return whether a current finding has been among `begun`."""
+        return self._episodes[finding.subject].told is not None
+
     def follow(
-        self, found: Iterable[Finding], now_ms: int, silent: Collection[str] = (), *, is_complete: bool = True
+        self, found: Collection[Finding], now_ms: int, silent: Collection[str] = (), *, is_complete: bool = True
     ) -> None:
         """Take the findings of a new judgment. `silent`: the nodes that did not answer. Unless it `is_complete`, what
         an earlier observer saw has not ended.
+
+        A finding does not end while a worse one replaces it, or while the nodes that could report it are silent. A new
+        one does not begin until a worse one that it follows has ended, because it is often only a step of the recovery.
         """
         self.current, self.begun, self.ended = [], [], []
+        subjects = {finding.subject for finding in found}
+        worse = [
+            episode.finding
+            for subject, episode in self._episodes.items()
+            if episode.told is not None and subject not in subjects
+        ]
         for finding in found:
             episode = self._episodes.get(finding.subject)
             if episode is None:
@@ -96,15 +127,16 @@ class Lasting:
             if now_ms - episode.since_ms < _PATIENCE_MS.get(finding.code, 0):
                 continue
             self.current.append(episode.finding)
-            if episode.told is None:
+            if episode.told is None and not any(_replaces(one, finding) for one in worse):
                 episode.told = episode.finding
                 self.begun.append(episode.finding)
         for subject, episode in list(self._episodes.items()):
             if episode.seen_ms == now_ms or (episode.is_remembered and not is_complete):
                 continue
-            if episode.told is not None and episode.finding.node in silent and episode.finding.code in _TOLD_BY_NODE:
+            if episode.told is not None and _is_hidden(episode.finding, found, silent):
                 episode.seen_ms = now_ms
-                self.current.append(episode.finding)
+                if episode.finding.node in silent and episode.finding.code in _TOLD_BY_NODE:
+                    self.current.append(episode.finding)
                 continue
             if episode.told is None or now_ms - episode.seen_ms >= CALM_MS:
                 del self._episodes[subject]
@@ -112,3 +144,16 @@ class Lasting:
                     lasted_ms = max(0, episode.seen_ms - episode.since_ms)
                     self.ended.append(Ended(episode.told, lasted_ms, episode.is_remembered))
         self.current.sort(key=lambda finding: SEVERITIES.index(finding.severity))
+
+
+def _replaces(worse: Finding, milder: Finding) -> bool:
+    return milder.code in _REPLACES.get(worse.code, ()) and worse.node in ("", milder.node)
+
+
+def _is_hidden(finding: Finding, found: Collection[Finding], silent: Collection[str]) -> bool:
+    """Return whether a finding that was not found may hold all the same."""
+    if any(one.code == availability.NO_TOKEN or _replaces(one, finding) for one in found):
+        return True
+    if finding.code in _OF_MEMBER[0] | _OF_MEMBER[1]:  # these are about the silence itself
+        return False
+    return any(name in silent for name in (finding.node, *finding.witnesses))

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from statistics import median
 
 from vaultdb.disks import slowness
 from vaultdb.health import commands
 from vaultdb.health.cluster import Cluster, Seen
-from vaultdb.health.findings import Finding, Order, Severity, capital, duration
+from vaultdb.health.findings import Finding, Order, Severity, capital, duration, stamp
 from vaultdb.health.reading import NodeStatus, Peer
 
 SLOW_DISK = "slow_disk"
@@ -47,7 +46,7 @@ def slow_disk(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
             effect="every write waits for it" if leads else "clients notice nothing while enough other disks are fast",
             node=seen.name,
             since_ms=_since_ms(seen, sync.since_ms),
-            order=Order("sudo dmesg --ctime | tail -n 30", seen.host),
+            order=commands.on_machine(cluster, seen, "sudo dmesg --ctime | tail -n 30"),
         )
 
 
@@ -66,11 +65,11 @@ def slow_writes(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
         )
 
 
-def full_disk(cluster: Cluster, seen: Seen) -> Iterator[Finding]:  # noqa: ARG001
+def full_disk(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
     status = seen.status
     if status is None:
         return
-    look = Order("df -h", seen.host)
+    look = commands.beside(cluster, seen, "df -h")
     left = "" if status.disk_free_bytes is None else f"{status.disk_free_bytes >> 20} MiB left"
     if status.disk_full:
         yield Finding(
@@ -108,7 +107,8 @@ def bad_links(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
                 node=seen.name,
                 part=cluster.name_of(link.id),
                 since_ms=cluster.now_ms - link.bad_ms,
-                order=Order("" if peer is None else f"ping -c 100 -i 0.2 {peer.address.host}", seen.host),
+                order=commands.on_machine(cluster, seen, f"ping -c 100 -i 0.2 {peer.address.host}" if peer else ""),
+                witnesses=(cluster.name_of(link.id),),
             )
 
 
@@ -136,7 +136,7 @@ def clock_off(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
         what=f"The clock of {seen.name} is {duration(abs(ahead_ms) / 1000)} {way} {reference}",
         effect="the times in its log are wrong, and it may refuse valid certificates",
         node=seen.name,
-        order=Order("sudo timedatectl set-ntp true", seen.host),
+        order=commands.on_machine(cluster, seen, "sudo timedatectl set-ntp true"),
     )
 
 
@@ -151,6 +151,7 @@ def certificate(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
     if fault is None and not left:
         return
     is_refused = fault is not None or left == _ENDED
+    host = () if commands.is_listed(cluster, seen) else ("--host", seen.address.host)
     yield Finding(
         code=CERTIFICATE,
         severity=Severity.CRITICAL if is_refused else Severity.WARNING,
@@ -159,7 +160,7 @@ def certificate(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
         effect=f"clients and browsers refuse to connect to it{'' if is_refused else ' from then on'}",
         has_duration=is_refused,
         node=seen.name,
-        order=Order(cluster.observer.command("config", "keys", seen.name)),
+        order=Order(cluster.observer.command("config", "keys", seen.name, *host)),
     )
 
 
@@ -179,6 +180,7 @@ def tokens(cluster: Cluster) -> Iterator[Finding]:
             effect="programs that use it are refused from then on",
             has_duration=False,
             part=name,
+            witnesses=(cluster.name_of(min(cluster.answers)),),
             order=Order(cluster.observer.command("token", "list")),
         )
 
@@ -186,22 +188,21 @@ def tokens(cluster: Cluster) -> Iterator[Finding]:
 def backups(cluster: Cluster) -> Iterator[Finding]:
     """A backup is one of the whole cluster, so the newest that any node sees counts."""
     told = [
-        (known.created_ms, known, seen.status.time_ms or 0, seen.host)
+        (known.created_ms, known, seen.status.time_ms or 0, seen)
         for seen in cluster.nodes
         if seen.status is not None and (known := seen.status.machine.backups) is not None
     ]
     if not told:
         return
-    created_ms, known, now_ms, host = max(told, key=lambda one: (one[0], one[1].fault))
+    created_ms, known, now_ms, seen = max(told, key=lambda one: (one[0], one[1].fault))
     if now_ms - created_ms <= known.age_max_ms:
         return
-    name = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y-%m-%d-%H%M")
-    command = cluster.observer.command("backup", f"{known.directory}/{name}")
+    order = commands.vaultdb(cluster, seen, "backup", f"{known.directory}/{stamp(now_ms)}")
     if created_ms:
         what = f"The newest verified backup is {_roughly((now_ms - created_ms) / 1000)} old"
     elif known.fault:
         what = f"The directory of backups {known.directory} cannot be read"
-        command = shlex.join(["namei", "-l", known.directory])
+        order = commands.beside(cluster, seen, shlex.join(["namei", "-l", known.directory]))
     else:
         what = f"There is no verified backup in {known.directory}"
     yield Finding(
@@ -211,7 +212,8 @@ def backups(cluster: Cluster) -> Iterator[Finding]:
         why=known.fault,
         effect="later writes are lost if a majority of the disks is",
         has_duration=False,
-        order=Order(command, host),
+        order=order,
+        witnesses=(seen.name,),
     )
 
 

@@ -74,8 +74,17 @@ def silent(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
         effect=_ELSEWHERE,
         node=name,
         since_ms=cluster.parted_since_ms(seen.address.id),
-        order=commands.restart(cluster, seen),
+        order=revive(cluster, seen),
     )
+
+
+def revive(cluster: Cluster, seen: Seen) -> Order:
+    """Return the command for a node that does not take part in the cluster."""
+    if seen.is_damaged or (seen.status is not None and seen.status.has_lost_data):
+        return commands.rebuild(cluster, seen)
+    if seen.distrust or seen.is_refusing or (seen.status is not None and seen.status.consensus_serves):
+        return commands.logs(cluster, seen)  # it runs, so a restart would change nothing
+    return commands.restart(cluster, seen)
 
 
 def rebuilding(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
@@ -101,7 +110,7 @@ def rebuilding(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
             why=process.last_words,
             effect=_ELSEWHERE,
             node=seen.name,
-            order=Order(cluster.observer.command("rebuild", seen.name), seen.host),
+            order=commands.rebuild(cluster, seen),
         )
 
 
@@ -120,7 +129,19 @@ def unready(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
         return
     logs = commands.logs(cluster, seen)
     since_ms = cluster.now_ms - status.unready_ms if status.unready_ms else None
-    if status.is_awaited:
+    if status.has_lost_data:
+        in_container = "; to rebuild it in its container, set cluster.auto_rebuild = true and restart it"
+        yield Finding(
+            code=NOT_ADMITTED,
+            severity=Severity.WARNING,
+            what=f"{seen.name} is not admitted",
+            why=status.notice or "its data is lost",
+            effect=_ELSEWHERE + (in_container if commands.is_container(cluster, seen) else ""),
+            node=seen.name,
+            since_ms=since_ms,
+            order=commands.rebuild(cluster, seen),
+        )
+    elif status.is_awaited:
         yield Finding(
             code=NOT_A_MEMBER,
             severity=Severity.INFO,

@@ -13,6 +13,7 @@ from typing import Any
 from vaultdb.config import NodeAddress, node_address
 from vaultdb.errors import ConfigInvalid, ExitCode
 from vaultdb.histograms import BOUNDS_US
+from vaultdb.service import Container, Service, Unit
 
 LEADER = "leader"
 FOLLOWER = "follower"
@@ -23,6 +24,7 @@ PROCESSES_MAX = 16
 """Of the elements of any other list."""
 TEXT_CHARACTERS_MAX = 500
 """Of a text that a node sends: names, versions, reasons."""
+_WORDS_MAX = 128
 _READS = "reads"
 """Among what is degraded: `unready` says more."""
 
@@ -166,6 +168,8 @@ class NodeStatus:
     """False while the others ignore it."""
     notice: str | None
     """Why they do."""
+    has_lost_data: bool
+    """They do because its directory was wiped or replaced by an old copy."""
     is_awaited: bool
     """It has no data and is no member yet."""
     received_percent: int | None
@@ -212,6 +216,8 @@ class NodeStatus:
     """How long things took, by name: counts in the buckets of vaultdb.histograms."""
     connections: int | None
     processes: tuple[Process, ...]
+    service: Service | None
+    """How it is run, or None if its release does not report that."""
 
     @property
     def leads(self) -> bool:
@@ -250,6 +256,7 @@ def read_status(raw: object) -> NodeStatus:
         consensus_serves=bool(consensus),
         admitted=consensus.get("admitted") is not False,
         notice=_text(consensus.get("notice")),
+        has_lost_data=consensus.get("lost_data") is True,
         is_awaited=bool(consensus.get("awaited_cluster_id")),
         received_percent=_received_percent(consensus.get("transfers")),
         address_faults=tuple(text for item in _list(consensus.get("address_faults")) if (text := _text(item))),
@@ -281,7 +288,32 @@ def read_status(raw: object) -> NodeStatus:
         times=_times(consensus) | _times(storage) | _times(api),
         connections=_count(api.get("connections")),
         processes=tuple(read_process(item) for item in _list(raw.get("processes")) if isinstance(item, dict)),
+        service=read_service(raw.get("service")),
     )
+
+
+def read_service(raw: object) -> Service | None:
+    """Read what `Service.record` returns."""
+    fields = _object(raw)
+    program, options = _words(fields.get("program")), _words(fields.get("options"))
+    if not program or options is None:
+        return None
+    unit, container, ids = _object(fields.get("unit")), _object(fields.get("container")), fields.get("node_ids")
+    unit_name = _text(unit.get("name"))
+    return Service(
+        is_launched=fields.get("launcher") is True,
+        unit=None if unit_name is None else Unit(unit_name, unit.get("user") is True),
+        container=Container(*(_text(container.get(name)) or "" for name in Container._fields)) if container else None,
+        program=program,
+        options=options,
+        node_ids=tuple(one for one in ids[:MEMBERS_MAX] if isinstance(one, int)) if isinstance(ids, list) else (),
+    )
+
+
+def _words(raw: object) -> tuple[str, ...] | None:
+    """Return the words of a command line, or None unless all of them are intact."""
+    is_intact = isinstance(raw, list) and len(raw) <= _WORDS_MAX and all(word and _text(word) == word for word in raw)
+    return tuple(raw) if isinstance(raw, list) and is_intact else None
 
 
 def _unready(raw: dict[str, Any]) -> str | None:

@@ -22,6 +22,7 @@ from vaultdb import logs
 from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ExitCode
+from vaultdb.service import Service
 from vaultdb.supervision import heed_log_level, shared_bytes, tell_starts
 from vaultdb.supervisor import origin, process_state, status
 from vaultdb.supervisor.identity import Identity
@@ -58,10 +59,12 @@ class Supervisor:
     START_ORDER, and may have "replace" and "rejoin" (rebuilding.py).
     """
 
-    def __init__(self, node: NodeConfig, mains: Mapping[str, ProcessMain], tell: Callable[[str], None]) -> None:
-        """`tell` gets the sentence with which the node gives up."""
+    def __init__(self, node: NodeConfig, mains: Mapping[str, ProcessMain], tell: Callable[[str], None] | None) -> None:
+        """`tell` passes the reason why the node gives up to its launcher. It is None if there is no launcher."""
         self._node = node
-        self._tell = tell
+        self._tell = tell or (lambda _reason: None)
+        listed = tuple(address.id for address in node.config.nodes) if node.has_file else ()
+        self._service = Service.detect(listed, is_launched=tell is not None).record()
         self._settings = node.config.supervisor
         self._slots = {name: Slot(name, mains[name], RestartPolicy(name, self._settings)) for name in START_ORDER}
         self._rebuilding: Rebuilding | None = None
@@ -71,7 +74,7 @@ class Supervisor:
         self._shared = mmap.mmap(-1, shared_bytes(node.config.api.cache_bytes))
         self._log = logs.logger("supervisor")
         self._state = "running"
-        self._reason: str | None = None
+        self._failure: GiveUp | None = None
         self._identity = Identity.of(os.getpid())
         self._usage = Usage.of(self._identity)
         self._started_ns = monotonic_ns()
@@ -123,7 +126,7 @@ class Supervisor:
             now_ns = monotonic_ns()
             failure = self._reap(now_ns) or self._start_due(now_ns)
             if failure is not None:
-                self._state, self._reason = "failed", failure.reason
+                self._state, self._failure = "failed", failure
                 return failure
             self._listen(now_ns)
             if now_ns >= self._sample_due_ns:
@@ -275,7 +278,8 @@ class Supervisor:
         }  # fmt: skip
         record = {
             "node": self._node.name, "id": self._node.id, **self._identity.record(), "started_at": self._started_at,
-            "state": self._state, "reason": self._reason, "starts": starts,
+            "state": self._state, "starts": starts, "service": self._service,
+            "reason": self._failure and self._failure.reason, "exit_code": self._failure and self._failure.exit_code,
             "processes": [own, *(slot.record(now_ns) for slot in self._slots.values() if slot.is_needed)],
         }  # fmt: skip
         status.write(self._node.supervisor_status_path, record)
@@ -338,9 +342,7 @@ class Supervisor:
             remove_private_dir(self._node.runtime_dir)
 
 
-def run(
-    node: NodeConfig, mains: Mapping[str, ProcessMain], tell: Callable[[str], None] = lambda _sentence: None
-) -> int:
+def run(node: NodeConfig, mains: Mapping[str, ProcessMain], tell: Callable[[str], None] | None = None) -> int:
     """Run a node in this process until it is told to stop. Call `logs.configure` before."""
     setproctitle.setproctitle(f"vaultdb {node.name} supervisor")
     return Supervisor(node, mains, tell).run()

@@ -145,6 +145,11 @@ class Admission:
         return None if self._notice is None else self._notice.sentence
 
     @property
+    def has_lost_data(self) -> bool:
+        """Whether the others ignore this node because its directory was wiped or replaced by an old copy."""
+        return self._notice is not None and self._notice.reason in (Reason.WIPED, Reason.OLD_COPY)
+
+    @property
     def is_silenced(self) -> bool:
         return self._notice is not None
 
@@ -292,8 +297,8 @@ class Admission:
     def _objection(self, judged: _Judgement, sender: Sender) -> Notice:
         assert judged.reason is not None
         node = f"node {sender.src}"
-        when_copied = "stop it, wipe the directory, remove the member and add it again"
-        when_wiped = "if its data is lost, remove the member and add it again"
+        when_copied = "use the command `rebuild` on its machine"
+        when_wiped = f"if its data is lost, {when_copied}"
         if self.has_lost_majority:
             when_copied = when_wiped = (
                 f"a majority of the voters is like that, so none can be removed or added: {TO_GO_ON}"
