@@ -11,12 +11,16 @@ from vaultdb.api.scripts.texts import Texts, name_of
 TEXT = b"return 1"
 
 
+async def accept(_: bytes) -> None:
+    """Every text counts as a valid script."""
+
+
 def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
     """Otherwise EVALSHA would not find it there, although SCRIPT LOAD has just succeeded here."""
 
     async def run() -> None:
         keys = StoreKeys()
-        here, there = Texts(keys), Texts(keys)
+        here, there = Texts(keys, accept), Texts(keys, accept)
         name = await here.keep(TEXT)
         await there.forget_all()
         assert await there.text(name) is None
@@ -28,7 +32,7 @@ def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
 
 def test_a_node_remembers_no_more_than_the_cluster_keeps() -> None:
     async def run() -> None:
-        here = Texts(StoreKeys())
+        here = Texts(StoreKeys(), accept)
         texts = [b"%d" % number + b" " * (limits.VALUE_BYTES_MAX - 10) for number in range(20)]
         for text in texts:
             await here.keep(text)

@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any
 from vaultdb.api.node.node import Node, write
 from vaultdb.api.requests.levels import LINEARIZABLE
 from vaultdb.api.requests.once import Once
+from vaultdb.api.resp.plans import Look
 from vaultdb.api.resp.replies import Raw, Refusal, Reply, encode, error_of
 from vaultdb.api.resp.rounds import ATTEMPTS_MAX, TRY_AGAIN, Rounds
-from vaultdb.api.resp.transaction import Answered, Then, Transaction, kept_answer, name_of, refusal
-from vaultdb.api.resp.views import Call, State, compare
+from vaultdb.api.resp.transaction import Answered, Then, Transaction, answer_of, kept_answer, name_of, refusal
+from vaultdb.api.resp.views import Call, State, View, compare
+from vaultdb.clock import wall_ms
 from vaultdb.errors import AnswerTooLarge, NotANumber, OutOfRange, Rejected, TooMuchAtOnce
 from vaultdb.kv import commands
 from vaultdb.wire.codec import pack
@@ -54,6 +56,28 @@ class Transactions:
         """The answers to `calls`, carried out as one; None: a watched key is in another state than that. Raises
         Rejected or Refusal, and then nothing was done, or Unknown.
         """
+        calls = [await self._prepare(node, call) if call.is_script or call.before else call for call in calls]
+        replies = await self._carry_out(node, session, [call for call in calls if call.after is None], watched)
+        if replies is None:
+            return None
+        rest = iter(replies)
+        return [next(rest) if call.after is None else answer_of(call.after) for call in calls]
+
+    async def _prepare(self, node: Node, call: Call) -> Call:
+        """Find the text of a script, or answer SCRIPT. An unknown or invalid script fails only its own command."""
+        try:
+            if call.before is None:
+                return await self.texts.resolve(call)
+            reply = await call.before(node)
+        except Refusal as refused:
+            if str(refused).startswith(TRY_AGAIN):
+                raise
+            reply = error_of(refused)
+        return call._replace(after=lambda: reply)
+
+    async def _carry_out(
+        self, node: Node, session: Session, calls: Sequence[Call], watched: Mapping[bytes, State]
+    ) -> list[Reply] | None:
         if (
             any(call.writes for call in calls)
             and (whole := _as_one_command(calls, watched, node.commands_in_use)) is not None
@@ -84,8 +108,8 @@ class Transactions:
         """The answer to a call that writes, which is that of the first time if it was carried out before. Raises as
         `carry_out`.
         """
-        (request,) = await self.texts.requests([call])
-        once = once._replace(request=pack(request))
+        call = await self.texts.resolve(call)
+        once = once._replace(request=pack(call.request))
         once.nth(ATTEMPTS_MAX)  # the longest name of all
         transaction = _transaction(node, session, [call], {})._replace(once=once)
         answered: asyncio.Future[Answered] = asyncio.get_running_loop().create_future()
@@ -162,7 +186,9 @@ def _transaction(node: Node, session: Session, calls: Sequence[Call], watched: M
         commands.check_key(key)
     writes = any(call.writes for call in calls)
     level = LINEARIZABLE if writes or watched else session.level
-    return Transaction(node, calls, keys, writes, watched, level, session.protocol)
+    visitor = None if session.login is None else session.login.visitor
+    rights = None if visitor is None else visitor.rights
+    return Transaction(node, calls, keys, writes, watched, level, session.protocol, rights=rights)
 
 
 def _end(session: Session, then: Then, outcome: Answered | Exception) -> None:
@@ -191,14 +217,42 @@ def _as_one_command(
         plans = [plan for call in calls if (plan := call.plan()) is not None and not plan.is_conditional]
         if len(plans) < len(calls):
             return None
-        parts = [plan.operations() for plan in plans]
+        operations, places = _without_repeated_reads([plan.operations() for plan in plans])
         compares = [compare(key, state, in_use) for key, state in watched.items()]
-        command = commands.txn(compares, [operation for part in parts for operation in part])
+        command = commands.txn(compares, operations)
     except (Refusal, Rejected):
         return None
 
     def replies_from(results: list[Any]) -> list[Reply]:
-        rest = iter(results)
-        return [plan.answer_from([next(rest) for _ in part]) for plan, part in zip(plans, parts, strict=True)]
+        views: dict[tuple[int, ...], View] = {}  # commands that read the same hash decode it once
+        replies = []
+        for call, plan, own in zip(calls, plans, places, strict=True):
+            found = [results[place] for place in own]
+            if isinstance(plan, Look) and call.act is not None:
+                if own not in views:
+                    views[own] = View(dict(zip(plan.keys, found, strict=True)), wall_ms())
+                replies.append(answer_of(call.act, views[own]))
+            else:
+                replies.append(plan.answer_from(found))
+        return replies
 
     return command, replies_from
+
+
+def _without_repeated_reads(parts: list[list[commands.Op]]) -> tuple[list[commands.Op], list[tuple[int, ...]]]:
+    """The operations of all parts, in which a key is not read again unless it was changed, and for each part the
+    positions of its results.
+    """
+    operations: list[commands.Op] = []
+    reads: dict[bytes, int] = {}
+
+    def place_of(operation: commands.Op) -> int:
+        kind, key = operation[:2]
+        if kind != commands.GET:
+            reads.pop(key, None)
+        elif reads.setdefault(key, len(operations)) < len(operations):
+            return reads[key]
+        operations.append(operation)
+        return len(operations) - 1
+
+    return operations, [tuple(map(place_of, part)) for part in parts]

@@ -142,6 +142,10 @@ class Messages:
         self.on_change: Callable[[], None] = lambda: None
         """Called when subscriptions have changed."""
 
+    @property
+    def has_subscribers(self) -> bool:
+        return bool(self._subscribers)
+
     async def join(self, subscriber: Subscriber) -> int:
         """The present revision: all behind it is pushed. Raises Rejected."""
         joining = asyncio.ensure_future(self._revision())

@@ -54,7 +54,8 @@ class Connections(OpenConnections["RedisProtocol"]):
         self.identity = identity
         self.messages = messages
         self.census = Census(node, identity.name, messages)
-        self.transactions = Transactions(messages, Texts(node), ScriptProcess(identity.name))
+        scripts = ScriptProcess(identity.name)
+        self.transactions = Transactions(messages, Texts(node, scripts.check), scripts)
         self.accepted = 0
         self.begun_ns = monotonic_ns()
         self.commands = 0

@@ -2,6 +2,9 @@
 
 Those that begin at the same moment share their messages: one reads the keys of all, one gives all scripts to their
 process, and one command makes the changes of all that share no keys. If that fails, each has a command of its own.
+
+A script that reads a key which it has not declared runs again with that key. If that happens several times, it is
+explored (scripts/running.py), so that the number of runs does not grow with the number of keys.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict
-from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -18,7 +21,7 @@ from vaultdb.api.access.rights import MESSAGE
 from vaultdb.api.node.gathering import Gathering
 from vaultdb.api.node.node import Keys, read_parts
 from vaultdb.api.node.writes import Outcome as Written
-from vaultdb.api.requests.levels import LINEARIZABLE, Level
+from vaultdb.api.requests.levels import LINEARIZABLE, STALE, Level
 from vaultdb.api.requests.results import Values, Versioned, WriteResult
 from vaultdb.api.resp.listing import keys_like
 from vaultdb.api.resp.messages import Messages
@@ -34,7 +37,7 @@ from vaultdb.api.resp.transaction import (
     with_answer,
 )
 from vaultdb.api.resp.views import are_one_state, state_of
-from vaultdb.api.scripts.jobs import Done, Outcome, Refused, Wanted
+from vaultdb.api.scripts.jobs import Done, Explored, Job, Outcome, Refused, Wanted
 from vaultdb.api.scripts.runner import ScriptProcess
 from vaultdb.api.scripts.texts import Texts
 from vaultdb.errors import Rejected, Unknown, VaultError
@@ -49,6 +52,9 @@ _PAUSE_S = 0.001
 _PAUSE_DOUBLINGS_MAX = 5
 _TOGETHER_MAX = 64
 """Transactions that share a command."""
+_RUNS_PER_EXPLORATION = 5
+"""Other runs share their messages with the whole round, so they are cheaper for scripts that miss only a few keys."""
+_TOO_MUCH = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
 
 
 class _Change(NamedTuple):
@@ -118,7 +124,7 @@ class Rounds:
         works = [work for work in works if not self._take_values(work, found, parts)]
         self._propose()
         if is_script and works:
-            outcomes: Sequence[Outcome | None] = await self._scripts.carry_out([work.job() for work in works])
+            outcomes: Sequence[Outcome | None] = await self._scripts.carry_out([*map(self._job, works)])
         else:
             outcomes = [None] * len(works)
         for work, outcome in zip(works, outcomes, strict=True):
@@ -143,6 +149,7 @@ class Rounds:
 
     def _go_on(self, work: Work, outcome: Outcome, parts: list[Values]) -> None:
         """`parts`: what was read."""
+        assert not isinstance(outcome, Explored), "rounds do not explore"
         if isinstance(outcome, Refused):
             work.then(Refusal(outcome.reason))
         elif isinstance(outcome, Wanted):
@@ -157,20 +164,57 @@ class Rounds:
         else:  # the keys may never have been like this together
             self._changes.append(_Change(work, outcome.answers, if_unchanged(work)))
 
+    def _job(self, work: Work) -> Job:
+        return work.job(has_subscribers=self._messages.has_subscribers)
+
     async def _learn(self, work: Work, wanted: Wanted) -> None:
         """Find out what was missing, and try again."""
-        node, level = work.transaction.node, work.transaction.level
+        work.runs += 1
+        explores = not work.runs % _RUNS_PER_EXPLORATION
         try:
-            work.keys = _with_next(work.keys, wanted.keys, work.listed)
-            if len(work.keys) + len(work.listed) > limits.COMMAND_OPERATIONS_MAX:
-                raise Refusal(f"ERR the script uses over {limits.COMMAND_OPERATIONS_MAX} keys")
-            work.listed |= {pattern: await keys_like(node, pattern, level) for pattern in wanted.patterns}
-            if wanted.time:
-                work.log_ms = await node.log_time_ms()
+            if work.runs > _RUNS_PER_EXPLORATION * ATTEMPTS_MAX:
+                raise Refusal(f"{TRY_AGAIN} the script used other keys each time that it ran; nothing was done")
+            if wanted.time or explores:
+                work.log_ms = await work.transaction.node.log_time_ms()
+            if explores:
+                await self._explore(work)
+            else:
+                work.keys = [*work.keys, *await self._look_up(work, wanted)]
         except Exception as fault:  # noqa: BLE001  the client must hear of it
             work.then(fault)
         else:
             self._add(work)
+
+    async def _look_up(self, work: Work, wanted: Wanted) -> list[bytes]:
+        """List the wanted patterns, count the wanted subscribers, and return the keys that must be read in addition."""
+        keys = _with_next(work, wanted.keys)
+        if len(work.found) + len(keys) + len(work.listed) > limits.COMMAND_OPERATIONS_MAX:
+            raise Refusal(f"ERR the script uses over {limits.COMMAND_OPERATIONS_MAX} keys")
+        for pattern in wanted.patterns:
+            work.listed[pattern] = await keys_like(work.transaction.node, pattern, work.transaction.level)
+        work.subscribers.update((channel, self._count_subscribers(channel)) for channel in wanted.channels)
+        return keys
+
+    async def _explore(self, work: Work) -> None:
+        """Find all keys that the scripts read. This node's own state will do, since the next round reads them again."""
+        job = self._job(work)
+        room_bytes = limits.REDIS_ANSWER_BYTES_MAX
+
+        async def fetch(wanted: Wanted) -> Job:
+            nonlocal room_bytes
+            keys = await self._look_up(work, wanted)
+            values = [one for part in await read_all(work.transaction.node, keys, STALE) for one in part.found]
+            room_bytes -= sum([len(one[0]) for one in values if one is not None])
+            if room_bytes < 0:
+                raise Refusal(_TOO_MUCH)
+            found = dict(zip(keys, values, strict=True))
+            work.found |= found
+            listed = {pattern: work.listed[pattern] for pattern in wanted.patterns}
+            subscribers = {channel: work.subscribers[channel] for channel in wanted.channels}
+            return job._replace(requests=[], found=found, listed=listed, subscribers=subscribers)
+
+        read = await self._scripts.explore(job, fetch)
+        work.keys = list(dict.fromkeys([*work.transaction.keys, *(work.found if read is None else read)]))
 
     def _propose(self) -> None:
         """Make all changes of a round."""
@@ -180,9 +224,10 @@ class Rounds:
         for change in changes:
             work = change.work
             is_first = not work.attempt and work.transaction.once is None and not _messages_of(change.command)
-            if is_first and len(together) < self._together_max and keys.isdisjoint(work.keys):
+            own = [*work.keys, *[operation[1] for operation in change.command[2]]]  # not all written keys were read
+            if is_first and len(together) < self._together_max and keys.isdisjoint(own):
                 together.append(change)
-                keys.update(work.keys)
+                keys.update(own)
             else:
                 self._write(*change)
         try:
@@ -261,23 +306,24 @@ class Rounds:
     async def _find_texts(self, work: Work) -> bool:
         """Whether the scripts of a transaction are known."""
         try:
-            work.requests = await self._texts.requests(work.transaction.calls)
+            work.requests = [(await self._texts.resolve(call)).request for call in work.transaction.calls]
         except Exception as fault:  # noqa: BLE001  the client must hear of it
             work.then(fault)
         return bool(work.requests)
 
 
-def _with_next(keys: list[bytes], wanted: Sequence[bytes], listed: Mapping[bytes, list[bytes]]) -> list[bytes]:
-    """With the keys that a script wants. If it has them from a list, it will want the next ones of that list too. It
-    runs again each time, so each time twice as many are read.
+def _with_next(work: Work, wanted: Sequence[bytes]) -> list[bytes]:
+    """The keys that a script wants. If it has them from a list, it will want the next ones of that list too, so as many
+    of these are added as have been read so far.
     """
-    found = dict.fromkeys([*keys, *wanted])
-    room = min(len(found), limits.COMMAND_OPERATIONS_MAX - len(found) - len(listed))
-    for names in listed.values():
+    count = len(work.found) + len(wanted)
+    room = min(count, limits.COMMAND_OPERATIONS_MAX - count - len(work.listed))
+    for names in work.listed.values():
         if room > 0 and wanted and wanted[0] in names:
             at = names.index(wanted[0])
-            return list(found | dict.fromkeys(names[at : at + room]))
-    return list(found)
+            wanted = [*wanted, *names[at : at + room]]
+            break
+    return [key for key in dict.fromkeys(wanted) if key not in work.found]
 
 
 def _messages_of(command: commands.Command) -> list[bytes]:
@@ -289,5 +335,5 @@ async def read_all(node: Keys, keys: Sequence[bytes], level: Level) -> list[Valu
     parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX)
     sizes_bytes = [0 if found is None else len(found[0]) for part in parts for found in part.found]
     if len(sizes_bytes) < len(keys) or sum(sizes_bytes) > limits.REDIS_ANSWER_BYTES_MAX:
-        raise Refusal(f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer")
+        raise Refusal(_TOO_MUCH)
     return parts

@@ -34,6 +34,8 @@ Tell = Callable[[Session, Arguments], Reply]
 Ask = Callable[[Node, Session, Arguments], Awaitable[Reply]]
 """Each may raise Refusal or Rejected; then the command has done nothing."""
 
+_KEYLESS = Call((), False, lambda: None, None)
+
 
 class Parts:
     """One `tell`, `act` or `ask` of several: the command does what its first argument says."""
@@ -94,6 +96,8 @@ class Command:
     """Carried out at once after MULTI, where others are queued."""
     stands_alone: bool = False
     """The commands before it are answered first, since it changes how answers look."""
+    precedes_transaction: bool = False
+    """Within MULTI, its `ask` is called by EXEC before the transaction."""
     make_call: Callable[[Arguments], Call] | None = None
     """Instead of `plan` and `act`, for a script. Raises Refusal."""
     failure: Callable[[Exception], Raw] = error_of
@@ -126,9 +130,15 @@ class Command:
     def call(self, session: Session, arguments: Arguments) -> Call:
         """Ready to be carried out together with others. Raises Refusal where it cannot be."""
         if self.tell is not None:
-            tell = self.tell
-            return Call((), False, lambda: None, lambda _: tell(session, arguments), self._request(arguments))
-        return self.on_keys(arguments)
+            return _KEYLESS._replace(after=partial(self.tell, session, arguments))
+        if self.precedes_transaction and (ask := self.ask) is not None:
+            return _KEYLESS._replace(before=lambda node: ask(node, session, arguments))
+        try:
+            return self.on_keys(arguments)
+        except Refusal as refusal:
+            if self.make_call is None or session.queue is None:
+                raise
+            return _KEYLESS._replace(after=partial(error_of, refusal))  # as in Redis, the other commands still run
 
     def on_keys(self, arguments: Arguments) -> Call:
         """As `call`, for a command that concerns keys only."""

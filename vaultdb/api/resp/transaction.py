@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
+from vaultdb.api.access.rights import Rights
 from vaultdb.api.node.node import Node
 from vaultdb.api.requests.levels import STALE, Level
 from vaultdb.api.requests.once import Once
@@ -31,6 +32,8 @@ class Transaction(NamedTuple):
     protocol: int
     once: Once | None = None
     """Its name, if it is carried out once, however often it is sent. It has one call then."""
+    rights: Rights | None = None
+    """The rights of its token, which `node` enforces."""
 
 
 class Answered(NamedTuple):
@@ -48,7 +51,7 @@ class Work:
 
     __slots__ = (
         "attempt", "found", "fresh", "is_alone", "is_script", "keys", "listed", "log_ms", "now_ms", "replies",
-        "requests", "seed", "then", "transaction",
+        "requests", "runs", "seed", "subscribers", "then", "transaction",
     )  # fmt: skip
 
     def __init__(self, transaction: Transaction, then: Then) -> None:
@@ -74,14 +77,18 @@ class Work:
         self.now_ms = wall_ms()
         self.log_ms: int | None = None
         self.listed: dict[bytes, list[bytes]] = {}
+        self.subscribers: dict[bytes, int] = {}
+        self.runs = 0
+        """The number of times that something was missing."""
         self.replies: list[Reply] | None = None
         """Those of a transaction that has changed nothing, until it is certain that it has read the latest state."""
 
-    def job(self) -> Job:
+    def job(self, *, has_subscribers: bool) -> Job:
         transaction = self.transaction
         return Job(
             self.requests, self.found, self.now_ms, self.log_ms, transaction.protocol, self.listed, self.seed,
-            transaction.node.commands_in_use,
+            transaction.node.commands_in_use, self.subscribers if has_subscribers else None,
+            None if transaction.rights is None else transaction.rights[:2],
         )  # fmt: skip
 
     def carry_out(self, count_subscribers: Callable[[bytes], int]) -> Outcome:
@@ -95,10 +102,14 @@ class Work:
 
 
 def _answer(call: Call, view: View) -> Reply:
-    """A command that is refused is no reason to refuse the others."""
     assert call.act is not None, "scripts have a process of their own"
+    return answer_of(call.act, view)
+
+
+def answer_of(act: Callable[..., Reply], *arguments: View) -> Reply:
+    """A command that is refused is no reason to refuse the others."""
     try:
-        return call.act(view)
+        return act(*arguments)
     except (Refusal, Rejected) as refusal:
         return error_of(refusal)
 

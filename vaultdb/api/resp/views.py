@@ -6,11 +6,12 @@ holds only if every key is still as it was read.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.api.access.rights import message_key
+from vaultdb.api.node.node import Node
 from vaultdb.api.requests.results import Values, Versioned, WriteResult
 from vaultdb.api.resp.arguments import integer
 from vaultdb.api.resp.plans import Look, Plan
@@ -210,6 +211,13 @@ class Call(NamedTuple):
     """The command as it was sent, for the process of scripts."""
     is_script: bool = False
     """Only that process can carry it out."""
+    is_resolved: bool = False
+    """The request has the text of its script, which the cluster has stored."""
+    before: Callable[[Node], Awaitable[Reply]] | None = None
+    after: Callable[[], Reply] | None = None
+    """A command in MULTI that concerns no keys has one of these instead of `act`. EXEC calls it before the transaction,
+    or once that has succeeded. Both raise Refusal or Rejected.
+    """
 
 
 def state_of(found: Versioned | None) -> State:

@@ -9,6 +9,8 @@ from vaultdb.kv import commands
 
 SCRIPT = b"EVAL"
 SCRIPT_READ_ONLY = b"EVAL_RO"
+CHECK = b"CHECK"
+"""[CHECK, text] compiles a script without running it. The answer is OK or an error."""
 
 
 class Job(NamedTuple):
@@ -26,6 +28,14 @@ class Job(NamedTuple):
     """Of random numbers. Below 2^31."""
     in_use: int
     """As for View."""
+    subscribers: Mapping[bytes, int] | None = None
+    """The number of subscribers of each channel that a script has published on. None if the node has none at all."""
+    rights: tuple[Sequence[bytes], Sequence[bytes]] | None = None
+    """The prefixes that the token may read and write, for `redis.acl_check_cmd` only: the api process enforces them."""
+    explores: bool = False
+    """Whether the job runs only to find out which keys it uses. It then waits after each Wanted, until the next Job
+    brings what was missing, and ends with Explored.
+    """
 
 
 class Done(NamedTuple):
@@ -57,8 +67,16 @@ class Wanted(NamedTuple):
     keys: Sequence[bytes] = ()
     patterns: Sequence[bytes] = ()
     time: bool = False
+    channels: Sequence[bytes] = ()
 
 
-Outcome = Done | Wanted | Refused
-OUTCOMES: tuple[type[Outcome], ...] = (Done, Wanted, Refused)
+class Explored(NamedTuple):
+    """The end of a job that explores."""
+
+    keys: Sequence[bytes]
+    """The keys that it has read."""
+
+
+Outcome = Done | Wanted | Refused | Explored
+OUTCOMES: tuple[type[Outcome], ...] = (Done, Wanted, Refused, Explored)
 """An outcome is sent as its place here, and its fields."""

@@ -1,8 +1,8 @@
 """The process that scripts run in: `python -m vaultdb.api.scripts.process DESCRIPTOR NODE`.
 
 It has two parts. A *parent* imports everything once, and forks a *runner* for each socket that it gets over
-DESCRIPTOR. The api process and the runner speak msgpack over that socket: a Job there, and its outcome back, in the
-same order.
+DESCRIPTOR, together with one byte: the slot whose runner is replaced. The api process and the runner speak msgpack over
+that socket: a Job there, and its outcome back, in the same order.
 
 A script can do no harm beyond its runner, which can open no file and no socket, and has bounds on its memory. The
 kernel ends it if one job takes more than SCRIPT_CPU_MS of processor time. Then the api process asks for a new one. The
@@ -11,7 +11,6 @@ answer is an Ending: by which signal the last one ended, and in which of its job
 
 from __future__ import annotations
 
-import contextlib
 import gc
 import mmap
 import os
@@ -19,12 +18,12 @@ import resource
 import signal
 import socket
 import sys
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import msgpack
 
 from vaultdb import limits
-from vaultdb.api.scripts.jobs import OUTCOMES, Ending, Job
+from vaultdb.api.scripts.jobs import OUTCOMES, Ending, Job, Outcome, Wanted
 from vaultdb.api.scripts.running import Runner
 from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.config import LoggingSettings
@@ -42,30 +41,67 @@ _RECURSION_MAX = 10_000
 """Enough for the deepest documents that cjson takes."""
 
 
-def serve(connection: socket.socket, finished: memoryview) -> None:
-    """Carry out jobs until the api process closes the connection. `finished` shows their number to the parent."""
-    runner = Runner()
-    most_bytes = limits.SCRIPT_JOB_BYTES_MAX + _RECEIVE_BYTES  # the next job may have begun
-    unpacker = msgpack.Unpacker(max_buffer_size=most_bytes, strict_map_key=False, use_list=True)
-    pack = msgpack.Packer().pack
-    while received := connection.recv(_RECEIVE_BYTES):
-        unpacker.feed(received)
-        outcomes = bytearray()
-        timed_ns = 0
-        for job in unpacker:
-            if monotonic_ns() - timed_ns > _TIMED_TOGETHER_NS:
-                signal.setitimer(signal.ITIMER_PROF, _CPU_S)
-                signal.setitimer(signal.ITIMER_REAL, _STUCK_S)
-                timed_ns = monotonic_ns()
-            outcome = runner.carry_out(Job(*job))
-            outcomes += pack([OUTCOMES.index(type(outcome)), *outcome])
-            finished[0] += 1
-            if len(outcomes) >= _SEND_BYTES:
-                connection.sendall(outcomes)
-                outcomes.clear()
-        signal.setitimer(signal.ITIMER_PROF, 0)
+class _Channel:
+    """The connection to the api process. It keeps the timers running, except while it waits."""
+
+    def __init__(self, connection: socket.socket, finished: memoryview) -> None:
+        """`finished` shows the number of outcomes to the parent."""
+        self._connection = connection
+        self._finished = finished
+        most_bytes = limits.SCRIPT_JOB_BYTES_MAX + _RECEIVE_BYTES  # the next job may have begun
+        self._unpacker = msgpack.Unpacker(max_buffer_size=most_bytes, strict_map_key=False, use_list=True)
+        self._pack = msgpack.Packer().pack
+        self._outcomes = bytearray()
+        self._timed_ns = 0
+
+    def next_job(self) -> Job:
+        """Raises ConnectionError when the api process has closed the connection."""
+        job = next(self._unpacker, None)
+        if job is None:
+            signal.setitimer(signal.ITIMER_PROF, 0)
+            job, self._timed_ns = self._wait(), 0
+        if monotonic_ns() - self._timed_ns > _TIMED_TOGETHER_NS:
+            signal.setitimer(signal.ITIMER_PROF, _CPU_S)
+            signal.setitimer(signal.ITIMER_REAL, _STUCK_S)
+            self._timed_ns = monotonic_ns()
+        return Job(*job)
+
+    def answer(self, outcome: Outcome) -> None:
+        self._outcomes += self._pack([OUTCOMES.index(type(outcome)), *outcome])
+        self._finished[0] += 1
+        if len(self._outcomes) >= _SEND_BYTES:
+            self._flush()
+
+    def ask(self, wanted: Wanted) -> Job:
+        """Get what a job that explores is missing. Its processor time keeps counting."""
+        try:
+            self.answer(wanted)
+            job = Job(*self._wait())
+        except ConnectionError:
+            os._exit(0)  # an exception would end only the command, not the script
+        signal.setitimer(signal.ITIMER_REAL, _STUCK_S)
+        return job
+
+    def _wait(self) -> Any:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        connection.sendall(outcomes)
+        self._flush()
+        while received := self._connection.recv(_RECEIVE_BYTES):
+            self._unpacker.feed(received)
+            if (job := next(self._unpacker, None)) is not None:
+                return job
+        raise ConnectionError
+
+    def _flush(self) -> None:
+        self._connection.sendall(self._outcomes)
+        self._outcomes.clear()
+
+
+def _serve(channel: _Channel) -> NoReturn:
+    """Execute jobs. Raises ConnectionError when the api process has closed the connection."""
+    runner = Runner()
+    while True:
+        job = channel.next_job()
+        channel.answer(runner.explore(job, channel.ask) if job.explores else runner.carry_out(job))
 
 
 def _confine() -> None:
@@ -89,8 +125,8 @@ def _run(connection: socket.socket, finished: memoryview) -> NoReturn:
     try:
         signal.signal(signal.SIGPROF, signal.SIG_DFL)
         _confine()
-        with contextlib.suppress(ConnectionError):  # the api process takes no more answers
-            serve(connection, finished)
+        _serve(_Channel(connection, finished))
+    except ConnectionError:  # the api process takes no more answers
         os._exit(0)
     except Exception as fault:  # noqa: BLE001  whatever it is, the parent must hear of it
         logger("scripts").error("a job has failed", exc_info=fault)
@@ -98,27 +134,33 @@ def _run(connection: socket.socket, finished: memoryview) -> NoReturn:
         os.abort()
 
 
+def _end(runner: int) -> int:
+    """Kill a runner unless it has ended, and return the signal by which it ended, or 0."""
+    os.kill(runner, signal.SIGKILL)  # nobody else can have its pid until it is reaped
+    status = os.waitpid(runner, 0)[1]
+    return status & 0x7F or (signal.SIGABRT if status else 0)  # Lua exits if it cannot go on
+
+
 def main(control: socket.socket) -> None:
-    """Fork a runner for each socket that arrives, in place of the last one."""
+    """Fork a runner for each socket that arrives, in place of the last one in its slot."""
     Runner()  # what it imports late is needed now: a runner can open no file
     gc.collect()
     calm_garbage_collector()
     finished = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")
-    runner = ended_by = 0
+    runners: dict[int, int] = {}
     while True:
         received, descriptors, _, _ = socket.recv_fds(control, 1, 1)
-        if runner:
-            os.kill(runner, signal.SIGKILL)  # it may have ended, but nobody else can have its pid until it is reaped
-            status = os.waitpid(runner, 0)[1]
-            ended_by = status & 0x7F or (signal.SIGABRT if status else 0)  # Lua exits if it cannot go on
         if not received:
+            for runner in runners.values():
+                _end(runner)
             return
-        ending = Ending(ended_by, finished[0])
-        finished[0] = 0
-        runner = os.fork()
-        if not runner:
+        slot = received[0]
+        ending = Ending(_end(runners[slot]) if slot in runners else 0, finished[slot])
+        finished[slot] = 0
+        runners[slot] = os.fork()
+        if not runners[slot]:
             control.close()
-            _run(socket.socket(fileno=descriptors[0]), finished)
+            _run(socket.socket(fileno=descriptors[0]), finished[slot:])
         os.close(descriptors[0])
         control.send(msgpack.packb(ending))
 

@@ -2,17 +2,26 @@
 
 Nothing here reaches the node. If a command needs a key that the view lacks, the api process reads that key and has
 everything carried out again. The result is a command of the state machine that holds only if no key has changed.
+
+Running again for each of many keys would take quadratic time, so a job can also *explore*: it waits for each key
+instead. Those keys are read at different moments, so only their names are kept, for an ordinary run that follows.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from vaultdb import limits
+from vaultdb.api.access.rights import Rights, message_key
 from vaultdb.api.resp.commands import COMMANDS, command_of
-from vaultdb.api.resp.replies import Raw, Refusal, Reply, encode, error, error_of, simple, word_of
+from vaultdb.api.resp.patterns import Pattern
+from vaultdb.api.resp.plans import Change
+from vaultdb.api.resp.replies import OK, Raw, Refusal, Reply, encode, error, error_of, simple, word_of
 from vaultdb.api.resp.session import REDIS_VERSION
 from vaultdb.api.resp.table import VAULTDB, Command
 from vaultdb.api.resp.views import TimeWanted, View
-from vaultdb.api.scripts.jobs import SCRIPT, SCRIPT_READ_ONLY, Done, Job, Outcome, Refused, Wanted
+from vaultdb.api.scripts.flags import is_read_only
+from vaultdb.api.scripts.jobs import CHECK, SCRIPT, SCRIPT_READ_ONLY, Done, Explored, Job, Outcome, Refused, Wanted
 from vaultdb.api.scripts.sandbox import NotNow, Sandbox
 from vaultdb.errors import Rejected
 from vaultdb.kv import commands
@@ -22,13 +31,23 @@ _TIME = Wanted(time=True)
 _NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 _READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
 
+Ask = Callable[[Wanted], Job]
+"""Asks the api process for what is missing, and waits for it."""
+
 
 class Runner:
     def __init__(self) -> None:
         self._sandbox = Sandbox(REDIS_VERSION)
 
     def carry_out(self, job: Job) -> Outcome:
-        step = _Step(job)
+        return self._run(job, _Step(job))
+
+    def explore(self, job: Job, ask: Ask) -> Explored:
+        step = _Step(job, ask)
+        self._run(job, step)
+        return Explored(list(step.keys_read))
+
+    def _run(self, job: Job, step: _Step) -> Outcome:
         try:
             answers = [encode(self._answer(step, [*request]), job.protocol) for request in job.requests]
             if sum(map(len, answers)) > limits.REDIS_ANSWER_BYTES_MAX:
@@ -40,38 +59,69 @@ class Runner:
             return Refused(f"{word_of(fault)} {fault}")
 
     def _answer(self, step: _Step, request: list[bytes]) -> Reply:
-        if request[0] not in (SCRIPT, SCRIPT_READ_ONLY):
+        if request[0] not in (SCRIPT, SCRIPT_READ_ONLY, CHECK):
             return step.carry_out(command_of(request), request[1:])
-        text, count = request[1], int(request[2])
+        text = request[1]
+        try:
+            step.is_read_only = is_read_only(text, by_command=request[0] == SCRIPT_READ_ONLY)
+        except Refusal as fault:
+            return error_of(fault)
+        if request[0] == CHECK:
+            return self._sandbox.check(text) or OK
+        count = int(request[2])
         keys, arguments = request[3 : 3 + count], request[3 + count :]
-        step.is_read_only = request[0] == SCRIPT_READ_ONLY
-        return self._sandbox.run(text, keys, arguments, step.call, step.protocol, step.next_seed())
+        return self._sandbox.run(text, keys, arguments, step.call, step.protocol, step.next_seed(), step.is_permitted)
 
 
 class _Step:
     """A job that is being carried out."""
 
-    def __init__(self, job: Job) -> None:
-        self._found = job.found
-        self.view = View(job.found, job.wall_ms, job.log_ms, job.in_use)
+    def __init__(self, job: Job, ask: Ask | None = None) -> None:
+        """`ask` is given if the job explores."""
+        self._ask = ask
+        self._found = dict(job.found)
+        self.keys_read: dict[bytes, None] = {}
+        """Filled only while exploring."""
+        self.view = View(self._found, job.wall_ms, job.log_ms, job.in_use)
+        self._subscribers = dict(job.subscribers or {})
+        if job.subscribers is not None:
+            self.view.count_subscribers = self._count_subscribers
         self.protocol = job.protocol
         self.is_read_only = False
         self.wanted = _TIME
         """What was missing, if something was."""
-        self._listed = job.listed
+        self._listed = dict(job.listed)
         self._seed = job.seed
+        self._rights = job.rights
 
     def next_seed(self) -> int:
         self._seed = (self._seed + 1) % _SEEDS
         return self._seed
 
+    def is_permitted(self, request: list[bytes]) -> bool | None:
+        """Whether the token may execute a command. None if the command is unknown."""
+        command, arguments = COMMANDS.get(request[0].upper()), request[1:]
+        if command is None:
+            return None
+        if self._rights is None or not command.takes(len(request)):  # the call would fail for another reason
+            return True
+        rights = Rights(tuple(self._rights[0]), tuple(self._rights[1]))
+        if command.name == "publish":
+            return rights.may_write(message_key(arguments[0], 0))
+        if command.name == "keys":
+            return rights.may_read(Pattern(arguments[0]).prefix)
+        keys = command.keys_of(arguments)
+        if command.writes and not all(map(rights.may_write, keys)):
+            return False
+        return all(map(rights.may_read, keys)) or _only_overwrites(command, arguments)
+
     def call(self, request: list[bytes]) -> Reply:
         """Carry out a command that a script gives. Raises NotNow."""
         command = COMMANDS.get(request[0].upper())
         if command is None:
-            return error("ERR Unknown Redis command called from script")
+            return error("ERR Unknown command called from script")
         if not command.takes(len(request)):
-            return error("ERR Wrong number of args calling Redis command from script")
+            return error("ERR Wrong number of args calling command from script")
         if command.writes and self.is_read_only:
             return _READ_ONLY
         try:
@@ -88,18 +138,43 @@ class _Step:
             return arguments[0] if arguments else simple("PONG")
         if command.name == "keys":
             if arguments[0] not in self._listed:
-                self.wanted = Wanted(patterns=arguments)
-                raise NotNow
+                self._fetch(Wanted(patterns=arguments))
             return list(self._listed[arguments[0]])
         if command.group == VAULTDB or (command.plan is None and command.act is None):
             return _NOT_ALLOWED
         try:
             keys = command.keys_of(arguments)
-            if not all(map(self._found.__contains__, keys)):  # those that were read have been checked
-                for key in keys:
-                    commands.check_key(key)
-                self.wanted = Wanted(keys=[key for key in keys if key not in self._found])
-                raise NotNow
+            missing = [key for key in keys if not self.view.knows(key)]
+            for key in missing:  # the others have been checked
+                commands.check_key(key)
+            if missing and not _only_overwrites(command, arguments):
+                self._fetch(Wanted(keys=missing))
+            if self._ask is not None:
+                self.keys_read.update((key, None) for key in keys if key in self._found)
             return command.carry_out(arguments, self.view)
         except (Refusal, Rejected) as fault:
             return Raw(error_of(fault))
+
+    def _count_subscribers(self, channel: bytes) -> int:
+        if channel not in self._subscribers:
+            self._fetch(Wanted(channels=[channel]))
+        return self._subscribers[channel]
+
+    def _fetch(self, wanted: Wanted) -> None:
+        """Wait for what is missing. Raises NotNow unless the job explores, or if the api process could not get it."""
+        more = None if self._ask is None else self._ask(wanted)
+        if more is None or not (more.found or more.listed or more.subscribers):
+            self.wanted, self._ask = wanted, None
+            raise NotNow
+        self._found.update(more.found)
+        self._listed.update(more.listed)
+        self._subscribers.update(more.subscribers or {})
+
+
+def _only_overwrites(command: Command, arguments: list[bytes]) -> bool:
+    """Whether a command, such as a plain SET, does not depend on its keys."""
+    try:
+        plan = command.plan(arguments) if command.writes and command.plan is not None else None
+    except (Refusal, Rejected):
+        return False
+    return isinstance(plan, Change) and plan.command[0] == commands.PUT

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from vaultdb import limits
 from vaultdb.api.node.node import Keys, read, write
@@ -35,9 +35,10 @@ def name_of(text: bytes) -> bytes:
 
 
 class Texts:
-    def __init__(self, node: Keys) -> None:
-        """`node`: without the restrictions of a token."""
+    def __init__(self, node: Keys, check: Callable[[bytes], Awaitable[None]]) -> None:
+        """`node`: without the restrictions of a token. `check` raises Refusal for a script that cannot run."""
         self._node = node
+        self._check = check
         self._known: OrderedDict[bytes, bytes] = OrderedDict()
         """Texts that this process has kept or read lately."""
 
@@ -58,23 +59,24 @@ class Texts:
                     break
         return text
 
-    async def requests(self, calls: Iterable[Call]) -> list[Sequence[bytes]]:
-        """The calls as the process of scripts wants them: it knows no names of scripts. Raises Refusal or Rejected."""
-        found: list[Sequence[bytes]] = []
-        for call in calls:
-            name, *arguments = call.request
-            if name in _NAMED:
-                text = await self.text(arguments[0])
-                if text is None:
-                    raise Refusal("NOSCRIPT No matching script. Please use EVAL.")
-                name, arguments[0] = _NAMED[name], text
-            elif call.is_script and arguments[0] not in self:
-                await self.keep(arguments[0])
-            found.append([name, *arguments])
-        return found
+    async def resolve(self, call: Call) -> Call:
+        """The call as the process of scripts needs it, which knows no names of scripts. Raises as `keep`."""
+        if not call.is_script or call.is_resolved:
+            return call
+        name, script, *arguments = call.request
+        if name in _NAMED:
+            text = await self.text(script)
+            if text is None:
+                raise Refusal("NOSCRIPT No matching script. Please use EVAL.")
+            name, script = _NAMED[name], text
+        elif script not in self:
+            await self.keep(script)
+        return call._replace(request=[name, script, *arguments], is_resolved=True)
 
     async def keep(self, text: bytes) -> bytes:
-        """Make sure that all nodes have a script, and return its SHA-1. Raises Rejected or Unknown."""
+        """Make sure that all nodes have a script, and return its SHA-1. Raises Refusal, Rejected or Unknown."""
+        if text not in self:
+            await self._check(text)
         name = name_of(text)
         for _ in range(_ATTEMPTS_MAX):
             listed, revision = await self._listed()

@@ -69,5 +69,5 @@ COMMANDS = (
     _command("eval_ro", "script", "Run a Lua script that only reads", writes=False),
     _command("evalsha_ro", "sha1", "Run a Lua script that only reads, by its SHA-1", writes=False),
     command("script", "LOAD, EXISTS, FLUSH: the scripts that EVALSHA knows",
-        group="scripting", parts=_SCRIPT, ask=_SCRIPT),
+        group="scripting", parts=_SCRIPT, ask=_SCRIPT, precedes_transaction=True),
 )  # fmt: skip
