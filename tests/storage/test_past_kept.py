@@ -151,7 +151,7 @@ def test_a_time_selects_the_exact_state_or_one_that_is_refused(node: Node, seed:
     for clock_ms in {clock_ms + more for clock_ms in node.clocks[first:] for more in (0, 29)}:
         then = node.states[max(at for at, written_ms in enumerate(node.clocks) if written_ms <= clock_ms)]
         for start, end in ((PREFIX, end_of_prefix(PREFIX)), (b"b/1", b"b/1\x00")):
-            for revision, _ in desk.ask(ipc.MOMENT, start, end, 5_000_000 + clock_ms).rows:
+            for revision, *_ in desk.ask(ipc.MOMENT, start, end, 5_000_000 + clock_ms).rows:
                 for key in KEPT:
                     if start <= key < end and type(state := history.at(key, revision)) is not int:
                         assert state == then.get(key), (key, clock_ms)

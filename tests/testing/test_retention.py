@@ -178,11 +178,12 @@ def test_reads_by_time_are_exact_beyond_the_shared_history(node: MemoryNode, cli
         key = keys[number % 3]
         state = {**state, key: b"%d" % number}
         client.put(key, state[key])
-        client.put("prices/A", b"")
-        states.append((time_of_last_change(client, key), state))
+        other = client.put("prices/A", b"")
+        states.append((time_of_last_change(client, key), state, other))
     node.advance(0.15)
     be_loud(client)
-    for time, state in states:
+    for time, state, other in states:
+        assert client.diff("risk/", from_revision=other, to_revision=time) == []
         for moment in (time, time + timedelta(microseconds=149_999)):
             then = client.at(moment)
             assert [then.get(key) for key in keys] == [state.get(key) for key in keys]

@@ -71,22 +71,24 @@ class Past:
     async def _dated(self, plan: PastPlan) -> PastPlan:
         """The plan with revisions in the place of times."""
         if plan.moment_ms is not None:
-            plan = plan._replace(revision=await self._revision_at(plan, plan.moment_ms))
+            plan = plan._replace(revision=(await self._revisions_at(plan, plan.moment_ms))[0])
         if plan.until_ms is not None:
-            plan = plan._replace(until=await self._revision_at(plan, plan.until_ms))
+            revisions = await self._revisions_at(plan, plan.until_ms)
+            plan = plan._replace(until=plan.revision if plan.revision in revisions else revisions[0])
         if plan.revision > plan.until != ipc.NOW:
             raise BadRequest(f"the state to begin with is that of revision {plan.revision}, after {plan.until}")
         return plan
 
-    async def _revision_at(self, plan: PastPlan, time_ms: int) -> int:
+    async def _revisions_at(self, plan: PastPlan, time_ms: int) -> range:
+        """Revisions at which the keys of the plan were as they were at the time. The first is never after the time."""
         asked = plan._replace(what=ipc.MOMENT, revision=max(0, time_ms), until=ipc.NOW)
         found, _ = await self._ask(asked)
-        now_ms = max(wall_ms(), found.rows[0][1] if found.rows else 0)
+        now_ms = max(wall_ms(), found.rows[0][2] if found.rows else 0)
         if time_ms > now_ms + _CLOCK_SKEW_MS_MAX and found.next is None:
             raise BadRequest(f"the requested time is in the future; the cluster's time is {times.text_of(now_ms)}")
         if found.rows:
-            revision: int = found.rows[0][0]
-            return revision
+            first, last, _ = found.rows[0]
+            return range(first, last + 1)
         if found.oldest > found.revision:
             raise Compacted("this node has no history yet: nothing has changed since the store began or was restored")
         if found.next is None:

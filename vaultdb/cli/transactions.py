@@ -21,6 +21,7 @@ import click
 from vaultdb import decimals
 from vaultdb.cli import values
 from vaultdb.cli.console import DataCommand
+from vaultdb.cli.durations import Duration
 from vaultdb.client.expressions import Key
 from vaultdb.client.requests import Comparison, Operation, key_of
 from vaultdb.errors import VaultError
@@ -97,7 +98,7 @@ def _action(words: list[str]) -> Operation:
 @click.command(cls=DataCommand, add_help_option=False)
 @click.argument("key")
 @click.argument("value")
-@click.option("--ttl", type=click.FloatRange(0, min_open=True))
+@click.option("--ttl", type=Duration())
 @click.option("--hex", "is_hex", is_flag=True)
 def _put(key: str, value: str, ttl: float | None, is_hex: bool) -> Operation:
     given = _bytes(value)

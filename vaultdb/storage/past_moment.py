@@ -68,7 +68,7 @@ class Moment:
             yield from self._search_last_second()
         if self._time_of(self._low):
             now_ms = Times(self._view).of(self._current + 1, self._view.position.clock_ms)
-            self.rows = [[self._low, now_ms]]
+            self.rows = [[self._low, self._high, now_ms]]
         elif (first := max(self._low + 1, self._oldest)) <= self._current:
             self.next = [first, self._latest_time_of(first)]
 

@@ -103,8 +103,9 @@ storage → api
         revision of the first change that is. Only the present state has deadline and lease.
         VERSIONS: [revision, clock_ms, value | nil, time_ms, by | nil], the last change first. Log time and recorded
         time are 0 if they are not known. by: as in an event.
-        MOMENT: [revision, now_ms], with the recorded time of the current state. Without any, next is [revision,
-        time_ms] of the first one whose time is known.
+        MOMENT: [revision, last, now_ms]. The range does not change from revision to last, and the revision of the time
+        is among these. now_ms is the recorded time of the current state. Without a row, next is [revision, time_ms] of
+        the first one whose time is known.
         KEYS: [key, value, revision]. There may be few of them, or none, and a next key. Without rows, next may be a
         number: what one of the keys was is not kept, and this is the first revision at which all that storage looked
         at are known.

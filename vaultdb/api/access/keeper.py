@@ -18,8 +18,7 @@ from vaultdb.api.requests.results import Fields
 from vaultdb.api.requests.token_requests import TokenPlan
 from vaultdb.clock import wall_ms
 from vaultdb.errors import ChangeRefused, Forbidden
-
-COMMANDS_WITH_PURGE_RIGHT = 5
+from vaultdb.versions import COMMANDS_WITH_PURGE_RIGHT
 
 
 async def answer(node: Keys, asks: Token, plan: TokenPlan, body: bytes) -> tuple[int, Fields]:
