@@ -111,12 +111,37 @@ def test_a_header_or_none_can_be_told(path: Path) -> None:
         "symbol,price\nSAP,1\nBMW,2\n",
         "key,abc\nport,80\n",
         ",Bonn\nAnna,7\n",
+        "SAP,1.5,2026-01-02,ok\nBMW,2,2026-01-03,ok\n",
+        "SAP,n/a,unknown\nBMW,2,2026-01-03\n",
+        "SAP,#N/A,NaT\nBMW,2,2026-01-03\n",
+        "SAP,,\nBMW,2,2026-01-03\n",
+        "SAP,halted,halted\nBMW,2,3\n",
+        "SAP,halted,closed,7\nBMW,2,3,8\n",
+        "SAP,12 kg,EUR 5\nBMW,2,3\n",
+        "SAP,halted,closed\nBMW,2,3\nVW,halted,4\n",
+        "symbol,price,date\n",
     ],
 )
 @pytest.mark.parametrize("columns", [(), ("a", "b"), ("a", "b", "c")])
 def test_what_may_be_a_header_or_a_row_is_never_guessed(path: Path, text: str, columns: tuple[str, ...]) -> None:
     with pytest.raises(Unreadable, match="use --header or --no-header"):
         read(path, text, columns=columns)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "SAP,100.5,2026-01-02,first\nBMW,92,2026-01-03,\n",
+        'SAP,"1.234,50 €",02.01.2026,\nBMW,,n/a,x\n',
+        'SAP,-1.5E-3,"Jan 2, 2026 3:04 PM",x\nBMW,(7),2-Feb-26,y\n',
+        "SAP,5%,2026-01-02T03:04:05Z,x\nBMW,$5,2026-01-02 03:04:05+01:00,7\n",
+    ],
+)
+def test_words_above_several_columns_of_numbers_and_dates_are_a_header(path: Path, rows: str) -> None:
+    found = pairs(read(path, f"symbol,price,date,note\n{rows}"))
+    assert list(found) == ["SAP", "BMW"]
+    assert found["SAP"].startswith('{"price": ')
+    assert "symbol" in pairs(read(path, f"symbol,price,date,note\n{rows}", header=False))
 
 
 def test_columns_may_take_the_place_of_a_header(path: Path) -> None:

@@ -19,6 +19,15 @@ _QUOTED = re.compile(r'(?:\A|(?<=[\t;,|\r\n])) ?"(?:[^"]|"")*(?:"|\Z)')
 _CELL = "\0"
 _DECLARED = re.compile(r'"?sep=(.)"?', re.IGNORECASE)
 _DECIMAL_COMMAS = re.compile(r"(?<=\d),(?=\d)")
+_PLACEHOLDER = re.compile(
+    r"\W*|#.*|\\n|n\W?a\W?|na[nt]|null|none|nil|[-+]?inf(inity)?|unknown|missing|pending|tb[ad]|yes|no|true|false"
+)
+"""Cells that stand for a missing value, or are values themselves, and so are not taken for the name of a column."""
+_LETTERS_OF_VALUES = re.compile(
+    r"(?<=\d)(?:[et](?=[-+]?\d)|st|nd|rd|th)|(?<=\d) ?(?:z|utc|gmt|[ap]m)\b"
+    r"|\b(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:t|tember)?"
+    r"|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)\b"
+)
 _ROWS = 100
 _MOST = 0.8
 """Of the rows from the first full one on, if they are a table below a title."""
@@ -77,20 +86,43 @@ def lines_above(rows: Sequence[tuple[int, Sequence[str]]]) -> int:
     return rows[is_full.index(True)][0] - 1
 
 
-def has_header(first: Sequence[str], names: Sequence[str] = ()) -> bool:
-    """Whether the first row names the columns: `key` and `value`, or all `names` that the user has for them.
+def has_header(rows: Sequence[list[str]], names: Sequence[str] = ()) -> bool:
+    """Whether the first row names the columns. It does if it has `key` and `value`, all `names` that the user has for
+    the columns, or words above several columns of numbers or dates.
 
-    Nothing else tells. `ticker,2023` over numbers is a header and `SAP,2023` is none; `symbol,price` is one and
-    `SAP,halted` is none. A guess would also change its mind with the first row of tomorrow's file. Raises Unreadable.
+    Less evidence is not enough: `symbol,price` above numbers is a header and `SAP,halted` is not, and `ticker,2023` is
+    one and `SAP,2023` is not. Raises Unreadable in such cases.
     """
+    first = trimmed(rows[0])
     cells = [cell.strip().lower() for cell in first]
     plain = {cell.removeprefix(formulas.MARK) for cell in cells}
     if "key" in plain and (plain & {"value", "value_base64"} or formulas.marks(cells)):
         return True
     if names and cells == [name.lower() for name in names]:
         return True
+    if _names_typed_columns(cells, [row for row in rows[1:] if column_names(row) != cells]):
+        return True
     shown_names = ", ".join(first[:5])
     raise Unreadable(f"the first row ({shown_names}) could be a header or data; use --header or --no-header")
+
+
+def _names_typed_columns(first: Sequence[str], rows: Sequence[Sequence[str]]) -> bool:
+    """Whether `first`, in lower case, has distinct names, at least two of them above nothing but numbers or dates."""
+    names = [cell for cell in first if cell]
+    if len(set(names)) < len(names) or any(map(_is_number_or_date, names)):
+        return False
+    typed = 0
+    for column, name in enumerate(first):
+        below = {row[column].strip().lower() for row in rows if column < len(row)}
+        values = [cell for cell in below if not _PLACEHOLDER.fullmatch(cell)]
+        is_word = not _PLACEHOLDER.fullmatch(name) and re.match(r"\D*$|[^\W\d]\w*$", name) is not None
+        typed += is_word and bool(values) and all(map(_is_number_or_date, values))
+    return typed >= 2
+
+
+def _is_number_or_date(cell: str) -> bool:
+    """Whether a cell in lower case has digits, and no letters but those of exponents, months and time zones."""
+    return any(map(str.isdigit, cell)) and not any(map(str.isalpha, _LETTERS_OF_VALUES.sub("", cell)))
 
 
 def sample_rows(lines: Sequence[str], delimiter: str, *, has_spaces: bool) -> list[tuple[int, list[str]]]:

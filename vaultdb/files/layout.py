@@ -121,7 +121,7 @@ def _of_rows(
     rows = [row for _, row in numbered]
     has_header = wishes.header
     if has_header is None:
-        has_header = _is_named(wishes) or dialect.has_header(dialect.trimmed(rows[0]), wishes.columns)
+        has_header = _is_named(wishes) or dialect.has_header(rows, wishes.columns)
     width = max(len(dialect.trimmed(row)) for row in rows)  # a delimiter at the end of every line makes no column
     first = dialect.trimmed(rows[0]) if has_header else rows[0][:width]
     is_guarded = has_header and formulas.marks(first)
