@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import json
+import socket
+import traceback
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
 
 import hiredis
 import pytest
 
-from vaultdb.errors import Unavailable
+from vaultdb.errors import BadRequest, Unavailable
 from vaultdb.files import redis_import
-from vaultdb.files.redis_client import RedisClient, Request
+from vaultdb.files.redis_client import Address, RedisClient, Request, address_of
 from vaultdb.files.redis_import import Step, Target
 
 
@@ -38,9 +42,9 @@ class Cluster:
         return [b"OK"] * len(requests)
 
 
-def copied(source: Source) -> tuple[Step, list[Request]]:
+def copied(source: Source, *, persist_fields: bool = False) -> tuple[Step, list[Request]]:
     target = Cluster()
-    (step,) = redis_import.copy(cast(RedisClient, source), cast(Target, target))
+    (step,) = redis_import.copy(cast(RedisClient, source), cast(Target, target), persist_fields=persist_fields)
     return step, target.asked
 
 
@@ -68,3 +72,65 @@ def test_a_key_that_is_not_returned_is_named_with_the_reason(command: str, error
 def test_an_error_that_concerns_every_key_ends_the_import(command: str, error: str) -> None:
     with pytest.raises(Unavailable, match=f"cache:6379 does not return its keys: {error}"):
         copied(Source(**{command: hiredis.ReplyError(error)}))
+
+
+def hash_with(field_ttls: Any, key_ttl_ms: int = -1) -> Source:
+    return Source(TYPE=b"hash", PTTL=key_ttl_ms, HGETALL=[b"f", b"1", b"g", b"2"], HPTTL=field_ttls)
+
+
+@pytest.mark.parametrize("key_ttl_ms", [-1, 5_001])
+def test_a_field_that_expires_becomes_permanent_only_on_request(key_ttl_ms: int) -> None:
+    source = hash_with([-1, 5_000], key_ttl_ms)
+    assert copied(source) == (Step(0, 0, [(b"a", redis_import.EXPIRING_FIELDS)]), [])
+    assert copied(source, persist_fields=True)[0] == Step(0, 1, [])
+
+
+@pytest.mark.parametrize(
+    ("source", "fields"),
+    [
+        (hash_with([-1, -1]), "fg"),
+        (hash_with(hiredis.ReplyError("ERR unknown command 'HPTTL', with args beginning with: 'a'")), "fg"),
+        (hash_with([-1, 5_000], 4_000), "fg"),
+        (hash_with([-2, -1]), "g"),
+        (hash_with([-1, 0]), "f"),
+        (hash_with([-2, -2]), ""),
+    ],
+)
+def test_a_hash_is_copied_if_no_field_would_outlive_its_ttl(source: Source, fields: str) -> None:
+    step, requests = copied(source)
+    assert step.left_out == []
+    assert [name for request in requests for name in json.loads(cast(bytes, request[2]))] == list(fields)
+
+
+def test_a_server_that_hides_the_ttls_of_fields_ends_the_import() -> None:
+    source = hash_with(hiredis.ReplyError("NOPERM User x has no permissions to run the 'hpttl' command"))
+    with pytest.raises(Unavailable, match="--persist-fields"):
+        copied(source)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "redis://:secret@cache/x", "redis://me:secret/1@cache", "redis://me:secret#1@cache", "redis://me:1#secret@cache",
+        "redis://me:1?secret@cache", "redis://:[secret]@cache", "redis://cache?password=secret", "me:secret@cache",
+        "redis://me:secret", "valkey://:secret@cache", "redis://:secret\u2100@cache",
+    ],
+)  # fmt: skip
+def test_the_error_for_an_invalid_url_has_no_password(url: str) -> None:
+    with pytest.raises(BadRequest) as raised:
+        address_of(url)
+    assert "secret" not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize(
+    "reply", ["ERR unknown command 'AUTH', with args beginning with: 'secr", "ERR 'secret' is not the password"]
+)
+def test_a_password_that_the_server_repeats_is_not_shown(reply: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as pool:
+        address = Address(*server.getsockname(), password="secret")
+        connecting = pool.submit(RedisClient, address)
+        with server.accept()[0] as connection:
+            connection.sendall(f"-{reply}\r\n".encode())
+            message = str(connecting.exception())
+    assert "refuses: ERR" in message
+    assert "secr" not in message + repr(address)

@@ -192,7 +192,7 @@ def test_addresses(tmp_path: Path) -> None:
         "http://cache", "redis://", "redis://cache:x", "redis://cache/x", "cache:6379", "rediss://cache?a=b",
         "redis://cache?ssl_ca_certs=x",
     ):  # fmt: skip
-        with pytest.raises(BadRequest, match="is no address of a Redis"):
+        with pytest.raises(BadRequest, match="is not a valid Redis address"):
             address_of(url)
     with pytest.raises(ConfigInvalid, match=r"none\.pem"):
         address_of(f"rediss://cache?ssl_ca_certs={tmp_path}/none.pem")

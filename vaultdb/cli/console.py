@@ -19,6 +19,7 @@ EXIT_USAGE = 2
 """Also click's, for options and arguments that it refuses."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
 _SENTENCE_MAX = 1_000
+_PASSWORD = re.compile(r"(://[^\s:/@]*:)\S+@")
 _NEGATIVE = re.compile(r"-([\d.,]*\d(e[-+]?\d+)?|inf|infinity|nan)", re.IGNORECASE)
 
 
@@ -63,6 +64,11 @@ def stops_cleaned_up() -> Iterator[None]:
             signal.signal(number, previous[number])
 
 
+def without_passwords(message: str) -> str:
+    """The message with *** in place of the password of each URL in it."""
+    return _PASSWORD.sub(r"\1***@", message)
+
+
 @contextlib.contextmanager
 def one_sentence() -> Iterator[None]:
     """Errors become one sentence on standard error and an exit status: 2 for the configuration, 1 for the rest; Ctrl-C
@@ -73,11 +79,14 @@ def one_sentence() -> Iterator[None]:
             yield
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
+    except click.ClickException as error:  # It may quote any argument.
+        error.message = without_passwords(error.message)
+        raise
     except ConfigInvalid as error:
-        click.echo(f"Error: {error}", err=True)
+        click.echo(f"Error: {without_passwords(str(error))}", err=True)
         sys.exit(EXIT_USAGE)
     except VaultError as error:
-        click.echo(f"Error: {error}", err=True)
+        click.echo(f"Error: {without_passwords(str(error))}", err=True)
         sys.exit(1)
     except BrokenPipeError:  # of standard output: nobody reads
         raise

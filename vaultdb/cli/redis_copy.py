@@ -38,7 +38,9 @@ def _native_port(host: str, http_port: int, members: list[dict[str, Any]]) -> in
     return int(next((one for one in same if one["host"] == host), (same or members)[0])["native_port"])
 
 
-def run(url: str, cluster: Target, begin: str, *, pattern: str, prefix: str, overwrite: bool) -> bool:
+def run(
+    url: str, cluster: Target, begin: str, *, pattern: str, prefix: str, overwrite: bool, persist_fields: bool
+) -> bool:
     """Whether everything was copied. `begin` is `0`, or what an import that was interrupted has said."""
     address, trust = address_of(url)
     with RedisClient(address, trust=trust) as source:
@@ -50,7 +52,13 @@ def run(url: str, cluster: Target, begin: str, *, pattern: str, prefix: str, ove
             for one in rest:
                 with RedisClient(one, trust=trust) as source:
                     for step in redis_import.copy(
-                        source, cluster, pattern=pattern, cursor=cursor, prefix=prefix, overwrite=overwrite
+                        source,
+                        cluster,
+                        pattern=pattern,
+                        cursor=cursor,
+                        prefix=prefix,
+                        overwrite=overwrite,
+                        persist_fields=persist_fields,
                     ):
                         for key, reason in step.left_out:
                             click.echo(f"left out: {values.text_of(key)} ({reason})", err=True)
@@ -67,6 +75,8 @@ def run(url: str, cluster: Target, begin: str, *, pattern: str, prefix: str, ove
         click.echo(f"left out, {reason}: {count}")
     if redis_import.EXISTS in left_out:
         click.echo("To replace such keys, use --overwrite; to keep both, use --prefix.", err=True)
+    if redis_import.EXPIRING_FIELDS in left_out:
+        click.echo("VaultDB expires only whole keys. To copy such fields as permanent, use --persist-fields.", err=True)
     return not left_out
 
 

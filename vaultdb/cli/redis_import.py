@@ -17,10 +17,11 @@ from vaultdb.cli.options import ClusterOptions, cluster_options
 @click.option("--match", "pattern", metavar="PATTERN", default="*", help="Copy only these keys, such as 'orders:*'.")
 @click.option("--prefix", default="", metavar="TEXT", help="Prepend TEXT to every key, to keep databases apart.")
 @click.option("--overwrite", is_flag=True, help="Replace keys that have another value in the cluster.")
+@click.option("--persist-fields", is_flag=True, help="Copy hash fields that expire as permanent fields.")
 @click.option("--cursor", type=str, default=0, metavar="N", help="Continue an interrupted import.")
 def import_redis(
     options: ClusterOptions, nodes: str | None, cacert: str | None,
-    url: str, pattern: str, prefix: str, overwrite: bool, cursor: str,
+    url: str, pattern: str, prefix: str, overwrite: bool, persist_fields: bool, cursor: str,
 ) -> None:  # fmt: skip
     """Copy strings and hashes from a Redis server or Redis Cluster.
 
@@ -30,7 +31,9 @@ def import_redis(
     from vaultdb.cli import redis_copy
 
     with redis_copy.target(options, nodes, cacert) as target:
-        is_whole = redis_copy.run(url, target, cursor, pattern=pattern, prefix=prefix, overwrite=overwrite)
+        is_whole = redis_copy.run(
+            url, target, cursor, pattern=pattern, prefix=prefix, overwrite=overwrite, persist_fields=persist_fields
+        )
     sys.exit(0 if is_whole else 1)
 
 

@@ -212,14 +212,18 @@ class NotReached(Unavailable):
 
 def address_of(url: str) -> tuple[str, int]:
     """The host and port of a URL such as http://host:port or https://host:port. Raises ConfigInvalid."""
+    shown = "a URL with a user name or password" if "@" in url else repr(url)
+    invalid = ConfigInvalid("the URL of a node", [f"{shown} is not of the form http://host:port"])
     try:
         parts = urlsplit(url if "//" in url else f"http://{url}")
         host, port = parts.hostname, parts.port
     except ValueError as error:
+        if "@" in url:  # The message of the error may quote the password.
+            raise invalid from None
         why = "an IPv6 address stands in brackets, http://[::1]:11000" if url.count(":") > 2 else error
         raise ConfigInvalid("the URL of a node", [f"{url!r}: {why}"]) from error
     if parts.scheme not in ("http", "https") or not host or port is None or parts.path not in ("", "/") or parts.query:
-        raise ConfigInvalid("the URL of a node", [f"{url!r} is not of the form http://host:port"])
+        raise invalid
     return host, port
 
 

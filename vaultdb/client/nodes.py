@@ -158,6 +158,9 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
             found.append(_address_of(text))
         except ValueError as error:
             faults.append(f"{text!r}: {error}")
+    if faults and any("@" in text for text in _texts_of(nodes)):
+        # The other faults would quote the password.
+        faults = ["an address must not contain a user name or password; use a token (VAULTDB_TOKEN)"]
     if not found and not faults:
         faults.append("at least one host is needed, such as 127.0.0.1:11000")
     if faults:

@@ -4,6 +4,7 @@ one.
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Self
@@ -19,6 +20,7 @@ from vaultdb.tls import Trust, reason
 Request = Sequence[bytes | str | int]
 _MORE = object()
 _DEFAULT_PORT = 6379
+_FORM = "use redis://[[user]:password@]host[:port][/database], or rediss:// for TLS"
 _TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 """Parameters of a rediss:// URL, by the names that redis-py has for them."""
 
@@ -33,6 +35,10 @@ class Address(NamedTuple):
     def __str__(self) -> str:
         return hosts.with_port(self.host, self.port)
 
+    def __repr__(self) -> str:
+        """Leaves out the password."""
+        return f"<Address {self}/{self.database}>"
+
 
 def address_of(url: str) -> tuple[Address, Trust | None]:
     """redis://[[user]:password@]host[:port][/database], or the same with rediss:// for TLS, where `?ssl_ca_certs=FILE`
@@ -42,16 +48,22 @@ def address_of(url: str) -> tuple[Address, Trust | None]:
         parts = urlsplit(url)
         database = parts.path.strip("/") or "0"
         port = parts.port or _DEFAULT_PORT
-        if parts.scheme not in ("redis", "rediss") or not parts.hostname or not database.isdigit():
-            raise ValueError("redis://host:6379/0 is one, and rediss://host:6379/0 for TLS")
         files = dict(parse_qsl(parts.query, strict_parsing=bool(parts.query)))
-        if not files.keys() <= set(_TLS_FILES if parts.scheme == "rediss" else ()):
-            raise ValueError(f"the only parameters are {', '.join(_TLS_FILES)}, for rediss://")
-    except ValueError as error:
-        raise BadRequest(f"{url} is no address of a Redis: {error}") from error
+    except ValueError:  # Its message quotes a part of the URL, which may be the password.
+        raise _invalid(url, _FORM) from None
+    if parts.scheme not in ("redis", "rediss") or not parts.hostname or not database.isdecimal() or "#" in url:
+        raise _invalid(url, _FORM)
+    if not files.keys() <= set(_TLS_FILES if parts.scheme == "rediss" else ()):
+        raise _invalid(url, f"the only parameters are {', '.join(_TLS_FILES)}, for rediss://")
     user, password = (None if part is None else unquote(part) for part in (parts.username, parts.password))
     trust = Trust(*(files.get(name) for name in _TLS_FILES)) if parts.scheme == "rediss" else None
     return Address(parts.hostname, port, int(database), user, password), trust
+
+
+def _invalid(url: str, advice: str) -> BadRequest:
+    """The URL is not quoted, because there is no telling which part of an invalid one is the password."""
+    escapes = "; in a password, write / ? # [ ] as %2F %3F %23 %5B %5D" if "@" in url else ""
+    return BadRequest(f"the URL is not a valid Redis address: {advice}{escapes}")
 
 
 def _text(word: bytes | str | int) -> str:
@@ -81,7 +93,11 @@ class RedisClient:
             raise Unavailable(str(error)) from error
         if faults:
             self.close()
-            raise Unavailable(f"{address} refuses: {faults[0]}")
+            # A server that does not know AUTH repeats its arguments.
+            refusal = str(faults[0]).partition(", with args")[0]
+            if address.password:
+                refusal = re.sub(rf"(?<![\w-]){re.escape(address.password)}(?![\w-])", "***", refusal)
+            raise Unavailable(f"{address} refuses: {refusal}")
 
     def __enter__(self) -> Self:
         return self

@@ -6,7 +6,7 @@ cursor of its last step.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import hiredis
@@ -27,6 +27,7 @@ _PAUSE_MS = 100
 _GONE = (-2, 0)
 """What PTTL answers for a key that does not exist, or has no whole millisecond left."""
 EXISTS = "a key that has another value here"
+EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
 _SURE = ("ERR ", "WRONGTYPE ", "NOPERM ")
@@ -95,9 +96,11 @@ def copy(
     cursor: int = 0,
     prefix: str = "",
     overwrite: bool = False,
+    persist_fields: bool = False,
 ) -> Iterator[Step]:
     """Copy all keys that match, from `cursor` on, with `prefix` before each. A key that has another value in the target
-    is left out, unless `overwrite`. Raises Unavailable, or Unknown when the source does not answer.
+    is left out, unless `overwrite`. So is a hash with fields that expire, unless `persist_fields`: only whole keys can
+    expire here. Raises Unavailable, or Unknown when the source does not answer.
     """
     while True:
         after, keys = source.ask("SCAN", cursor, "MATCH", pattern, "COUNT", STEP_KEYS)
@@ -106,7 +109,10 @@ def copy(
         for first in range(0, len(keys), _VALUES_AT_ONCE):
             some = keys[first : first + _VALUES_AT_ONCE]
             entries: dict[bytes, _Entry] = {}
-            for key, fetched in zip(some, _fetch(source, some), strict=True):
+            found = dict(zip(some, _fetch(source, some), strict=True))
+            if not persist_fields:
+                found |= _with_field_ttls(source, found)
+            for key, fetched in found.items():
                 try:
                     if (entry := _entry(prefix.encode() + key, fetched)) is not None:
                         entries[key] = entry
@@ -146,6 +152,8 @@ class _Fetched(NamedTuple):
     left_ms: Any
     value: Any
     """bytes, the flat fields of a hash, or None. Each may be a hiredis.ReplyError."""
+    field_ttls: Any = None
+    """The reply to HPTTL for all fields of a hash, or None if they cannot expire."""
 
 
 def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
@@ -171,6 +179,25 @@ def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
     return [_Fetched(*row) for row in zip(asked[::3], asked[1::3], values, strict=True)]
 
 
+def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> dict[bytes, _Fetched]:
+    """The hashes among `found`, with the ttls of their fields. These exist since Redis 7.4 and Valkey 9."""
+    fields = {key: one.value[::2] for key, one in found.items() if _is_small_hash(one.value)}
+    replies = source.ask_all([["HPTTL", key, "FIELDS", len(names), *names] for key, names in fields.items()])
+    for reply in replies:
+        if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
+            if "unknown command" in str(reply).lower():
+                return {}
+            raise Unavailable(
+                f"{source.address} does not say whether the fields of its hashes expire: {reply}; allow HPTTL, or"
+                " copy all fields as permanent with --persist-fields"
+            )
+    return {key: found[key]._replace(field_ttls=reply) for key, reply in zip(fields, replies, strict=True)}
+
+
+def _is_small_hash(value: Any) -> bool:
+    return isinstance(value, list) and len(value) > 0 and sum(map(len, value)) <= limits.VALUE_BYTES_MAX
+
+
 def _concerns_key(error: str) -> bool:
     """Whether others may be returned: this one is moving, has changed its type, or is closed to this user."""
     return error.startswith((*_MOVED, "WRONGTYPE ")) or (error.startswith("NOPERM ") and " key" in error)
@@ -181,7 +208,12 @@ def _entry(key: bytes, fetched: _Fetched) -> _Entry | None:
     for part in fetched:
         if isinstance(part, hiredis.ReplyError):
             raise ValueError(_MOVING if str(part).startswith(_MOVED) else str(part))
-    kind, left_ms, value = fetched
+    kind, left_ms, value, field_ttls = fetched
+    if field_ttls:
+        # A field that outlives its key loses nothing. One that is gone has expired or was deleted after it was read.
+        if any(ttl_ms > 0 and not 0 <= left_ms <= ttl_ms for ttl_ms in field_ttls):
+            raise ValueError(EXPIRING_FIELDS)
+        value = [part for number, part in enumerate(value) if field_ttls[number // 2] not in _GONE]
     if left_ms in _GONE or kind == b"none" or value is None or value == []:
         return None
     if kind not in (b"string", b"hash"):
