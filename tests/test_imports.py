@@ -57,7 +57,7 @@ ALLOWED: dict[str, set[str]] = {
     "api": {"health", "kv", "checkpoint", "backups", "disks", *TLS, *PROCESS},
     "supervisor": {"service", "consensus", "storage", "api", *PROCESS} - {"wire"},
     "client": {"tokens", "hosts", "clock", "tls", *BASE},
-    "files": {"tokens", "client", "kv", "hosts", "clock", "tls", *BASE},
+    "files": {"disks", "tokens", "client", "kv", "hosts", "clock", "tls", *BASE},
     "cluster": {
         "service",
         "typed",

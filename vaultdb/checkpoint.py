@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from vaultdb import limits
+from vaultdb.disks import names_in
 from vaultdb.disks import sync_directory as sync_directory
 from vaultdb.errors import CorruptData
 from vaultdb.failpoints import reach
@@ -149,7 +150,7 @@ def verify(directory: Path, manifest: Manifest, on_bytes: Callable[[int], None] 
 
     `on_bytes` is told what has been read, piece by piece.
     """
-    there = {path.name for path in directory.iterdir()} - {MANIFEST_NAME}
+    there = names_in(directory) - {MANIFEST_NAME}
     faults = []
     for file in manifest.files:
         if file.name not in there:

@@ -5,6 +5,39 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+LOST_AND_FOUND = "lost+found"
+"""The directory that ext4 and other file systems keep at the top of every volume."""
+
+
+def names_in(directory: Path) -> set[str]:
+    """The names in `directory`, without LOST_AND_FOUND. A newly formatted volume has none."""
+    return set(os.listdir(directory)) - {LOST_AND_FOUND}
+
+
+def is_free(path: Path) -> bool:
+    """Whether `path` is an empty directory, a link to one, or nothing at all. A dangling link is not free."""
+    return not names_in(path) if path.is_dir() else not os.path.lexists(path)
+
+
+def move_up(inner: Path) -> None:
+    """Move everything in `inner` to its parent, and remove `inner`. After an error, everything is moved back."""
+    names = os.listdir(inner)
+    try:
+        for name in names:
+            (inner / name).rename(inner.parent / name)
+        inner.rmdir()
+    except BaseException:
+        inner.mkdir(exist_ok=True)
+        for name in names:
+            if not (inner / name).exists():
+                (inner.parent / name).rename(inner / name)
+        raise
+
+
+def open_private(path: str, flags: int) -> int:
+    """An `opener` for `open` that creates files which only their owner can read."""
+    return os.open(path, flags, 0o600)
+
 
 def free_bytes(directory: Path) -> int:
     """How much may still be written to the file system of `directory`, which exists."""

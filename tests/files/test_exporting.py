@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from vaultdb.errors import Unavailable
-from vaultdb.files import exporting
+from vaultdb.files import directory, exporting
 from vaultdb.files.records import Unreadable
 from vaultdb.files.writer import Writer
 
@@ -106,3 +106,24 @@ def test_csv_refuses_what_it_cannot_hold(tmp_path: Path) -> None:
             exporting.write_csv([("a", "Ł".encode())], stream, Writer(), "windows-1252", None, lambda _more: None)
         with pytest.raises(Unreadable, match='"a" is not a JSON object'):
             exporting.write_csv([("a", b"1")], stream, Writer(columns=("x",)), "utf-8", None, lambda _more: None)
+
+
+def test_a_new_volume_counts_as_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "lost+found").mkdir()
+    (tmp_path / "lost+found" / "#12").touch()
+    monkeypatch.setattr(Path, "is_mount", lambda path: path == tmp_path)
+    exporting.check_target(tmp_path, is_directory=True, is_forced=False)
+    with pytest.raises(Unreadable, match="the same name"), exporting.whole_directory(tmp_path) as place:
+        directory.write(place, "lost+found/a", b"1")
+    with exporting.whole_directory(tmp_path) as place:
+        directory.write(place, "a", b"1")
+    assert list(directory.files(tmp_path)) == [tmp_path / "a"]
+
+
+def test_an_unfinished_export_is_neither_imported_nor_overwritten(tmp_path: Path) -> None:
+    with exporting.whole_directory(tmp_path) as place:
+        directory.write(place, "a", b"1")
+        with pytest.raises(Unreadable, match="in progress or was killed"):
+            list(directory.read(tmp_path))
+        with pytest.raises(Unreadable, match="in progress or was killed"):
+            exporting.check_target(tmp_path, is_directory=True, is_forced=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import errno
 import hashlib
 import http.client
 import io
@@ -18,7 +19,8 @@ import tarfile
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 from click.testing import CliRunner, Result
@@ -30,7 +32,7 @@ from tests.launcher.conftest import NODE, PROJECT, free_ports
 from tests.launcher.fake_cluster import row
 from tests.storage.test_past import Desk, switch_times
 from tests.storage.test_retention import Node
-from vaultdb import backups, checkpoint, failpoints, limits, logs, versions
+from vaultdb import backups, checkpoint, disks, failpoints, limits, logs, versions
 from vaultdb import config as configuration
 from vaultdb.api.backup import Backup
 from vaultdb.checkpoint import MANIFEST_NAME, Manifest
@@ -57,7 +59,7 @@ from vaultdb.errors import (
 from vaultdb.kv.machine import Position
 from vaultdb.kv.retention import Rule
 from vaultdb.kv.rows import formats
-from vaultdb.maintenance import backup, progress, restore, verify
+from vaultdb.maintenance import backup, progress, recover, restore, verify
 from vaultdb.raft.membership import Membership
 from vaultdb.storage import inspection
 from vaultdb.storage.engine import Engine
@@ -135,6 +137,125 @@ def test_an_empty_directory_may_be_there(original: Path, tmp_path: Path) -> None
     received(tar_of(original), tmp_path / "b")
     assert content_of(tmp_path / "b") == content_of(original)
     assert mode_of(tmp_path / "b") == 0o700, "everybody can read all data"
+
+
+@pytest.fixture(params=["working directory", "link", "volume"])
+def existing(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An empty directory that cannot be replaced by renaming another one."""
+    (tmp_path / "disk").mkdir()
+    if request.param == "working directory":
+        monkeypatch.chdir(tmp_path / "disk")
+        return Path()
+    if request.param == "volume":
+        (tmp_path / "disk" / "lost+found").mkdir(mode=0)
+        return tmp_path / "disk"
+    (tmp_path / "link").symlink_to("disk")
+    return tmp_path / "link"
+
+
+def test_an_existing_directory_is_filled_in_place(original: Path, existing: Path, config: Config) -> None:
+    """The backup can then be verified and restored, and that of a stopped node can be made there too."""
+    inode, before = existing.stat().st_ino, set(os.listdir(existing))
+    manifest = received(tar_of(original), existing)
+    assert set(os.listdir(existing)) - before == set(os.listdir(original))
+    for arguments in (("backup", "verify"), ("restore",)):
+        done = command(config, *arguments, str(existing))
+        assert done.exit_code == 0, done.output
+    backup.discard(existing, manifest, keep_directory=True)
+    assert set(os.listdir(existing)) == before
+    for arguments in (("backup", "--local", "--from", str(config.node(0).data_dir)), ("backup", "verify")):
+        assert "500 keys" in command(config, *arguments, str(existing)).output
+    assert existing.stat().st_ino == inode
+    assert {mode_of(table) for table in tables_of(existing)} == {0o600}
+
+
+def test_a_backup_in_place_has_no_manifest_until_it_is_complete(
+    original: Path, existing: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each rename fails in turn. The state before it is the one that a killed command would leave."""
+    before, rename, left = set(os.listdir(existing)), Path.rename, 0
+
+    def failing(path: Path, target: Path) -> Path:
+        nonlocal left
+        assert not (existing / MANIFEST_NAME).exists()
+        left -= 1
+        if left == -1:
+            raise OSError(errno.EIO, "Input/output error")
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", failing)
+    for renames in range(len(os.listdir(original))):
+        left = renames
+        with pytest.raises(IoFailed):
+            received(tar_of(original), existing)
+        assert set(os.listdir(existing)) == before
+
+
+def test_a_file_that_appears_during_a_backup_stays(original: Path, existing: Path) -> None:
+    data = tar_of(original)
+    with pytest.raises(Unavailable, match="something else was created"):
+        backup.receive(io.BytesIO(data), len(data), existing, lambda _: (existing / "mine").touch())
+    assert disks.names_in(existing) == {"mine"}
+
+
+def test_a_damaged_backup_is_deleted_but_not_its_directory(
+    source: Path, existing: Path, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    flip(largest_table(source), 2_000)
+    checkpoint.seal(source, checkpoint.load(source))
+    monkeypatch.setattr(ClusterAdmin, "backup", lambda _: Answer(tar_of(source)))
+    assert "the backup was deleted" in command(config, "backup", str(existing)).output
+    assert disks.names_in(existing) == set()
+
+
+def test_sigterm_leaves_nothing(
+    original: Path, existing: Path, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def terminate(*_: object) -> None:
+        assert callable(signal.getsignal(signal.SIGTERM))
+        signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr(ClusterAdmin, "backup", lambda _: Answer(tar_of(original)))
+    monkeypatch.setattr(backup, "_write", terminate)
+    assert command(config, "backup", str(existing)).exit_code == 128 + signal.SIGTERM
+    assert disks.names_in(existing) == set()
+    monkeypatch.setattr(restore, "_copy", terminate)
+    assert command(config, "restore", str(original)).exit_code == 128 + signal.SIGTERM
+    assert_no_node_has_data(config)
+
+
+def test_an_unusable_target_is_refused_before_a_node_is_asked(
+    tmp_path: Path, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "link").symlink_to("unmounted")
+    (tmp_path / "file").touch()
+    monkeypatch.setattr(os, "access", lambda _path, mode: not mode & os.W_OK)
+    for name, fault in (
+        ("link", "link is a link to unmounted, which does not exist"),
+        ("link/monday", "link is a link to unmounted, which does not exist"),
+        ("file/monday", "file is no directory"),
+        ("new/monday", f"{tmp_path} is not writable"),
+    ):
+        assert fault in command(config, "backup", str(tmp_path / name)).output
+
+
+def test_a_node_is_restored_into_its_existing_directory(source: Path, existing: Path, config: Config) -> None:
+    node = config.node(1)
+    config.data_path.mkdir()
+    node.data_dir.symlink_to(existing.absolute())
+    before = set(os.listdir(existing))
+    manifest = verify.load(source)
+    (source / "extra").touch()
+    with pytest.raises(CorruptData):
+        restore.restore(config, source, manifest, 1_000, ignore)
+    assert set(os.listdir(existing)) == before
+    with pytest.raises(Unavailable, match="is a link, which cannot be replaced"):
+        recover.target_of(config, source, cast(Any, SimpleNamespace(cluster=config.cluster.name, node=1)), None)
+    (source / "extra").unlink()
+    restore.restore(config, source, manifest, 1_000, ignore)
+    assert set(os.listdir(existing)) - before == set(os.listdir(config.node(0).data_dir))
+    assert inspection.inspect(node.database_dir, ignore).keys == KEYS
+    preflight.check(config)
 
 
 def mode_of(path: Path) -> int:
@@ -300,18 +421,12 @@ def test_a_taken_target_is_refused_and_stays(original: Path, tmp_path: Path) -> 
     for name, phrase in (
         ("full", "is not empty"),
         ("file", "is no directory"),
-        ("other", "is under way or was broken"),
+        ("other", "is in progress or was interrupted"),
     ):
         with pytest.raises(Unavailable, match=phrase):
             received(tar_of(original), tmp_path / name)
     assert content_of(tmp_path / "full") == {"mine": b"mine"}
     assert (tmp_path / "file").read_text() == "mine"
-
-
-def test_a_target_that_cannot_be_made_is_one_sentence(original: Path, tmp_path: Path) -> None:
-    (tmp_path / "file").write_text("")
-    with pytest.raises(IoFailed):
-        received(tar_of(original), tmp_path / "file" / "b")
 
 
 # Verifying.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Callable
 from http.client import HTTPResponse
 from pathlib import Path
@@ -11,8 +10,9 @@ from pathlib import Path
 import click
 
 from vaultdb import clock
-from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.console import DescribedGroup, stops_cleaned_up
 from vaultdb.cli.options import ClusterOptions, admin_of, cluster_options, find_node
+from vaultdb.cli.paths import PATH
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import view
 from vaultdb.config import Config, NodeConfig
@@ -39,7 +39,7 @@ def backups() -> None:
 
 @backups.command("create")
 @cluster_options
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=PATH)
 @click.option("--node", "name", metavar="NODE", help="Node that makes the backup; default: the first that can.")
 @click.option(
     "--local",
@@ -51,13 +51,14 @@ def backups() -> None:
     "--from",
     "source",
     metavar="DATA",
-    type=click.Path(path_type=Path),
+    type=PATH,
     help="With --local: data directory of a stopped node.",
 )
+@stops_cleaned_up()
 def create_backup(
     options: ClusterOptions, directory: Path, name: str | None, is_local: bool, source: Path | None
 ) -> None:
-    """Write every key and value to the new directory DIR, while the cluster keeps running."""
+    """Write every key and value to the new or empty directory DIR, while the cluster keeps running."""
     if source is not None and (name is not None or not is_local):
         raise click.UsageError("--from requires --local, and cannot be combined with --node.")
     backup.check_target(directory)
@@ -78,12 +79,12 @@ def _copy_one(configuration: Config, directory: Path, name: str | None, source: 
             _copy_running(configuration, directory, node)
             return
         source = node.data_dir
-    begun_ns = clock.monotonic_ns()
+    begun_ns, existed = clock.monotonic_ns(), directory.exists()
     captured = backup.copy(source, directory, configuration.storage)
     try:
         keys = verify.keys_read(directory, captured.manifest, configuration.backup.target_dir)
     except CorruptData as error:
-        shutil.rmtree(directory, ignore_errors=True)
+        backup.discard(directory, captured.manifest, keep_directory=existed)
         raise CorruptData(f"{source} is damaged, so the backup was deleted: {error}") from error
     click.echo(backup.sentence(directory, captured.manifest, keys, begun_ns))
     click.echo(
@@ -109,7 +110,7 @@ def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
 
 def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPResponse]) -> int:
     """The log index that the backup stands for."""
-    begun_ns = clock.monotonic_ns()
+    begun_ns, existed = clock.monotonic_ns(), directory.exists()
     with contextlib.closing(begin()) as stream:
         size_bytes = stream.length or 0
         with progress.shown("backup", size_bytes) as advance:
@@ -120,7 +121,7 @@ def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPRes
         try:  # Has it come so, or is it the disk here?
             verify.check_files(directory, manifest, lambda _bytes: None)
         finally:
-            shutil.rmtree(directory, ignore_errors=True)
+            backup.discard(directory, manifest, keep_directory=existed)
         maker = next((node.name for node in configuration.nodes if node.id == manifest.node), str(manifest.node))
         raise CorruptData(
             f"the data on the disk of {maker} is damaged, so the backup was deleted: {error}. Rebuild {maker}, and"
@@ -132,7 +133,7 @@ def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPRes
 
 @backups.command("verify")
 @cluster_options
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=PATH)
 def verify_backup(options: ClusterOptions, directory: Path) -> None:
     """Compare every file with its checksum and read every key. DIR is not changed."""
     manifest = verify.load(directory)
@@ -149,7 +150,7 @@ def verify_backup(options: ClusterOptions, directory: Path) -> None:
 
 @click.command("restore")
 @cluster_options
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=PATH)
 @click.option(
     "--bump-revisions",
     "bump",
@@ -160,6 +161,7 @@ def verify_backup(options: ClusterOptions, directory: Path) -> None:
     help="Must exceed the number of writes since the backup.",
 )
 @click.option("--node", "names", metavar="NODE", multiple=True, help="Restore only this node; repeatable.")
+@stops_cleaned_up()
 def restore_backup(options: ClusterOptions, directory: Path, bump: int, names: tuple[str, ...]) -> None:
     """Create the data of a new cluster from the backup DIR. The cluster must not be running; start it afterwards."""
     configuration, _ = options.load()

@@ -13,6 +13,7 @@ from vaultdb import tokens
 from vaultdb.cli import reached
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.cli.reached import Place, Way
 from vaultdb.errors import PreconditionFailed, Unavailable, Undecided
 from vaultdb.supervisor.identity import Identity
@@ -66,7 +67,10 @@ def finds_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
 def names_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds the options `nodes` and `cacert`, for a machine that has no configuration of the cluster."""
     command = click.option(
-        "--cacert", metavar="FILE", help="Use TLS, and trust the certificates in FILE; or set VAULTDB_CACERT."
+        "--cacert",
+        metavar="FILE",
+        type=PATH_TEXT,
+        help="Use TLS, and trust the certificates in FILE; or set VAULTDB_CACERT.",
     )(command)
     return click.option("--nodes", metavar="HOST:PORT,…", help="Nodes to connect to; or set VAULTDB_NODES.")(command)
 

@@ -9,6 +9,7 @@ import click
 from vaultdb.cli.connection import names_nodes
 from vaultdb.cli.moments import MOMENT
 from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import PATH_TEXT
 
 if TYPE_CHECKING:
     from vaultdb.client.past import Moment
@@ -39,7 +40,7 @@ _separator = click.option(
 @click.command("import")
 @cluster_options
 @names_nodes
-@click.argument("file", metavar="FILE")
+@click.argument("file", metavar="FILE", type=PATH_TEXT)
 @click.option(
     "--format",
     "kind",
@@ -85,8 +86,6 @@ def import_file(
 
     The whole file is checked before anything is written.
     """
-    if file.startswith("redis://"):
-        raise click.UsageError("To import the keys of a Redis server, use the command import-redis.")
     if resume and restart:
         raise click.UsageError("--resume and --restart cannot be combined.")
     from vaultdb.cli import file_import
@@ -102,7 +101,7 @@ def import_file(
 @click.command("export")
 @cluster_options
 @names_nodes
-@click.argument("file", metavar="FILE")
+@click.argument("file", metavar="FILE", type=PATH_TEXT)
 @click.option("--format", "kind", type=click.Choice(_KINDS), help="File format; default: from the name of FILE.")
 @click.option("--prefix", default="", metavar="TEXT", help="Export only keys that start with TEXT.")
 @click.option("--strip-prefix", is_flag=True, help="Write the keys without the prefix.")

@@ -10,10 +10,11 @@ from pathlib import Path
 import click
 
 from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.paths import PATH
 from vaultdb.errors import NotFound
 from vaultdb.maintenance import loginspect
 
-LOG_DIRECTORY = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+LOG_DIRECTORY = click.argument("directory", metavar="DIR", type=PATH)
 """A node's data directory, its log directory or one segment file."""
 
 

@@ -18,6 +18,7 @@ import click
 
 from vaultdb import typed
 from vaultdb.cli.console import interrupts_as, leave_at_once
+from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.errors import Unavailable
 from vaultdb.typed import program
 
@@ -143,9 +144,12 @@ def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--config",
             "config_path",
             metavar="FILE",
+            type=PATH_TEXT,
             help="Configuration file; default: config/local.toml or, if there is none, the one in the package.",
         ),
-        click.option("--data", "data_dir", metavar="DIR", help="Data directory; overrides the configuration."),
+        click.option(
+            "--data", "data_dir", metavar="DIR", type=PATH_TEXT, help="Data directory; overrides the configuration."
+        ),
         click.option(
             "--set", "overrides", metavar="SECTION.FIELD=VALUE", multiple=True, help="Override a setting; repeatable."
         ),

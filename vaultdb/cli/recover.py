@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import PATH
 from vaultdb.config import Config
 from vaultdb.errors import Unavailable
 from vaultdb.maintenance import recover, restore, stopped_node
@@ -23,7 +24,7 @@ CONFIRMATION = "the others are lost"
     "source",
     metavar="DIR",
     required=True,
-    type=click.Path(path_type=Path),
+    type=PATH,
     help="Data directory of the best survivor: highest term of the last entry, then highest index.",
 )
 @click.option(
@@ -31,7 +32,7 @@ CONFIRMATION = "the others are lost"
     "others",
     metavar="DIR",
     multiple=True,
-    type=click.Path(path_type=Path),
+    type=PATH,
     help="Data directory of another survivor, for comparison; repeatable. Those next to DIR are always compared.",
 )
 @click.option("--node", "name", metavar="NODE", help="Node that gets the data; default: the node that it came from.")

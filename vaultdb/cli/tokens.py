@@ -13,6 +13,7 @@ from vaultdb import clock, tokens
 from vaultdb.cli.console import DescribedGroup
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import PATH
 from vaultdb.cluster import tables
 
 _RIGHTS = ("members", "backup", "tokens", "metrics")
@@ -56,9 +57,7 @@ def token() -> None:
     metavar="N",
     help="Let the token expire after N days, or a duration such as 12h; default: never, or an hour with --may join.",
 )
-@click.option(
-    "--file", type=click.Path(path_type=Path), metavar="FILE", help="Write the token to FILE, which only you can read."
-)
+@click.option("--file", type=PATH, metavar="FILE", help="Write the token to FILE, which only you can read.")
 def create(
     options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
     role: str | None, purge: tuple[str, ...], ttl_s: float | None, file: Path | None,

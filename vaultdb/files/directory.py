@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from vaultdb import limits
+from vaultdb import disks, limits
 from vaultdb.errors import shown
 from vaultdb.files import space
 from vaultdb.files.encoding import Advance
@@ -20,13 +20,23 @@ from vaultdb.files.records import Fault, Record, Unreadable, record
 
 LITTER = {".DS_Store", "Thumbs.db", "desktop.ini"}
 """Desktops leave these in every directory."""
+PARTIAL_NAME = "%export-{}.partial"
+"""An export into an existing directory works here. No key has such a file, because a percent sign is encoded."""
 _ESCAPES = {name: name.replace(".", "%2E") for name in (".", "..", *LITTER)}
 _ESCAPE = re.compile("%(25|2F|2E|00)")
+
+
+def check_complete(top: Path) -> None:
+    """Raises Unreadable if `top` has the temporary directory of an export."""
+    for path in top.glob(PARTIAL_NAME.format("*")):
+        raise Unreadable(f"{path.name} belongs to an export that is in progress or was killed, so files are missing")
 
 
 def files(top: Path) -> Iterator[Path]:
     """All but litter, in the order of their names. Raises OSError for a directory that cannot be read."""
     for entry in sorted(os.scandir(top), key=lambda entry: entry.name):
+        if entry.name == disks.LOST_AND_FOUND and top.is_mount():
+            continue
         if entry.is_dir():
             if entry.is_symlink():
                 raise Unreadable(f"{entry.path} is a link to another directory; import that directory separately")
@@ -36,6 +46,7 @@ def files(top: Path) -> Iterator[Path]:
 
 
 def read(top: Path, prefix: str = "", advance: Advance | None = None) -> Iterator[Record | Fault]:
+    check_complete(top)
     for path in files(top):
         place = path.relative_to(top).as_posix()
         if not path.is_file():

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from vaultdb import disks
 from vaultdb.errors import shown
 from vaultdb.files import directory, jsonlines, space
 from vaultdb.files.records import Unreadable
@@ -60,9 +61,10 @@ def whole_directory(target: Path) -> Iterator[Path]:
     One that exists stays the same directory: a shell may stand in it, or a disk be mounted there.
     """
     is_new = not target.exists()
-    # No key has a file of the second name: a percent sign is encoded.
     partial = (
-        target.with_name(f".{target.name}.{os.getpid()}.partial") if is_new else target / f"%{os.getpid()}.partial"
+        target.with_name(f".{target.name}.{os.getpid()}.partial")
+        if is_new
+        else target / directory.PARTIAL_NAME.format(os.getpid())
     )
     try:
         with space.needed_in(target.parent if is_new else target):
@@ -78,24 +80,20 @@ def whole_directory(target: Path) -> Iterator[Path]:
 
 def _move_up(partial: Path, target: Path) -> None:
     """All or nothing, unless the machine fails. Raises Unreadable."""
-    if os.listdir(target) != [partial.name]:
+    if disks.names_in(target) != {partial.name}:
         raise Unreadable("something else was created there in the meantime; export to another directory")
-    names = os.listdir(partial)
-    try:
-        for name in names:
-            (partial / name).rename(target / name)
-    except BaseException:
-        for name in names:
-            if not (partial / name).exists():
-                (target / name).rename(partial / name)
-        raise
+    if (partial / disks.LOST_AND_FOUND).exists() and (target / disks.LOST_AND_FOUND).exists():
+        raise Unreadable(f"a key has the same name as its {disks.LOST_AND_FOUND}; export to a new directory")
+    disks.move_up(partial)
 
 
 def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
     """Raises Unreadable where something would be lost."""
     if not target.parent.is_dir():
         raise Unreadable(f"there is no directory {target.parent}")
-    if is_directory and target.exists() and (not target.is_dir() or any(target.iterdir())):
+    if is_directory and not disks.is_free(target):
+        if target.is_dir():
+            directory.check_complete(target)
         raise Unreadable("already exists; export to a new or an empty directory")
     if not is_directory and target.is_dir():
         raise Unreadable("is a directory")

@@ -1,11 +1,13 @@
-"""A backup comes about: from the tar that a node sends, checked on the way, or from the data of a stopped node.
+"""Writes a backup: from the tar that a node sends, which is checked as it arrives, or from the data of a stopped node.
 
-It is written into DIR.partial, its manifest last, and renamed when all of it is durable. So whatever is called DIR is a
-whole backup, and whatever has a manifest is too.
+A backup is complete if and only if it has a manifest, which is written last. A new directory is built as DIR.partial
+and then renamed. An existing one cannot be replaced, because it may be a mount point or the working directory of a
+shell, so the files are collected in DIR/backup.partial and moved up from there.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import http.client
 import json
@@ -16,13 +18,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 
-from vaultdb import checkpoint, clock, limits
+from vaultdb import checkpoint, clock, disks, limits
 from vaultdb.checkpoint import MANIFEST_NAME, File, Manifest
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
 from vaultdb.maintenance import progress, stopped_node
 from vaultdb.maintenance.restore import copy_verified
 from vaultdb.maintenance.stopped_node import Captured
+from vaultdb.supervisor.ownership import nearest_existing
 
 PARTIAL_SUFFIX = ".partial"
 _CHUNK_BYTES = 256 * limits.KIB
@@ -36,14 +39,19 @@ class Stream(Protocol):
 
 
 def check_target(target: Path) -> None:
-    """Raises Unavailable when no backup can be made at `target`; to be asked before anything is begun."""
+    """Raises Unavailable if no backup can be made at `target`. Call it before anything is started."""
     partial = _partial_of(target)
-    if target.exists() and not target.is_dir():
-        raise Unavailable(f"{target} is no directory")
-    if target.is_dir() and any(target.iterdir()):
-        raise Unavailable(f"{target} is not empty")
+    nearest = nearest_existing(target)
+    if not nearest.exists():
+        raise Unavailable(f"{nearest} is a link to {nearest.readlink()}, which does not exist")
+    if not nearest.is_dir():
+        raise Unavailable(f"{nearest} is no directory")
+    if not os.access(nearest, os.W_OK | os.X_OK):
+        raise Unavailable(f"{nearest} is not writable")
     if partial.exists():
-        raise Unavailable(f"{partial} belongs to a backup that is under way or was broken off; delete it first")
+        raise Unavailable(f"{partial} belongs to a backup that is in progress or was interrupted; delete it first")
+    if not disks.is_free(target):
+        raise Unavailable(f"{target} is not empty")
 
 
 def receive(stream: Stream, size_bytes: int, target: Path, on_bytes: Callable[[int], None]) -> Manifest:
@@ -52,19 +60,9 @@ def receive(stream: Stream, size_bytes: int, target: Path, on_bytes: Callable[[i
     Raises Unavailable when the stream ends too early or `target` is taken, CorruptData when what came is not what it
     says it is, IoFailed. Then nothing is left.
     """
-    check_target(target)
-    partial = _partial_of(target)
-    try:
-        partial.mkdir(mode=0o700, parents=True)
-        try:
-            manifest = _unpack(_Tar(stream, size_bytes, on_bytes), partial)
-            partial.rename(target)
-        except BaseException:
-            shutil.rmtree(partial, ignore_errors=True)
-            raise
-        checkpoint.sync_directory(target.absolute().parent)
-    except OSError as error:
-        raise IoFailed(f"{error.filename or target}: {error.strerror}") from error
+    with _staged(target) as partial:
+        manifest = _unpack(_Tar(stream, size_bytes, on_bytes), partial)
+        _publish(partial, target, manifest)
     return manifest
 
 
@@ -74,25 +72,61 @@ def copy(node_dir: Path, target: Path, settings: StorageSettings) -> Captured:
     Raises Unavailable when `target` is taken, AlreadyOwned when the node runs, CorruptData when its data is damaged,
     IoFailed. Then nothing is left.
     """
+    with _staged(target) as partial, stopped_node.at_rest(node_dir):
+        state = partial / "state"
+        captured = stopped_node.capture(node_dir, state, settings)
+        with progress.shown("backup", captured.manifest.total_bytes) as advance:
+            copy_verified(state, captured.manifest, [partial], advance)
+        shutil.rmtree(state)
+        _publish(partial, target, captured.manifest)
+    return captured
+
+
+def discard(target: Path, manifest: Manifest, *, keep_directory: bool) -> None:
+    """Delete the files of a backup, the manifest first, and nothing else. Errors are ignored."""
+    for name in (MANIFEST_NAME, f"{MANIFEST_NAME}.new", *(file.name for file in manifest.files)):
+        with contextlib.suppress(OSError):
+            (target / name).unlink()
+    if not keep_directory:
+        with contextlib.suppress(OSError):
+            target.rmdir()
+
+
+@contextlib.contextmanager
+def _staged(target: Path) -> Iterator[Path]:
+    """A new directory for the files of a backup, which is gone after the block. OSError becomes IoFailed."""
     check_target(target)
     partial = _partial_of(target)
-    made, state = partial / "made", partial / "state"
     try:
-        with stopped_node.at_rest(node_dir):
-            partial.mkdir(mode=0o700, parents=True)
-            try:
-                captured = stopped_node.capture(node_dir, state, settings)
-                made.mkdir(mode=0o700)
-                with progress.shown("backup", captured.manifest.total_bytes) as advance:
-                    copy_verified(state, captured.manifest, [made], advance)
-                checkpoint.write(made, captured.manifest)
-                made.rename(target)
-            finally:
-                shutil.rmtree(partial, ignore_errors=True)
-        checkpoint.sync_directory(target.absolute().parent)
+        partial.mkdir(mode=0o700, parents=True)
+        try:
+            yield partial
+        finally:
+            shutil.rmtree(partial, ignore_errors=True)
     except OSError as error:
         raise IoFailed(f"{error.filename or target}: {error.strerror}") from error
-    return captured
+
+
+def _publish(partial: Path, target: Path, manifest: Manifest) -> None:
+    """Turn the durable files in `partial` into the backup `target`. An error leaves none of them in `target`."""
+    is_in_place = partial.parent == target
+    if not is_in_place:
+        checkpoint.write(partial, manifest)
+        partial.rename(target)
+    elif disks.names_in(target) != {partial.name}:
+        raise Unavailable(f"something else was created in {target} during the backup; use another directory")
+    try:
+        if is_in_place:
+            with contextlib.suppress(PermissionError):  # It may be another user's. The files are private anyway.
+                target.chmod(0o700)
+            disks.move_up(partial)
+            checkpoint.sync_directory(target)
+            checkpoint.write(target, manifest)
+        else:
+            checkpoint.sync_directory(partial.parent)
+    except BaseException:
+        discard(target, manifest, keep_directory=is_in_place)
+        raise
 
 
 def sentence(target: Path, manifest: Manifest, keys: str, begun_ns: int) -> str:
@@ -117,13 +151,12 @@ def _unpack(tar: _Tar, directory: Path) -> Manifest:
             raise CorruptData(f"the backup does not go on with {file.name} of {file.bytes} bytes, as its manifest says")
         _write(tar.content(file.bytes), file, directory)
     tar.finish()
-    checkpoint.write(directory, manifest)
     return manifest
 
 
 def _write(content: Iterator[bytes], file: File, directory: Path) -> None:
     digest = hashlib.sha256()
-    with open(directory / file.name, "xb", buffering=0, opener=_private) as output:
+    with open(directory / file.name, "xb", buffering=0, opener=disks.open_private) as output:
         for chunk in content:
             digest.update(chunk)
             view = memoryview(chunk)
@@ -190,9 +223,7 @@ class _Tar:
 
 
 def _partial_of(target: Path) -> Path:
+    if target.is_dir():
+        return target / f"backup{PARTIAL_SUFFIX}"
     absolute = target.absolute()
     return absolute.with_name(absolute.name + PARTIAL_SUFFIX)
-
-
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

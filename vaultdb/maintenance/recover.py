@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from vaultdb import checkpoint, clock
+from vaultdb import checkpoint, clock, disks
 from vaultdb import config as configuration
 from vaultdb.cluster import discovery, preflight, record
 from vaultdb.cluster.joining import Identity
@@ -140,9 +140,14 @@ def target_of(config: Config, source: Path, end: End, name: str | None) -> NodeC
         known = ", ".join(address.name for address in config.nodes)
         raise WrongIdentity(f"{source} is of node {end.node}, which the configuration lacks; choose --node of {known}")
     node = config.node(chosen[0].id)
-    is_taken = node.data_dir.exists() and (not node.data_dir.is_dir() or any(node.data_dir.iterdir()))
+    is_taken = not disks.is_free(node.data_dir)
     if is_taken and node.data_dir.resolve() != source.resolve():
         raise Unavailable(f"there is data already: {node.data_dir}; move it away first, or choose another --data")
+    for directory in (node.data_dir, *(other.node.data_dir for other in stopped_node.here(config)[0])):
+        if directory.is_mount() and not directory.is_symlink():
+            raise Unavailable(f"{directory} is a mount point, which cannot be moved aside; choose another --data")
+    if not is_taken and node.data_dir.is_symlink():
+        raise Unavailable(f"{node.data_dir} is a link, which cannot be replaced; remove it, or choose another --data")
     return node
 
 
@@ -204,11 +209,11 @@ def _make(
     state = work / _STATE
     captured = stopped_node.capture(source, state, config.storage)
     manifest = captured.manifest
-    restore.check_room(config, manifest.total_bytes)
+    restore.check_room([config.data_path], manifest.total_bytes)
     verify.read_all(state, manifest)
     alone = configuration.with_nodes(config, (node.me,), _SOURCE)
     with progress.shown("recover", manifest.total_bytes) as advance:
-        cluster_id = restore.make_nodes(alone, work, [node], state, manifest, revisions_bump, advance)
+        cluster_id = restore.make_nodes(alone, [work / node.name], [node], state, manifest, revisions_bump, advance)
     if not is_listed:
         identity = Identity(config.cluster.name, cluster_id, node.me, (node.me,))
         identity.write(work / node.name / node.identity_path.name)

@@ -6,7 +6,8 @@ follows from what is restored, how, and for which nodes, so it is the same where
 machines, say, each of which then runs its own node.
 
 All is made below `.restoring` in the data directory and renamed from there node by node. As long as that directory is
-there no node starts: part of a restored cluster would be a cluster of its own, with part of the data.
+there no node starts: part of a restored cluster would be a cluster of its own, with part of the data. A node's
+directory that already exists may be a mount point or a link to another disk, so its data is built inside it instead.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import hashlib
 import json
 import os
 import shutil
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -31,7 +33,7 @@ from vaultdb.maintenance.owner import keep_owner
 from vaultdb.storage.engine import Engine
 from vaultdb.storage.key_history import Gap, with_gap
 from vaultdb.supervisor import origin
-from vaultdb.supervisor.ownership import DataLock, check_restored, make_data_dir, restoring_dir
+from vaultdb.supervisor.ownership import DataLock, check_restored, make_data_dir, nearest_existing, restoring_dir
 from vaultdb.versions import Versions
 
 REVISIONS_BUMP = 1_000_000_000
@@ -64,9 +66,10 @@ def restore(
     """
     nodes = list(only) or [config.node(address.id) for address in config.nodes]
     check_targets(config, nodes)
-    check_room(config, manifest.total_bytes * len(nodes))
+    check_room([node.data_dir for node in nodes], manifest.total_bytes)
     make_data_dir(config.data_path)
     staging = restoring_dir(config.data_path)
+    places = [node.data_dir / staging.name if node.data_dir.exists() else staging / node.name for node in nodes]
     with contextlib.ExitStack() as cleanup:
         lock = DataLock.acquire(record.lock_path(config))
         cleanup.callback(lock.release)
@@ -75,12 +78,13 @@ def restore(
             staging.mkdir(mode=0o700)
             checkpoint.sync_directory(config.data_path)
             reach("restore.begun")
-            with _removed_on_failure(staging):
-                make_nodes(config, staging, nodes, source, manifest, revisions_bump, on_bytes)
+            with _removed_on_failure(*places, staging):
+                keep_owner(staging, config.data_path)
+                make_nodes(config, places, nodes, source, manifest, revisions_bump, on_bytes)
                 checkpoint.sync_directory(config.data_path)
                 reach("restore.made")
-            for node in nodes:
-                (staging / node.name).rename(node.data_dir)
+            for node, place in zip(nodes, places, strict=True):
+                _put_in_place(place, node)
                 reach("restore.placed")
             checkpoint.sync_directory(config.data_path)
             staging.rmdir()
@@ -90,20 +94,31 @@ def restore(
     return Restored(manifest, manifest.revision + revisions_bump)
 
 
+def _put_in_place(place: Path, node: NodeConfig) -> None:
+    if place.parent != node.data_dir:
+        place.rename(node.data_dir)
+        return
+    with contextlib.suppress(PermissionError):  # A volume may belong to another user.
+        node.data_dir.chmod(0o700)
+        keep_owner(node.data_dir.resolve(), place)
+    disks.move_up(place)
+    checkpoint.sync_directory(node.data_dir)
+
+
 def make_nodes(
     config: Config,
-    staging: Path,
+    places: Sequence[Path],
     nodes: Sequence[NodeConfig],
     source: Path,
     manifest: Manifest,
     revisions_bump: int,
     on_bytes: Callable[[int], None],
 ) -> str:
-    """Make the data directories of `nodes` below `staging`, durably. Returns the id of their cluster, of which all
+    """Make the data directories of `nodes` at `places`, durably. Returns the id of their cluster, of which all
     nodes of `config` are voters. Raises CorruptData, IoFailed or OSError; something may be left then.
     """
     cluster_id = new_cluster_id(config, manifest, revisions_bump)
-    databases = _make_databases(staging, nodes)
+    databases = _make_databases(places, nodes)
     copy_verified(source, manifest, databases, on_bytes)
     for node, database in zip(nodes, databases, strict=True):
         in_use = _bump(database, config, manifest, revisions_bump)
@@ -111,9 +126,9 @@ def make_nodes(
         create_log(log_dir, config.cluster.name, node.id, config.nodes, cluster_id, manifest.index, in_use)
         note = origin.note(manifest.created, manifest.revision)
         checkpoint.write_durably(database.parent / origin.NOTE_NAME, note)
+        keep_owner(database.parent, config.data_path)
         checkpoint.sync_directory(database.parent)
-    keep_owner(staging, config.data_path)
-    checkpoint.sync_directory(staging)
+        checkpoint.sync_directory(database.parent.parent)
     return cluster_id
 
 
@@ -128,31 +143,34 @@ def check_targets(config: Config, nodes: Sequence[NodeConfig]) -> None:
     """Raises AlreadyOwned, WrongIdentity or Unavailable when there is anything in the way."""
     preflight.check_data_free(config)
     check_restored(config.data_path)
-    directories = [node.data_dir for node in nodes]
-    taken = [str(path) for path in directories if path.exists() and (not path.is_dir() or any(path.iterdir()))]
+    taken = [str(node.data_dir) for node in nodes if not disks.is_free(node.data_dir)]
     if taken:
         raise Unavailable(f"there is data already: {', '.join(taken)}; move it away first, or choose another --data")
 
 
-def check_room(config: Config, needed_bytes: int) -> None:
-    """Raises IoFailed when the copies would not fit."""
-    existing = next(level for level in (config.data_path, *config.data_path.parents) if level.exists())
-    free_bytes = disks.free_bytes(existing)
-    if free_bytes < needed_bytes:
-        raise IoFailed(f"{existing} has {free_bytes} bytes free; the copies need {needed_bytes}")
+def check_room(directories: Sequence[Path], copy_bytes: int) -> None:
+    """Raises IoFailed unless a copy fits into each of the directories, which need not exist yet."""
+    needed: Counter[int] = Counter()
+    for directory in directories:
+        existing = nearest_existing(directory)
+        needed[existing.stat().st_dev] += copy_bytes
+        free_bytes, needed_bytes = disks.free_bytes(existing), needed[existing.stat().st_dev]
+        if free_bytes < needed_bytes:
+            raise IoFailed(f"{existing} has {free_bytes} bytes free; the copies need at least {needed_bytes}")
 
 
 @contextlib.contextmanager
-def _removed_on_failure(staging: Path) -> Iterator[None]:
+def _removed_on_failure(*directories: Path) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        shutil.rmtree(staging, ignore_errors=True)
+        for directory in directories:
+            shutil.rmtree(directory, ignore_errors=True)
         raise
 
 
-def _make_databases(staging: Path, nodes: Sequence[NodeConfig]) -> list[Path]:
-    databases = [staging / node.name / node.database_dir.name for node in nodes]
+def _make_databases(places: Sequence[Path], nodes: Sequence[NodeConfig]) -> list[Path]:
+    databases = [place / node.database_dir.name for place, node in zip(places, nodes, strict=True)]
     for database in databases:
         for directory in (database.parent, database):
             directory.mkdir(mode=0o700)
@@ -163,7 +181,7 @@ def copy_verified(source: Path, manifest: Manifest, targets: list[Path], on_byte
     """Each file is read once and written to all. Raises CorruptData that names every file which is not as it should
     be.
     """
-    there = {path.name for path in source.iterdir()} - {checkpoint.MANIFEST_NAME}
+    there = disks.names_in(source) - {checkpoint.MANIFEST_NAME}
     faults = [f"{name} is not in the manifest" for name in sorted(there - {file.name for file in manifest.files})]
     for file in manifest.files:
         if file.name not in there:
@@ -182,7 +200,7 @@ def _copy(path: Path, file: File, targets: list[Path], on_bytes: Callable[[int],
     size_bytes = 0
     with contextlib.ExitStack() as files:
         content = files.enter_context(path.open("rb", buffering=0))
-        copies = [files.enter_context((target / file.name).open("xb")) for target in targets]
+        copies = [files.enter_context(open(target / file.name, "xb", opener=disks.open_private)) for target in targets]
         while chunk := content.read(_CHUNK_BYTES):
             digest.update(chunk)
             size_bytes += len(chunk)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from vaultdb import limits
+from vaultdb import disks, limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import IoFailed
 from vaultdb.kv.machine import Position
@@ -52,7 +52,7 @@ def link(directory: Path, view: Path) -> None:
         for path in directory.resolve().iterdir():
             if path.suffix == _TABLE_SUFFIX:
                 (view / path.name).symlink_to(path)
-            else:
+            elif path.name != disks.LOST_AND_FOUND:
                 shutil.copyfile(path, view / path.name)
     except OSError as error:
         raise IoFailed(f"{directory} cannot be read: {error.strerror}") from error

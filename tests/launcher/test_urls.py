@@ -1,0 +1,50 @@
+"""A URL is never taken for a local path, and its password is never printed."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from vaultdb import Client
+from vaultdb.cli import Setting, cli
+from vaultdb.cli.paths import PATH
+from vaultdb.client.admin import address_of
+from vaultdb.errors import ConfigInvalid
+
+
+@pytest.mark.parametrize("url", ["s3://bucket/monday", "file:///monday", "me@host:/monday", "sftp://me:secret@host/a"])
+@pytest.mark.parametrize("command", ["backup", "backup verify", "restore", "import", "export", "recover --from"])
+def test_a_url_is_refused_before_anything_happens(
+    command: str, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = CliRunner().invoke(cli, [*command.split(), url, "--config", "none.toml"], obj=Setting())
+    assert done.exit_code == 2
+    assert "URLs and remote paths are not supported" in done.output
+    assert "secret" not in done.output
+    assert os.listdir() == []
+
+
+@pytest.mark.parametrize("path", ["./s3://bucket", "/backups/2026-01-02T03:04:05", "03:04/a", "a:b", "-"])
+def test_a_local_path_may_contain_colons(path: str) -> None:
+    assert PATH.convert(path, None, None) == Path(path)
+
+
+@pytest.mark.parametrize("arguments", [["{}"], ["import-redis", "a", "{}"], ["import", "{}"], ["bench", "{}"]])
+def test_a_usage_error_does_not_repeat_a_password(arguments: list[str]) -> None:
+    done = CliRunner().invoke(cli, [one.format("rediss://me:se/cr@et@cache") for one in arguments], obj=Setting())
+    assert done.exit_code == 2
+    assert "se/cr" not in done.output
+
+
+@pytest.mark.parametrize(
+    "url", ["http://me:secret@host", "me:secret@host:x", "http://me:secret/1@host", "me:secret,1@a"]
+)
+def test_an_invalid_address_of_a_node_is_not_quoted_with_its_password(url: str) -> None:
+    for parse in (Client, address_of):
+        with pytest.raises(ConfigInvalid, match="a user name or password") as raised:
+            parse(url)
+        assert "secret" not in str(raised.value)

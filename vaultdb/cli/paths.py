@@ -1,0 +1,33 @@
+"""The types of all arguments and options that name a local file or directory."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+import click
+
+_REMOTE = re.compile(r"[^/]+:/")
+"""Matches a URL, and host:/path as scp and rsync write it. As a path, it would create a directory with a colon."""
+
+
+class LocalPath(click.Path):
+    """A path that is refused if it looks like a URL."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and _REMOTE.match(value):
+            if value.startswith(("redis://", "rediss://")) and ctx is not None and ctx.command.name == "import":
+                raise click.UsageError("To import the keys of a Redis server, use the command import-redis.", ctx)
+            self.fail(
+                "URLs and remote paths are not supported. Use a local path, and transfer the files with another tool."
+                " If this is a local path, put ./ before it.",
+                param,
+                ctx,
+            )
+        return super().convert(value, param, ctx)
+
+
+PATH = LocalPath(path_type=Path)
+PATH_TEXT = LocalPath(readable=False)
+"""Keeps the text as it was typed, and leaves all other checks to the command."""
