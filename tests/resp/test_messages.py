@@ -201,7 +201,8 @@ def test_messages_of_a_transaction_or_script_keep_their_order(node: LocalCluster
     listener, writer = Wire(node.ports(0)["native"]), Wire(node.ports(0)["native"])
     sent = [[channel, b"%d" % number] for number, channel in enumerate([b"order:z", b"order:a"] * 12)]
     listener.ask("PSUBSCRIBE", "order:*")
-    writer.ask_all([("MULTI",), *[("PUBLISH", *message) for message in sent], ("EXEC",)])
+    publishing: list[Request] = [("PUBLISH", channel, message) for channel, message in sent]
+    writer.ask_all([("MULTI",), *publishing, ("EXEC",)])
     assert [listener.receive()[2:] for _ in sent] == sent
     script = "for i = 1, #ARGV, 2 do redis.call('publish', ARGV[i], ARGV[i + 1]) end"
     writer.ask("EVAL", script, 0, *[part for message in sent for part in message])
