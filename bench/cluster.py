@@ -19,8 +19,10 @@ from typing import Any, NamedTuple, Self
 import psutil
 
 from bench.ports import free_ports
+from vaultdb import config, tls, tokens
 from vaultdb.client.http import Connection
 from vaultdb.clock import deadline_after_ms, ms_until, sleep_ms
+from vaultdb.cluster import credentials, template
 from vaultdb.errors import Unavailable, Unknown
 
 ROOT = Path(__file__).parent.parent
@@ -140,6 +142,9 @@ class Cluster(ABC):
 class LocalCluster(Cluster):
     """Owns a temporary data directory and everything that runs on it, until `close`."""
 
+    trust: tls.Trust | None = None
+    """None if the nodes do not use TLS."""
+
     def __init__(
         self,
         nodes: int = 5,
@@ -148,8 +153,11 @@ class LocalCluster(Cluster):
         directory: Path | None = None,
         program: Path = PROGRAM,
         host: str = "127.0.0.1",
+        is_secure: bool = False,
     ) -> None:
-        """Starts nothing yet. `settings` are `section.field` overrides; `program` is the checkout that runs."""
+        """Starts nothing yet. `settings` are `section.field` overrides; `program` is the checkout that runs. With
+        `is_secure`, the cluster has the encryption and tokens of `config init --secure`.
+        """
         self.nodes = nodes
         self.host = host
         self._program = program
@@ -159,7 +167,13 @@ class LocalCluster(Cluster):
         self.config_path = self.directory / "cluster.toml"
         self._settings = [part for name, value in (settings or {}).items() for part in ("--set", f"{name}={value}")]
         self.directory.mkdir(exist_ok=True)
+        self._root_sha256 = tokens.root_of(self.directory / "keys/token") if is_secure else ""
+        self._root_token = (self.directory / "keys/token").read_text().strip() if is_secure else ""
         self.config_path.write_text(self.config_text(range(nodes)), encoding="utf-8")
+        if is_secure:
+            loaded = config.load(self.config_path, environment={})
+            credentials.make(loaded)
+            self.trust = tls.trust_of(loaded.security)
 
     # Starting and stopping.
 
@@ -304,16 +318,18 @@ class LocalCluster(Cluster):
 
     def login(self) -> dict[str, str]:
         """Returns the headers that every request needs."""
-        return {}
+        return tokens.headers(self._root_token)
 
     def _connected(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
-        connection = http.client.HTTPConnection(self.host, self.base_port + node, timeout=timeout_s)
+        connection = tls.connection(self.host, self.base_port + node, self.trust, timeout_s)
         connection.connect()
         return connection
 
     def connection(self, node: int, timeout_s: float) -> Connection:
         """Returns a connection for many requests, for use in an event loop."""
-        return Connection(self.host, self.base_port + node, timeout_s=timeout_s)
+        return Connection(
+            self.host, self.base_port + node, timeout_s=timeout_s, trust=self.trust, token=self._root_token
+        )
 
     def put(self, node: int, key: str, value: str) -> Reply:
         return self.request(node, "PUT", f"/key/{key}", value.encode())
@@ -336,6 +352,8 @@ class LocalCluster(Cluster):
             ports["peer"] = (peer_ports or {}).get(node, ports["peer"])
             lines += ["[[node]]", f"id = {node}", f'name = "node{node}"', f'host = "{self.host_of(node)}"']
             lines += [f"{kind}_port = {port}" for kind, port in ports.items()]
+        if self._root_sha256:
+            lines.append(template.SECURITY.replace("TOKEN", self._root_sha256))
         return "\n".join([*lines, ""])
 
     def host_of(self, _node: int) -> str:

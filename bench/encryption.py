@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import http.client
 import json
 import signal
 import statistics
@@ -23,10 +22,9 @@ from bench.budget import Budget
 from bench.cluster import LocalCluster
 from bench.dialects import OverHttp, key_of, value_of
 from vaultdb import config
-from vaultdb.client.http import Connection
 from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.cluster import credentials
-from vaultdb.tls import Trust, connection
+from vaultdb.tls import Trust
 
 NODES = 3
 TLS = {"cert_file": "keys/{name}.crt", "key_file": "keys/{name}.key", "ca_file": "keys/ca.crt"}
@@ -59,14 +57,6 @@ class EncryptedCluster(LocalCluster):
 
     def settings_with(self, files: dict[str, str]) -> list[str]:
         return [part for name, file in files.items() for part in ("--set", f"security.{name}={self.directory}/{file}")]
-
-    def _connected(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
-        connected = connection(self.host, self.base_port + node, self.trust, timeout_s)
-        connected.connect()
-        return connected
-
-    def connection(self, node: int, timeout_s: float) -> Connection:
-        return Connection(self.host, self.base_port + node, timeout_s=timeout_s, trust=self.trust)
 
 
 def connect_ms(cluster: EncryptedCluster, node: int) -> float:

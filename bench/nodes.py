@@ -37,9 +37,10 @@ class SeparateNodes(LocalCluster):
         founders: int | None = None,
         settings: dict[str, str] | None = None,
         is_relayed: bool = False,
+        is_secure: bool = False,
     ) -> None:
         """With `is_relayed`, the founders reach each other only through relays, which `partitions` can cut."""
-        super().__init__(nodes, settings=settings)
+        super().__init__(nodes, settings=settings, is_secure=is_secure)
         self.founders = range(nodes if founders is None else founders)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self._partitions: Partitions | None = None
@@ -100,7 +101,7 @@ class SeparateNodes(LocalCluster):
         learner.
         """
         ports = [part for kind, port in self.ports(node).items() for part in (f"--{kind}-port", str(port))]
-        seed = f"http://127.0.0.1:{self.base_port + via}"
+        seed = f"{'http' if self.trust is None else 'https'}://127.0.0.1:{self.base_port + via}"
         self.run(node, "--config", str(self.config_path), "--join", seed, "--name", f"node{node}", *ports)
         self.wait_until_up([node])
 

@@ -55,8 +55,8 @@ def refusal_of(release: Path) -> Refusal:
 class MixedNodes(SeparateNodes):
     """Each node runs the program that it was given last."""
 
-    def __init__(self, nodes: int, program: Path) -> None:
-        super().__init__(nodes)
+    def __init__(self, nodes: int, program: Path, *, is_secure: bool = False) -> None:
+        super().__init__(nodes, is_secure=is_secure)
         self._programs = dict.fromkeys(range(nodes), program)
 
     def program_of(self, node: int) -> Path:

@@ -9,11 +9,19 @@ import pytest
 from bench.cluster import LocalCluster
 from tests.monitor.browser import browser, watched_page
 
-__all__ = ["browser", "cluster", "fresh_cluster", "watched_page"]
+__all__ = ["browser", "cluster", "fresh_cluster", "is_secure", "watched_page"]
 
 
 REQUEST_TIMEOUT_MS = 600_000
 """No test waits for this: what ends a request is something else."""
+
+
+@pytest.fixture(
+    scope="module", params=[pytest.param(False, id="plain"), pytest.param(True, id="secure", marks=pytest.mark.long)]
+)
+def is_secure(request: pytest.FixtureRequest) -> bool:
+    """Runs an operator's story twice: on a plain cluster, and in the long tests on one with encryption and tokens."""
+    return bool(request.param)
 
 
 @pytest.fixture(scope="module")

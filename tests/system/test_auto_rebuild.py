@@ -21,8 +21,8 @@ SETTINGS = {"cluster.auto_rebuild": "true"}
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(NODES, settings=SETTINGS) as running_cluster:
+def cluster(is_secure: bool) -> Iterator[LocalCluster]:
+    with LocalCluster(NODES, settings=SETTINGS, is_secure=is_secure) as running_cluster:
         yield running_cluster
     assert running_cluster.processes() == [], "processes outlived the stop of the cluster"
 
@@ -89,11 +89,11 @@ def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None
     assert log_ids[0][victim] != log_ids[1][victim], "the node has the identity of the log that it lost"
 
 
-def test_none_is_rebuilt_while_another_is_down() -> None:
+def test_none_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
     """Promise: although the others are a quorum. Reason and command are told, nothing is moved, and the node is rebuilt
     once the other one is back.
     """
-    with LocalCluster(5, settings=SETTINGS) as cluster:
+    with LocalCluster(5, settings=SETTINGS, is_secure=is_secure) as cluster:
         leader = cluster.leader()
         victim, other, third = [node for node in range(5) if node != leader][:3]
         cluster.kill(other)

@@ -23,16 +23,16 @@ REVISIONS_BUMP = 1_000_000_000
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(NODES) as running_cluster:
+def cluster(is_secure: bool) -> Iterator[LocalCluster]:
+    with LocalCluster(NODES, is_secure=is_secure) as running_cluster:
         yield running_cluster
     assert running_cluster.processes() == [], "processes outlived the stop of the cluster"
 
 
 @pytest.fixture
-def other() -> Iterator[LocalCluster]:
+def other(is_secure: bool) -> Iterator[LocalCluster]:
     """Another place with other ports; nothing is started there yet."""
-    prepared = LocalCluster(NODES)
+    prepared = LocalCluster(NODES, is_secure=is_secure)
     yield prepared
     prepared.close()
     assert prepared.processes() == []
@@ -152,7 +152,9 @@ def test_a_node_of_the_old_cluster_is_not_listened_to(cluster: LocalCluster, tmp
 
 
 @pytest.mark.long
-def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
+    cluster: LocalCluster, tmp_path: Path, is_secure: bool
+) -> None:
     """The other way round: two of three were forgotten, and are a quorum of the old cluster. It goes on; the restored
     node follows nobody, and keeps what was restored.
 
@@ -163,7 +165,7 @@ def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(cluster: L
     assert int(cluster.put(1, "k", "v").headers["etag"].strip('"')) < REVISIONS_BUMP
     status = cluster.status(0)
     assert (status["leader_id"], status["revision"] > REVISIONS_BUMP) == (None, True), status
-    assert cluster.get(0, "k", "stale") is None
+    assert cluster.request(0, "GET", "/key/k?consistency=stale").status == (503 if is_secure else 404)
 
 
 @pytest.mark.long
@@ -233,9 +235,9 @@ def test_a_wiped_node_of_a_restored_cluster_is_rebuilt(
 
 
 @pytest.mark.long
-def test_a_node_without_a_launcher_is_rebuilt_too(tmp_path: Path) -> None:
+def test_a_node_without_a_launcher_is_rebuilt_too(tmp_path: Path, is_secure: bool) -> None:
     """As in production: the command stops it, and tells who keeps it to start it again, by the same command as ever."""
-    with SeparateNodes(NODES) as cluster:
+    with SeparateNodes(NODES, is_secure=is_secure) as cluster:
         assert cluster.put(0, "k", "v").status == 200
         victim = next(node for node in range(NODES) if node != cluster.leader())
         command = cluster.command("rebuild", f"node{victim}")

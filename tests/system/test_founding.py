@@ -15,9 +15,9 @@ pytestmark = pytest.mark.system
 
 
 @pytest.fixture
-def five() -> Iterator[LocalCluster]:
+def five(is_secure: bool) -> Iterator[LocalCluster]:
     """Places for five nodes, none of which was ever started."""
-    cluster = LocalCluster(5)
+    cluster = LocalCluster(5, is_secure=is_secure)
     yield cluster
     cluster.close()
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
@@ -39,7 +39,7 @@ def wait_for_voters(cluster: LocalCluster, *nodes: int) -> None:
     wait_until(are_all, f"the voters are {nodes}")
 
 
-def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalCluster) -> None:
+def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalCluster, is_secure: bool) -> None:
     """Every key is found on every node. Planted bug: nodes without data found a cluster of their own."""
     for nodes in (1, 3, 5):
         start(five, nodes)
@@ -51,7 +51,10 @@ def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalClust
         five.stop()
 
     assert "only 2 of 5 voters are up, and 3 are needed" in start(five, 2, exit_code=1)
-    assert five.get(0, "written/5", "stale") == "here"
+    if is_secure:  # keys are not readable without a leader, since the node cannot know which tokens were revoked
+        assert five.request(0, "GET", "/key/written/5?consistency=stale").status == 503
+    else:
+        assert five.get(0, "written/5", "stale") == "here"
 
 
 @pytest.mark.long
@@ -91,9 +94,9 @@ def test_other_nodes_than_those_with_the_data_are_not_started_alone(five: LocalC
 
 
 @pytest.mark.long
-def test_on_machines_of_their_own_nodes_wait_to_be_added() -> None:
+def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> None:
     """The one that has data serves, the others say what to do, and a majority of empty ones founds nothing."""
-    cluster = SeparateNodes(3, settings={"cluster.founding_timeout_ms": "500"})
+    cluster = SeparateNodes(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)
     try:
         cluster.run(0, "--config", str(cluster.config_path), "--id", "0")
         cluster.run(1, "--config", str(cluster.config_path), "--id", "1")
@@ -119,7 +122,7 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added() -> None:
         for path in ("/key/k", "/keys?prefix=k"):
             stale = cluster.request(2, "GET", f"{path}{'&' if '?' in path else '?'}consistency=stale")
             assert stale.status == 503, "it says that there is no such key"
-            assert "no state yet: " in stale.json["detail"]
+            assert is_secure or "no state yet: " in stale.json["detail"]
             assert "`vaultdb add node2` makes it one" in stale.json["detail"]
         cluster.launch("add", "node2")
         wait_for_voters(cluster, 0, 1, 2)

@@ -20,9 +20,9 @@ ELECTION_TIMEOUT_MS = 600
 
 
 @pytest.fixture
-def three() -> Iterator[Administrator]:
+def three(is_secure: bool) -> Iterator[Administrator]:
     """Three nodes, with places for two more, and a writer that the test runs."""
-    with SeparateNodes(NODES, founders=FOUNDERS) as cluster:
+    with SeparateNodes(NODES, founders=FOUNDERS, is_secure=is_secure) as cluster:
         yield Administrator(cluster, Writer(cluster, RATE, cluster.founders))
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
 

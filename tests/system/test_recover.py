@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -44,14 +45,18 @@ def kill_for_good(cluster: LocalCluster, lost: list[int], writer: Writer) -> Non
             kill_now(node)
 
 
+@pytest.fixture
+def cluster(is_secure: bool) -> Iterator[LocalCluster]:
+    with LocalCluster(5, is_secure=is_secure) as running_cluster:
+        yield running_cluster
+    assert running_cluster.processes() == [], "processes outlived the stop of the cluster"
+
+
 @pytest.mark.long
-def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(
-    fresh_cluster: LocalCluster, tmp_path: Path
-) -> None:
+def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster: LocalCluster, tmp_path: Path) -> None:
     """Promise: what any survivor had is there, with higher revisions from then on; a retry is not executed again; the
     other survivor joins again without its old data, and so do new nodes in place of the lost ones.
     """
-    cluster = fresh_cluster
     leader = cluster.leader()
     lost = [leader, *[node for node in range(5) if node != leader][:2]]
     left = [node for node in range(5) if node not in lost]

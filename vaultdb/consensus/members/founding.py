@@ -112,8 +112,8 @@ class Founding:
         if self.rejected_by and not any(self._told.values()):
             others = ", ".join(self._names[node] for node in sorted(self.rejected_by))
             return (
-                f"{name} has no data, and its key is unknown to {others}; `vaultdb add {name}` makes it a member of"
-                " their cluster. To found a new cluster, copy the same `peers` file to all hosts"
+                f"{name} has no data, and is no member of a cluster: its key is unknown to {others};"
+                f" `vaultdb add {name}` makes it one. To found a cluster, copy the same `peers` file to all hosts"
             )
         if cluster_id is not None:
             return (

@@ -1,0 +1,59 @@
+# Five nodes with encryption and tokens. docs/containers.md says how to create the ConfigMap and the Secret.
+apiVersion: v1
+kind: Service
+metadata: {name: vaultdb, labels: {app: vaultdb}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true  # the nodes must find each other before they can serve
+  selector: {app: vaultdb}
+  ports:
+    - {name: http, port: 11000}
+    - {name: peers, port: 12000}
+    - {name: native, port: 13000}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: vaultdb}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: vaultdb}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: vaultdb}
+spec:
+  serviceName: vaultdb
+  replicas: 5
+  podManagementPolicy: Parallel  # the first start needs a majority at the same time
+  selector: {matchLabels: {app: vaultdb}}
+  template:
+    metadata: {labels: {app: vaultdb}}
+    spec:
+      terminationGracePeriodSeconds: 30  # longer than `stop_deadline_ms` of the configuration
+      securityContext: {runAsNonRoot: true, runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+      containers:
+        - name: node
+          image: vaultdb
+          command: [sh, -c, 'exec vaultdb node --id "${HOSTNAME##*-}" --config /etc/vaultdb/production.toml']
+          ports:
+            - {name: http, containerPort: 11000}
+            - {name: peers, containerPort: 12000}
+            - {name: native, containerPort: 13000}
+          # kubelet does not verify the certificate, and these routes need no token.
+          startupProbe: {httpGet: {path: /health/live, port: http, scheme: HTTPS}, periodSeconds: 5, failureThreshold: 120}
+          livenessProbe: {httpGet: {path: /health/live, port: http, scheme: HTTPS}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          readinessProbe: {httpGet: {path: /health/ready, port: http, scheme: HTTPS}, periodSeconds: 5, timeoutSeconds: 5}
+          resources: {requests: {cpu: "1", memory: 2Gi}, limits: {memory: 2Gi}}
+          securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/vaultdb}
+            - {name: configuration, mountPath: /etc/vaultdb}
+            - {name: keys, mountPath: /etc/vaultdb/keys}  # no subPath: kubelet does not update such mounts
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: configuration, configMap: {name: vaultdb}}
+        - {name: keys, secret: {secretName: vaultdb-keys, defaultMode: 288}}  # 0440; `fsGroup` lets the node read it
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 20Gi}}}
