@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 import struct
@@ -76,6 +77,7 @@ _JSON_PIECES += [b" ", b"\0", b"\n"]
 _PATTERNS = [b"%a+", b"(%d)", b".-", b"[^a]", b"()", b"%", b"(", b"^a", b"%s*$", b'%b""', b"%1", b"%5.2f", b"%q", b"%d"]
 _FIELDS = [*"bBhHlLTiIfdsxc<>! ", "i1", "i2", "i3", "I3", "i6", "I7", "i8", "I8", "I16", "c0", "c3", "!2", "!4"]
 _BAD_FIELDS = ["y", "=", "!3", "i33", "7", "c99999999999", "I0"]
+_LARGE = [1e19, -1e22, 2.5e30, 1.25e300, 2.0**63]
 _EXTENSIONS = [bytes.fromhex("d6ff00000007"), bytes.fromhex("d40501"), bytes.fromhex("91d7ff0000000000000001"), b"\xc1"]
 
 
@@ -148,7 +150,7 @@ class Calls:
     def _short_number(self) -> str:
         """Valkey's algorithm does not always find the shortest text of a number with more digits, or above 2^62."""
         number = float(f"{self._number():.12g}")
-        return literal(number if abs(number) < 1e22 or not math.isfinite(number) else 2.5e30)
+        return literal(number if abs(number) < 2**62 or not math.isfinite(number) else self._random.choice(_LARGE))
 
     def _document(self, depth: int = 0) -> Any:
         kind = self._random.randrange(6 if depth < 3 else 4)
@@ -169,7 +171,8 @@ class Calls:
             text = text[:at] + random.choice(_JSON_PIECES) + text[at + random.choice([0, 1, len(text)]) :]
         return literal(text)
 
-    def msgpack(self) -> str:
+    def msgpack(self, *before_offset: str) -> str:
+        """The data, further arguments, and an offset at the start of a value or outside of the data."""
         random = self._random
         packer = msgpack.Packer(use_single_float=random.random() < 0.3)
         parts = []
@@ -179,7 +182,9 @@ class Calls:
             except OverflowError:  # The number is too large for single precision.
                 parts.append(b"\xca" + struct.pack(">f", math.inf))
         data = b"".join(parts)
-        return literal(data[: random.randint(0, len(data))] if random.random() < 0.2 else data)
+        offset = random.choice([-1, len(data) + 1, *itertools.accumulate(map(len, parts), initial=0)])
+        data = data[: random.randint(0, len(data))] if random.random() < 0.2 else data
+        return ", ".join([literal(data), *before_offset, random.choice(["nil", str(offset)])])
 
     def _fields(self) -> list[str]:
         fields = self._random.choices(_FIELDS, k=self._random.randint(0, 5))
@@ -231,7 +236,8 @@ class Calls:
             "cjson": lambda: self._some(self._setting, 3 if name == "encode_sparse_array" else 1),
             "cjson.encode": self.value,
             "cjson.decode": self.json,
-            "cmsgpack": then(self.msgpack, self.small, self.small),
+            "cmsgpack": self.msgpack,
+            "cmsgpack.unpack_limit": lambda: self.msgpack(str(self._random.randint(-1, 3))),
             "cmsgpack.pack": lambda: self._some(self.value, 3),
             "coroutine": then(function_body),
             "math": lambda: self._some(self.number, 2, 1),
@@ -252,6 +258,7 @@ class Calls:
             ".loadstring": then(lambda: self._one_of("'return 1'", "'x ='"), self.string),
             ".load": lambda: f"string.gmatch({self._one_of(repr('return 1'), self.string)}, '..?')",
             ".pcall": then(function_body, self.json),
+            ".unpack": then(self.table, *[lambda: self._one_of(self.small, "nil", "-2^31", "2^31 - 2")] * 2),
             ".xpcall": lambda: f"{function_body}, {self._one_of(function_body, 'tostring', 'nil')}",
         }
         make = expected.get(f"{library}.{name}") or expected.get(library) or anything

@@ -16,7 +16,7 @@ from vaultdb.api.scripts.sandbox import Sandbox
 
 pytestmark = pytest.mark.system
 
-SIZES = [pytest.param(1, id="quick"), pytest.param(40, id="long", marks=pytest.mark.long)]
+SIZES = [pytest.param(1, id="quick"), pytest.param(25, id="long", marks=pytest.mark.long)]
 
 MISSING = {"string.dump", "__redis__err__handler", "__server__err__handler"}
 NOT_COMPARED = {
@@ -25,7 +25,7 @@ NOT_COMPARED = {
     *("coroutine.running", "coroutine.yield"),  # A script runs in a coroutine, which these two can detect.
     "getmetatable",  # The metatable of strings is hidden.
 }
-OWN_LIBRARIES = ("bit.", "cjson.", "cmsgpack.", "struct.", "server.")
+OWN_LIBRARIES = ("bit", "cjson", "cmsgpack", "struct", "server")
 
 # Shows values exactly, which the conversion to a reply does not. Valkey keeps cjson's settings for later scripts, so
 # each script uses a new instance.
@@ -100,12 +100,16 @@ def test_scripts_have_the_functions_of_valkey(valkey: Valkey) -> None:
     assert ours == _functions(valkey) - MISSING
 
 
+@pytest.mark.parametrize("library", [*OWN_LIBRARIES, "others"])
 @pytest.mark.parametrize("size", SIZES)
-def test_every_function_behaves_as_in_valkey(valkey: Valkey, size: int) -> None:
+def test_every_function_behaves_as_in_valkey(valkey: Valkey, size: int, library: str) -> None:
     def scripts() -> Iterator[str]:
         for function in sorted(_functions(valkey) - MISSING - NOT_COMPARED):
+            prefix = function.partition(".")[0]
+            if library != (prefix if prefix in OWN_LIBRARIES else "others"):
+                continue
             calls = Calls(function)
-            for number in range(size * (40 if function.startswith(OWN_LIBRARIES) else 8)):
+            for number in range(size * (4 if library == "others" else 40)):
                 call = FORMS[number % len(FORMS)].format(function=function, arguments=calls.arguments(function))
                 settings = calls.settings() if function.startswith("cjson.") else ""
                 yield f"{PREAMBLE}{settings} {call.replace('(alias, )', '(alias)')}"

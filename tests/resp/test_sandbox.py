@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any
 
 import msgpack
@@ -13,6 +14,7 @@ from lupa import lua51
 
 from tests.resp.lua_calls import LIST_FUNCTIONS, Calls, run
 from tests.resp.wire import replies_of
+from vaultdb import limits
 from vaultdb.api.resp.replies import OK, Reply
 from vaultdb.api.resp.session import REDIS_VERSION
 from vaultdb.api.scripts.sandbox import NotNow, Sandbox
@@ -88,6 +90,8 @@ REPLIES = {
     "return redis.call('echo', 1.5e-9)": b"1.5e-9",
     "return {double = 0.1}": b"0.1",
     "return {[true] = 'not an element'}": [],
+    "return unpack({}, -2^31, 2^31 - 1)": "-ERR user_script:1: too many results to unpack on @user_script:1.",
+    "return select('#', unpack({}, 1, 7997))": 7_997,
     "return type(os.clock())": b"number",
     "return server == redis": 1,
     "math.randomseed(1) return math.random(1000000)": 41_631,
@@ -139,6 +143,13 @@ def test_libraries_work_after_memory_ran_out_in_one_of_them(work: str) -> None:
     fill = "local s, t = string.rep('x', 1e5), {} for i = 1, 600 do t[i] = s .. i end"
     assert "memory" in evaluate(f"{fill} for i = 1, 1e3 do t[-i] = {work} end")
     assert evaluate(f"local s, i = 'x', 1 return type({work})") == b"string"
+
+
+@pytest.mark.parametrize("wrap", [bytes, lambda value: [value]], ids=["string", "array"])
+def test_memory_may_run_out_while_a_reply_enters_lua(wrap: Callable[[bytes], Reply]) -> None:
+    script = b"local t = {unpack({}, 1, 100)} for i = 1, 100 do t[i] = redis.call('get', i) end"
+    reply = SANDBOX.run(script, [], [], lambda words: wrap(words[1].ljust(limits.MIB)), 2, 1)
+    assert reply.startswith(b"-ERR the script needs more memory")
 
 
 def test_the_libraries_do_not_call_python(monkeypatch: pytest.MonkeyPatch) -> None:

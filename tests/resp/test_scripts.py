@@ -63,7 +63,7 @@ SCRIPTS = [
     "return redis.call('incr', 'a', 'b')",
     "return redis.call('nosuch')",
     "return redis.pcall('incr', 'a', 'b')",
-    "return redis.pcall('incrby', 'a', 'b').err",
+    "return redis.pcall('nosuch').err",
     "redis.call('set', 'w', 'x') return redis.call('incr', 'w')",
     "return redis.call('get', 'w')",
     "redis.call('set', 'w', 'kept') error('after a write')",
@@ -138,7 +138,7 @@ SCRIPTS = [
 
 def _normalized(reply: Any) -> Any:
     """Remove the product's name from errors, and the SHA-1, which Valkey 9.1 omits."""
-    return re.sub(r"(Redis|Valkey) (?=command)|[0-9a-f]{40}, ", "", reply) if isinstance(reply, str) else reply
+    return re.sub(r"(Redis|Valkey) (?=command is not)|[0-9a-f]{40}, ", "", reply) if isinstance(reply, str) else reply
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,8 @@ function arguments.long(position, ...)
 end
 
 function arguments.int(position, ...)
+    local value = select(position, ...)
+    if type(value) == "number" and value % 2^31 == value and value % 1 == 0 then return value + 0 end
     local low = arguments.long(position, ...) % 2^32
     return low < 2^31 and low or low - 2^32
 end
@@ -33,6 +35,11 @@ function arguments.string(position, ...)
     local value = select(position, ...)
     if type(value) == "string" then return value end
     return type(value) == "number" and value .. "" or refuse_type("string", position, ...)
+end
+
+function arguments.table(position, ...)
+    local value = select(position, ...)
+    return type(value) == "table" and value or refuse_type("table", position, ...)
 end
 
 return arguments

@@ -7,9 +7,9 @@ local binary = {}
 local NAN = tonumber("nan")
 
 local function four_bytes(number)
-    local d = number % 256
-    local c = (number - d) / 256 % 256
-    return char(floor(number / 2^24) % 256, floor(number / 2^16) % 256, c, d)
+    number = number % 2^32
+    local three, two, one = number % 2^24, number % 2^16, number % 2^8
+    return char((number - three) / 2^24, (three - two) / 2^16, (two - one) / 2^8, one)
 end
 
 -- Returns the lowest `size` bytes of an integer in two's complement. Bytes beyond the eighth are zero, as in Valkey.

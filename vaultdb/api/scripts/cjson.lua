@@ -29,7 +29,7 @@ local function switch(name, third_choice)
         if type(value) == "boolean" then
             settings[name] = value
         elseif value ~= nil then
-            value = arguments.string(position, ...)
+            value = arguments.string(position, ...):match("^%Z*")
             if value ~= "on" and value ~= "off" and value ~= third_choice then
                 arguments.refuse(position, "invalid option '" .. value .. "'")
             end

@@ -12,7 +12,7 @@ local PUNCTUATION = {
 }
 local WHITESPACE = {[byte(" ")] = true, [byte("\t")] = true, [byte("\n")] = true, [byte("\r")] = true}
 local ESCAPES = {['"'] = '"', ["\\"] = "\\", ["/"] = "/", b = "\b", f = "\f", n = "\n", r = "\r", t = "\t"}
-local QUOTE, BACKSLASH, MINUS, ZERO, NINE = byte('"\\-09', 1, 5)
+local QUOTE, BACKSLASH, COLON, COMMA, MINUS, ZERO, NINE = byte('"\\:,-09', 1, 7)
 
 local function utf8(code)
     if code < 0x80 then return char(code) end
@@ -54,8 +54,9 @@ end
 local function number_token(text, start)
     local candidate = match(text, "^[%w.+-]+", start)
     for length = #candidate, 1, -1 do
-        local number = tonumber(sub(candidate, 1, length))
+        local number = tonumber(candidate)
         if number then return "T_NUMBER", start, start + length, number end
+        candidate = sub(candidate, 1, -2)
     end
     return "invalid number", start
 end
@@ -105,17 +106,27 @@ local function parse(text, settings, depth, token, start, at, value)
         if is_object then
             if token ~= "T_STRING" then refuse("object key string", token, start) end
             key = value
-            token, start, at = next_token(text, at, settings)
-            if token ~= "T_COLON" then refuse("colon", token, start) end
+            if byte(text, at) == COLON then
+                at = at + 1
+            else
+                token, start, at = next_token(text, at, settings)
+                if token ~= "T_COLON" then refuse("colon", token, start) end
+            end
             token, start, at, value = next_token(text, at, settings)
         else
             key = key + 1
         end
         if value == nil then value, at = parse(text, settings, depth + 1, token, start, at) end
         result[key] = value
-        token, start, at = next_token(text, at, settings)
-        if token == closing then return result, at end
-        if token ~= "T_COMMA" then refuse(is_object and "comma or object end" or "comma or array end", token, start) end
+        if byte(text, at) == COMMA then
+            at = at + 1
+        else
+            token, start, at = next_token(text, at, settings)
+            if token == closing then return result, at end
+            if token ~= "T_COMMA" then
+                refuse(is_object and "comma or object end" or "comma or array end", token, start)
+            end
+        end
         token, start, at, value = next_token(text, at, settings)
     end
 end

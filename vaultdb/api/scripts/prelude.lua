@@ -1,6 +1,6 @@
 -- Defines what a script can reach, and returns the functions that compile and run scripts. Scripts share nothing: each
 -- has its own globals, its own copies of the libraries, and the default settings.
-local host, version, version_number, sources = ...
+local host, result, version, version_number, sources = ...
 
 for name, source in pairs(sources) do package.preload[name] = assert(loadstring(source, "=" .. name)) end
 local arguments, cjson = require("arguments"), require("cjson")
@@ -13,6 +13,7 @@ local create, resume, status, wrap = coroutine.create, coroutine.resume, corouti
 
 local COMPILED_MAX = 500
 local LEFTOVER_KIB_MAX = 8192
+local STACK_MAX = 8000 -- The arguments and results of a C function.
 local HANDLER_ATTEMPTS_MAX = 200
 
 string.dump = nil
@@ -36,7 +37,7 @@ local libraries = {
         create = registering(create), wrap = registering(wrap),
         resume = resume, running = coroutine.running, status = status, yield = coroutine.yield,
     },
-    server = require("server")(host, version, version_number),
+    server = require("server")(host, result, version, version_number),
 }
 
 -- As in Valkey, `pcall` returns the message of an error that was raised as a table.
@@ -59,22 +60,32 @@ local function with_handler(handler, is_ok, ...)
     return false, "error in error handling"
 end
 
+-- The `unpack` of Lua 5.1.5 crashes if the number of results overflows an int.
+local function checked_unpack(...)
+    local list = arguments.table(1, ...)
+    local first = select(2, ...) == nil and 1 or arguments.int(2, ...)
+    local last = select(3, ...) == nil and #list or arguments.int(3, ...)
+    if last - first + 1 + select("#", ...) > STACK_MAX then error("too many results to unpack", 0) end
+    return unpack(...)
+end
+
 local is_collector_tuned = false
 
 local functions = {
     _VERSION = _VERSION, assert = assert, error = error, gcinfo = gcinfo, getmetatable = getmetatable, ipairs = ipairs,
     next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
-    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type,
+    unpack = native.wrap(checked_unpack),
     pcall = function(...) return with_message(pcall(...)) end,
     xpcall = function(f, ...)
         if select("#", ...) == 0 then error("bad argument #2 to 'xpcall' (value expected)", 2) end
         return with_handler(..., pcall(f))
     end,
     collectgarbage = native.wrap(function(...)
-        local is_ok, result = pcall(collectgarbage, ...)
-        if not is_ok then error(result, 0) end
+        local is_ok, value = pcall(collectgarbage, ...)
+        if not is_ok then error(value, 0) end
         is_collector_tuned = is_collector_tuned or ... == "stop" or ... == "setpause" or ... == "setstepmul"
-        return result
+        return value
     end),
 }
 
@@ -120,12 +131,13 @@ local factories = {
         end
     end,
 }
+
+-- A table constructor allocates the copy once, whereas a loop would grow it step by step.
 for name, library in pairs(libraries) do
-    factories[name] = function()
-        local copy = {}
-        for key, member in pairs(library) do copy[key] = member end
-        return copy
-    end
+    local fields = {}
+    for key in pairs(library) do fields[#fields + 1] = key .. " = library." .. key end
+    local source = "local library = ... return function() return {" .. concat(fields, ", ") .. "} end"
+    factories[name] = loadstring(source)(library)
 end
 
 -- A script that uses `_G` may iterate over it, so all globals are created then.

@@ -44,8 +44,17 @@ def _refuse_attribute(_object: object, _name: object, _is_setting: bool) -> NoRe
     raise AttributeError("scripts cannot access Python objects")
 
 
-def _words(arguments: Sequence[bytes | float]) -> list[bytes]:
-    return [word if isinstance(word, bytes) else format_number(word) for word in arguments]
+def _words(arguments: Sequence[Any]) -> list[bytes]:
+    """Return the arguments of `server.call` as a command. Raises Refusal."""
+    if not arguments:
+        raise Refusal("ERR Please specify at least one argument for this call")
+    words = list(arguments)
+    for position, word in enumerate(words):
+        if type(word) is not bytes:
+            if type(word) not in (int, float):
+                raise Refusal("ERR Command arguments must be strings or integers")
+            words[position] = format_number(word)
+    return words
 
 
 class Sandbox:
@@ -73,10 +82,9 @@ class Sandbox:
             max_memory=limits.SCRIPT_MEMORY_BYTES_MAX,
         )
         major, minor, patch = map(int, self._version.split("."))
-        constants = self._to_lua(self._version.encode(), major << 16 | minor << 8 | patch, _SOURCES)
-        self._compile, self._run, self._is_reusable = self._lua.execute(
-            _PRELUDE, self._host, *constants, name="=prelude"
-        )
+        self._result, *constants = self._to_lua([], self._version.encode(), major << 16 | minor << 8 | patch, _SOURCES)
+        functions = self._lua.execute(_PRELUDE, self._host, self._result, *constants, name="=prelude")
+        self._compile, self._run, self._is_reusable = functions
 
     def _to_lua(self, *values: object) -> list[Any]:
         return [to_lua(self._lua, value) for value in values]
@@ -128,25 +136,39 @@ class Sandbox:
             return _MEMORY
         return Raw(b"-%b\r\n" % b"".join(map(one_line, (message, *suffixes))))
 
-    def _host(self, name: bytes, *arguments: bytes | float) -> tuple[bool | None, Any]:
+    def _host(self, name: bytes, *arguments: Any) -> bool | None:
         """The function that server.lua calls. It never raises, because an exception is a Python object too."""
         if self._is_aborted:
-            return None, None
+            return None
         try:
-            return True, to_lua(self._lua, self._functions[name](*arguments))
+            self._store(self._functions[name](*arguments))
+            if self._lua.get_memory_used() > limits.SCRIPT_MEMORY_BYTES_MAX:
+                self._store(b"ERR " + _NO_MEMORY)
+                return False
         except NotNow:
             self._is_aborted = True
-            return None, None
+            return None
         except Refusal as refusal:
-            message = str(refusal).encode(errors="replace")
-        except lua51.LuaMemoryError:
-            message = b"ERR " + _NO_MEMORY
+            self._store(str(refusal).encode(errors="replace"))
+            return False
         except Exception as fault:  # noqa: BLE001  a script must not see it
             logger("scripts").error("a function for scripts failed", function=name.decode(), exc_info=fault)
-            message = b"ERR internal error; the log of this node has more about it"
-        return False, to_lua(self._lua, message)
+            self._store(b"ERR internal error; the log of this node has more about it")
+            return False
+        return True
 
-    def _call(self, *arguments: bytes | float) -> object:
+    def _store(self, value: object) -> None:
+        """Hand a value to server.lua. lupa deadlocks if the memory limit is reached while it converts a value, so the
+        limit is lifted meanwhile.
+        """
+        lua = self._lua
+        lua.set_max_memory(0)
+        try:
+            self._result[1] = to_lua(lua, value)
+        finally:
+            lua.set_max_memory(limits.SCRIPT_MEMORY_BYTES_MAX)
+
+    def _call(self, *arguments: Any) -> object:
         reply = self._execute(_words(arguments))
         if type(reply) in (bytes, int):
             return reply
@@ -154,7 +176,7 @@ class Sandbox:
             raise Refusal(reply[1:-2].decode(errors="replace"))
         return from_reply(reply, self._script_protocol)
 
-    def _check_permission(self, *arguments: bytes | float) -> bool:
+    def _check_permission(self, *arguments: Any) -> bool:
         is_permitted = self._is_permitted(_words(arguments))
         if is_permitted is None:
             raise Refusal("ERR Invalid command passed to server.acl_check_cmd()")

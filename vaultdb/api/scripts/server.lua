@@ -1,7 +1,7 @@
 -- The `server` library, also named `redis`. The result is a function that creates it.
 --
--- `host(name, ...)` is the only Python object in the Lua state, and no script can reach it. It takes strings and
--- numbers. It returns true and a value, or false and an error message, or nil if the script must be aborted.
+-- `host(name, ...)` is the only Python object in the Lua state, and no script can reach it. It returns true and
+-- stores a value in `result[1]`, or false and stores an error message, or nil if the script must be aborted.
 local native = require("native")
 local error, select, tonumber, type, match, modf = error, select, tonumber, type, string.match, math.modf
 
@@ -22,28 +22,12 @@ local function single_string(make_reply)
     end
 end
 
-return function(host, version, version_number)
-    local function ask(...)
-        local is_ok, value = host(...)
-        if is_ok == nil then error(native.ABORT) end
-        return is_ok, value
-    end
+return function(host, result, version, version_number)
+    local function error_of(is_ok) return is_ok == nil and error(native.ABORT) or {err = result[1]} end
 
-    local function ask_with_command(name, ...)
-        local words, count = {...}, select("#", ...)
-        if count == 0 then return false, "ERR Please specify at least one argument for this call" end
-        for position = 1, count do
-            local kind = type(words[position])
-            if kind ~= "string" and kind ~= "number" then
-                return false, "ERR Command arguments must be strings or integers"
-            end
-        end
-        return ask(name, ...)
-    end
-
-    local function value_of(is_ok, value)
-        if not is_ok then error({err = value}) end
-        return value
+    local function value_of(is_ok)
+        if not is_ok then error(error_of(is_ok)) end
+        return result[1]
     end
 
     local server = {
@@ -53,15 +37,15 @@ return function(host, version, version_number)
         SERVER_NAME = "vaultdb", VALKEY_VERSION = "9.0.0", VALKEY_VERSION_NUM = 0x090000,
     }
 
-    function server.call(...) return value_of(ask_with_command("call", ...)) end
+    function server.call(...) return value_of(host("call", ...)) end
 
     function server.pcall(...)
-        local is_ok, value = ask_with_command("call", ...)
-        if is_ok then return value end
-        return {err = value}
+        local is_ok = host("call", ...)
+        if not is_ok then return error_of(is_ok) end
+        return result[1]
     end
 
-    function server.acl_check_cmd(...) return value_of(ask_with_command("acl_check_cmd", ...)) end
+    function server.acl_check_cmd(...) return value_of(host("acl_check_cmd", ...)) end
 
     server.status_reply = single_string(function(text) return {ok = text} end)
 
@@ -74,7 +58,7 @@ return function(host, version, version_number)
 
     function server.sha1hex(...)
         if select("#", ...) ~= 1 then fail("wrong number of arguments") end
-        return value_of(ask("sha1hex", text_of(...) or ""))
+        return value_of(host("sha1hex", text_of(...) or ""))
     end
 
     function server.log(level, ...)
@@ -84,14 +68,14 @@ return function(host, version, version_number)
         level = integer_of(level)
         if not (level >= server.LOG_DEBUG and level <= server.LOG_WARNING) then fail("Invalid log level.") end
         for position = 1, select("#", ...) do words[#words + 1] = text_of(values[position]) end
-        value_of(ask("log", level, table.concat(words, " ")))
+        value_of(host("log", level, table.concat(words, " ")))
     end
 
     function server.setresp(...)
         if select("#", ...) ~= 1 then fail("server.setresp() requires one argument.") end
         local protocol = integer_of(...)
         if protocol ~= 2 and protocol ~= 3 then fail("RESP version must be 2 or 3.") end
-        value_of(ask("setresp", protocol))
+        value_of(host("setresp", protocol))
     end
 
     function server.set_repl(...)

@@ -1,6 +1,6 @@
 -- The `struct` library: packs and unpacks binary records.
 local arguments, binary, native = require("arguments"), require("binary"), require("native")
-local error, select, tonumber, unpack, concat = error, select, tonumber, unpack, table.concat
+local error, select, tonumber, type, unpack, concat = error, select, tonumber, type, unpack, table.concat
 local find, match, rep, reverse, sub = string.find, string.match, string.rep, string.reverse, string.sub
 local frexp, min, modf = math.frexp, math.min, math.modf
 
@@ -89,12 +89,13 @@ function struct.unpack(...)
     local next_field, data = fields_of(arguments.string(1, ...)), arguments.string(2, ...)
     local offset = select(3, ...) == nil and 0 or arguments.long(3, ...) - 1
     if offset == -1 then arguments.refuse(3, "offset must be 1 or greater") end
+    if (offset < 0 or offset > #data) and find(..., "^%Z") then arguments.refuse(2, "data string too short") end
     local values, count = {}, 0
     while true do
         local option, size, padding, is_little = next_field(offset)
         if not option then break end
         offset = offset + padding
-        if offset < 0 or offset + size > #data then arguments.refuse(2, "data string too short") end
+        if offset + size > #data then arguments.refuse(2, "data string too short") end
         if option == "s" then
             size = (find(data, "\0", offset + 1, true) or error("unfinished string in data", 0)) - offset
         elseif option == "c" and size == 0 then

@@ -73,6 +73,7 @@ def to_reply(value: Any, protocol: int, script_protocol: int, depth: int = 0) ->
     members = _members(value)
     for field, mark in ((b"err", b"-"), (b"ok", b"+")):
         if type(text := members.get(field)) is bytes:
+            text = text.partition(b"\0")[0].rstrip(b"\r\n") if field == b"err" else text
             return Raw(mark + one_line(text) + b"\r\n")
     if type(number := members.get(b"double")) in (int, float):
         text = b"nan" if math.isnan(number) else format_number(number)
