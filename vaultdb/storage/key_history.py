@@ -27,6 +27,8 @@ from vaultdb.storage.retention import UNKNOWN
 from vaultdb.storage.walks import View
 from vaultdb.wire.codec import pack, unpack
 
+_REVISION_BYTES = 8
+"""At the end of a kept row's key. Comparing them is faster than parsing the key."""
 _TAKE_ROWS_MAX = 500
 _TAKE_BYTES = 64 * limits.KIB
 
@@ -136,20 +138,20 @@ class KeyHistory:
         `until`, in small portions that may be empty.
         """
         low, high = kept_range(start, end)
+        newest, too_old = (kept_key(b"", revision)[-_REVISION_BYTES:] for revision in (until, after))
         keys = 1
         while True:
             # Short histories are read through, and long ones are skipped with a seek.
             rows, ended = self._view.take(low, high, min(4 * keys, _TAKE_ROWS_MAX), _TAKE_BYTES)
-            names = [parse_kept_key(row) for row, _ in rows]
             yield [
-                (revision, clock_ms)
-                for (_, revision), (_, packed) in zip(names, rows, strict=True)
-                if after < revision <= until and packed != UNKNOWN and (clock_ms := unpack(packed)[0])
+                (parse_kept_key(row)[1], clock_ms)
+                for row, packed in rows
+                if newest <= row[-_REVISION_BYTES:] < too_old and packed != UNKNOWN and (clock_ms := unpack(packed)[0])
             ]
             if ended:
                 return
-            keys = len({key for key, _ in names})
-            key, revision = names[-1]
+            keys = len({row[:-_REVISION_BYTES] for row, _ in rows})
+            key, revision = parse_kept_key(rows[-1][0])
             low = kept_from(key + b"\x00") if revision <= after else kept_key(key, min(revision - 1, until))
 
     def moment(self, revision: int) -> tuple[int, int]:
