@@ -18,6 +18,7 @@ from vaultdb.cli import Setting, cli
 from vaultdb.cluster import discovery, view
 from vaultdb.cluster.joining import Identity
 from vaultdb.config import Config, NodeAddress
+from vaultdb.typed import program
 
 Nodes = Callable[..., FakeNode]
 Run = Callable[..., Result]
@@ -194,8 +195,8 @@ def test_why_and_since_when_a_node_is_down(config: Config, start: Nodes, run: Ru
     sentence = "node2 is down (for 3m25s): connection refused; "
     told = run("health", "--all").stdout.splitlines()
     assert [one.partition(" restart ")[0] for one in told] == [
-        "Only 2 of 3 voters are up (for 3m25s); if one more is lost, writes are refused. Run: python3 -m vaultdb.cli",
-        f"{sentence}its clients have to use another node. Run: python3 -m vaultdb.cli",
+        f"Only 2 of 3 voters are up (for 3m25s); if one more is lost, writes are refused. Run: {program()}",
+        f"{sentence}its clients have to use another node. Run: {program()}",
     ]
     waited = run("status", "--wait", "0")
     assert waited.exit_code == 1

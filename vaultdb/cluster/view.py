@@ -18,7 +18,7 @@ from vaultdb.clock import wall_ms
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode, Forbidden, Unauthorized, Unavailable
 from vaultdb.health.cluster import Cluster, Observer, Seen, clock_ahead_ms
-from vaultdb.health.reading import NodeStatus, read_process, read_service, read_status, rebuild_told
+from vaultdb.health.reading import REFUSAL_FIELDS, NodeStatus, read_process, read_service, read_status, rebuild_told
 from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import Identity
 
@@ -55,8 +55,8 @@ class NodeView:
     """Why its certificate is not accepted, when that is why it did not answer."""
     clock_ahead_ms: int = 0
     """By how much its wall clock was ahead of this machine's when it answered, at least; negative: behind."""
-    is_damaged: bool = False
-    """It has ended because its data is damaged."""
+    has_lost_data: bool = False
+    """It has ended, or cannot check this program's token, because its data is damaged or lost."""
 
     @cached_property
     def status(self) -> NodeStatus | None:
@@ -79,7 +79,8 @@ class NodeView:
             processes=tuple(read_process(process) for process in self.processes),
             clock_ahead_ms=self.clock_ahead_ms,
             service=read_service((self.supervisor or {}).get("service")),
-            is_damaged=self.is_damaged,
+            has_lost_data=self.has_lost_data,
+            awaits_cluster=self.awaits_cluster,
         )
 
     @property
@@ -249,6 +250,7 @@ def look_at_node(node: NodeConfig, timeout_s: float = HTTP_TIMEOUT_S) -> NodeVie
             is_refusing=error.__cause__ is None,
             wants_token=not isinstance(error, Unavailable),
             awaits_cluster=bool(error.about.get("awaits_cluster")),
+            has_lost_data=seen.has_lost_data or bool(error.about.get("lost_data")),
             distrust=tls.distrust(error.__cause__),
             processes=seen.processes or rebuild_told(error.about),
         )
@@ -262,7 +264,7 @@ def look_at_files(node: NodeConfig) -> NodeView:
         if not _is_of_the_living(elsewhere):
             failed = written if written and written.get("state") == "failed" else {}
             is_damaged = failed.get("exit_code") == ExitCode.CORRUPT_DATA
-            return NodeView(node, None, None, failed.get("reason"), is_damaged=is_damaged)
+            return NodeView(node, None, None, failed.get("reason"), has_lost_data=is_damaged)
         written = elsewhere
     assert written is not None
     return NodeView(node, None, written, None, list(written.get("processes", [])))
@@ -319,7 +321,7 @@ def fetch(node: NodeConfig, path: str, timeout_s: float) -> dict[str, Any]:
     if response.status != 200:
         kind = {401: Unauthorized, 403: Forbidden}.get(response.status, Unavailable)
         refusal = kind(str(body.get("detail") or f"HTTP status {response.status}"))
-        raise refusal.naming(**{name: body[name] for name in ("rebuild", "awaits_cluster") if name in body})
+        raise refusal.naming(**{name: body[name] for name in REFUSAL_FIELDS if name in body})
     return body
 
 

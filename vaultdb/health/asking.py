@@ -20,9 +20,9 @@ from vaultdb.config import NodeAddress
 from vaultdb.errors import Unavailable
 from vaultdb.health.cluster import Seen, clock_ahead_ms
 from vaultdb.health.reading import (
+    REFUSAL_FIELDS,
     TEXT_CHARACTERS_MAX,
     NodeStatus,
-    Process,
     read_process,
     read_status,
     rebuild_told,
@@ -45,9 +45,6 @@ class NoAnswer(Unavailable):
     """`refused`: the machine answered that nobody listens; otherwise the node may only be slow. `status`: that of its
     answer, if it gave one. `distrust`: why its certificate is not accepted, if that is the reason.
     """
-
-    processes: tuple[Process, ...] = ()
-    """Those that the node named nevertheless."""
 
     def __init__(self, reason: str, *, refused: bool = False, status: int = 0, distrust: str = "") -> None:
         self.refused = refused
@@ -198,7 +195,9 @@ class StatusClient(NodeClient):
                 is_refusing=error.status != 0,
                 wants_token=error.status in UNWELCOME,
                 distrust=error.distrust,
-                processes=error.processes,
+                processes=tuple(map(read_process, rebuild_told(error.about))),
+                has_lost_data=error.about.get("lost_data") is True,
+                awaits_cluster=error.about.get("awaits_cluster") is True,
             )
         return Seen(
             address=self._address, status=status, clock_ahead_ms=clock_ahead_ms(status.time_ms, asked_ms, wall_ms())
@@ -211,7 +210,7 @@ def _refusal(code: int, body: bytes) -> NoAnswer:
         problem = json.loads(body)
         detail = problem["detail"]
     except (ValueError, RecursionError, TypeError, KeyError):
-        problem = detail = None
+        problem, detail = {}, None
     error = NoAnswer(str(detail)[:TEXT_CHARACTERS_MAX] if detail else f"answers with HTTP status {code}", status=code)
-    error.processes = tuple(map(read_process, rebuild_told(problem)))
+    error.naming(**{name: problem[name] for name in REFUSAL_FIELDS if name in problem})
     return error

@@ -44,8 +44,10 @@ class Seen:
     """By how much its wall clock was ahead of the observer's when it answered, at least; negative: behind."""
     service: Service | None = None
     """How it is run, if the observer knows that although the node does not answer."""
-    is_damaged: bool = False
-    """It has stopped because its data is damaged."""
+    has_lost_data: bool = False
+    """It has stopped, or refuses to report its state, because its data is damaged or lost."""
+    awaits_cluster: bool = False
+    """It refuses to report its state, because it has no data and is not a member yet."""
 
     @property
     def name(self) -> str:

@@ -47,7 +47,11 @@ def silent(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
     if _rebuild_of(seen) is not None:
         return
     if seen.is_refusing or seen.wants_token:
-        if cluster.answers:  # else none does, and that is one finding
+        if seen.has_lost_data:
+            yield _lost_data(cluster, seen, "its data is lost")
+        elif seen.awaits_cluster:
+            yield _not_a_member(cluster, seen)
+        elif cluster.answers:  # else none does, and that is one finding
             yield Finding(
                 code=NO_REPORT,
                 severity=Severity.WARNING,
@@ -80,7 +84,7 @@ def silent(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
 
 def revive(cluster: Cluster, seen: Seen) -> Order:
     """Return the command for a node that does not take part in the cluster."""
-    if seen.is_damaged or (seen.status is not None and seen.status.has_lost_data):
+    if seen.has_lost_data or (seen.status is not None and seen.status.has_lost_data):
         return commands.rebuild(cluster, seen)
     if seen.distrust or seen.is_refusing or (seen.status is not None and seen.status.consensus_serves):
         return commands.logs(cluster, seen)  # it runs, so a restart would change nothing
@@ -130,26 +134,9 @@ def unready(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
     logs = commands.logs(cluster, seen)
     since_ms = cluster.now_ms - status.unready_ms if status.unready_ms else None
     if status.has_lost_data:
-        in_container = "; to rebuild it in its container, set cluster.auto_rebuild = true and restart it"
-        yield Finding(
-            code=NOT_ADMITTED,
-            severity=Severity.WARNING,
-            what=f"{seen.name} is not admitted",
-            why=status.notice or "its data is lost",
-            effect=_ELSEWHERE + (in_container if commands.is_container(cluster, seen) else ""),
-            node=seen.name,
-            since_ms=since_ms,
-            order=commands.rebuild(cluster, seen),
-        )
+        yield _lost_data(cluster, seen, status.notice or "its data is lost", since_ms)
     elif status.is_awaited:
-        yield Finding(
-            code=NOT_A_MEMBER,
-            severity=Severity.INFO,
-            what=f"{seen.name} has no data and is not a member yet",
-            effect=_ELSEWHERE,
-            node=seen.name,
-            order=Order(cluster.observer.command("add", seen.name)),
-        )
+        yield _not_a_member(cluster, seen)
     elif not status.admitted:
         yield Finding(
             code=NOT_ADMITTED,
@@ -193,6 +180,31 @@ def unready(cluster: Cluster, seen: Seen) -> Iterator[Finding]:
             node=seen.name,
             order=logs,
         )
+
+
+def _lost_data(cluster: Cluster, seen: Seen, why: str, since_ms: int | None = None) -> Finding:
+    in_container = "; to rebuild it in its container, set cluster.auto_rebuild = true and restart it"
+    return Finding(
+        code=NOT_ADMITTED,
+        severity=Severity.WARNING,
+        what=f"{seen.name} is not admitted",
+        why=why,
+        effect=_ELSEWHERE + (in_container if commands.is_container(cluster, seen) else ""),
+        node=seen.name,
+        since_ms=since_ms,
+        order=commands.rebuild(cluster, seen),
+    )
+
+
+def _not_a_member(cluster: Cluster, seen: Seen) -> Finding:
+    return Finding(
+        code=NOT_A_MEMBER,
+        severity=Severity.INFO,
+        what=f"{seen.name} has no data and is not a member yet",
+        effect=_ELSEWHERE,
+        node=seen.name,
+        order=Order(cluster.observer.command("add", seen.name)),
+    )
 
 
 def _lag(cluster: Cluster, status: NodeStatus) -> int:

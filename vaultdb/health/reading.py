@@ -24,6 +24,8 @@ PROCESSES_MAX = 16
 """Of the elements of any other list."""
 TEXT_CHARACTERS_MAX = 500
 """Of a text that a node sends: names, versions, reasons."""
+REFUSAL_FIELDS = ("rebuild", "awaits_cluster", "lost_data")
+"""A node that cannot check tokens refuses /status, but reports the reason in these fields."""
 _WORDS_MAX = 128
 _READS = "reads"
 """Among what is degraded: `unready` says more."""

@@ -107,8 +107,12 @@ class Door:
             await self.settle()
         except Unavailable as refusal:
             # A node that waits to be added cannot check tokens, but `vaultdb add` must find out that it waits.
-            if path == _STATUS and ((await self._node.status())["consensus"] or {}).get("awaited_cluster_id"):
+            # Nor can one that has lost its data, for which the monitor has to advise `rebuild`.
+            consensus = ((await self._node.status())["consensus"] or {}) if path == _STATUS else {}
+            if consensus.get("awaited_cluster_id"):
                 refusal.naming(awaits_cluster=True)
+            if consensus.get("lost_data"):
+                refusal.naming(lost_data=True)
             raise
         return self.admit(headers, address)
 
