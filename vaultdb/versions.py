@@ -55,6 +55,8 @@ COMMANDS_WITH_NUMBERS = 5
 """From this version of `commands` on, transactions can compare values as decimal numbers."""
 COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
+COMMANDS_WITH_REMOVED_RULES = 5
+"""From this version of `commands` on, removing a rule of retention never shortens the past of other keys."""
 
 
 def named(versions: Versions) -> dict[str, int]:

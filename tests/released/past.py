@@ -41,6 +41,8 @@ def _answers_of(cluster: LocalCluster, node: int, last: int) -> Document:
             reply = cluster.request(node, "GET", question)
             if reply.status != _COMPACTED:
                 told[question] = reply.json.get("changes", reply.json.get(key))
+                if reply.json.get("purges"):
+                    told[f"purges of {key}"] = reply.json["purges"]
     return told
 
 
@@ -95,7 +97,7 @@ class _Guarded(LocalCluster):
 def _write(cluster: _Guarded) -> None:
     logins = {}
     for name in ("ada", "desk7"):
-        rights = json.dumps({"name": name, "read": [""], "write": [""]}).encode()
+        rights = json.dumps({"name": name, "read": [""], "write": [""], "purge": ["limits/"]}).encode()
         logins[name] = tokens.headers(cluster.request(0, "POST", "/auth/tokens", rights).json["token"])
 
     def ask(name: str, method: str, target: str, body: bytes = b"") -> Any:
@@ -124,5 +126,7 @@ def _write(cluster: _Guarded) -> None:
     ask("desk7", "DELETE", f"/lease/{lease}")
     for value in (b"hunter2", b"right"):
         ask("ada", "PUT", "/key/limits/purged", value)
-    ask("", "DELETE", "/history?key=limits/purged")
+    ask("ada", "DELETE", "/history?key=limits/purged")
+    below_limit = {"key": "limits/a", "number": "1000.5", "relation": "<"}
+    ask("desk7", "POST", "/txn", json.dumps({"compare": [below_limit], "then": [{"increment": "limits/b"}]}).encode())
     ask("desk7", "PUT", "/key/limits/b", b"2")

@@ -26,11 +26,11 @@ from vaultdb.storage.layout import (
     moment_key,
 )
 from vaultdb.storage.walks import Row
+from vaultdb.versions import COMMANDS_WITH_REMOVED_RULES
 from vaultdb.wire.codec import pack, packer, unpack
 
 UNKNOWN = pack(None)
 """The row that marks the state of a key as unknown until its next row (layout.py)."""
-COMMANDS_WITH_REMOVED_RULES = 5
 ROW_WEIGHT = 128
 """A row takes about as long as so many bytes, beside its own."""
 MOMENT_INTERVAL_MS = 1_000
