@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 
-BASE = {"errors", "limits", "versions"}
+BASE = {"decimals", "errors", "limits", "versions"}
 TLS = {"tls", "certificates", "tls_listener", "web_server"}
 PROCESS = {
     "tokens",
@@ -28,6 +28,7 @@ PROCESS = {
 ALLOWED: dict[str, set[str]] = {
     "errors": set(),
     "limits": set(),
+    "decimals": set(),
     "versions": {"errors"},
     "clock": set(),
     "disks": set(),
@@ -132,6 +133,7 @@ PURE_MODULES = {
     "collections.abc",
     "contextlib",
     "dataclasses",
+    "decimal",
     "enum",
     "functools",
     "heapq",

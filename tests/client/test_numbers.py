@@ -66,8 +66,8 @@ def test_a_binary_codec_refuses_what_it_would_get_wrong(client: Any, codec: Code
         other.increment("position", 5)
     with pytest.raises(BadRequest, match=r"codec=JSON"):
         other.txn(then=POSITION.increment(5))
-    with pytest.raises(BadRequest, match=r"codec=JSON"):
-        other.batch().increment("position", 5)
+    with pytest.raises(BadRequest, match=r"codec=JSON"), other.batch() as batch:
+        batch.increment("position", 5)
     assert client.get("position") is None
     other.put("position", 10_000)
     if codec is UNSIGNED:  # its bytes sort like its numbers

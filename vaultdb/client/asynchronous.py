@@ -18,7 +18,7 @@ from vaultdb.client.gathering_async import AsyncGathering
 from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
 from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
-from vaultdb.client.requests import Comparison, Delete, Operation, Read, increment_of, key_of
+from vaultdb.client.requests import Comparison, Delete, Operation, Read, key_of
 from vaultdb.client.steps import Steps, run_async
 from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
@@ -215,7 +215,7 @@ class AsyncClient(BaseClient[V]):
 
     async def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int:
         """Add `by` to a number, and return the sum. A missing key counts as 0."""
-        total: int = await self._join(increment_of(key, by, min, max))
+        total: int = await self._join(self._calls.increment(key, by, min, max))
         return total
 
     async def txn(

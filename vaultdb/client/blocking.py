@@ -18,7 +18,7 @@ from vaultdb.client.gathering_blocking import BlockingGathering
 from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
 from vaultdb.client.mirrors import Copy, Mirror
 from vaultdb.client.past import Moment, PastCalls
-from vaultdb.client.requests import Comparison, Delete, Operation, Read, increment_of, key_of
+from vaultdb.client.requests import Comparison, Delete, Operation, Read, key_of
 from vaultdb.client.steps import Steps, run
 from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
@@ -221,7 +221,7 @@ class Client(BaseClient[V]):
         """Add `by` to a number, and return the sum. A missing key counts as 0. Raises OutOfRange if the sum would be
         outside `min` to `max`.
         """
-        total: int = self._join(increment_of(key, by, min, max))
+        total: int = self._join(self._calls.increment(key, by, min, max))
         return total
 
     def txn(
