@@ -99,7 +99,7 @@ def test_a_key_as_it_was_at_a_time_of_day(client: Any) -> None:
     later = client.history("timed", limit=1)[0].time
     assert later >= change.time
     assert client.at(later).get("timed") == b"2"
-    assert client.at(datetime.now() + timedelta(days=1)).get("timed") == b"2"
+    assert client.at(datetime.now(UTC) + timedelta(seconds=5)).get("timed") == b"2"
     with pytest.raises(errors.Compacted) as caught:
         client.at(change.time - timedelta(days=1)).get("timed")
     assert caught.value.about["oldest_time"]

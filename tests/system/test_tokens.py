@@ -418,6 +418,19 @@ def test_the_history_of_the_documentation_names_who_wrote(node: Guarded) -> None
     assert is_shown(command.answer, told, exactly=False), told
 
 
+def test_the_right_to_purge_is_given_on_the_command_line(node: Guarded) -> None:
+    launch = node.cluster.launch
+    launch("role", "set", "eraser", "--purge", "customers/")
+    for name, *rights in (("privacy", "--purge", "customers/", "--days", "12h"), ("deputy", "--role", "eraser")):
+        node.tokens[name] = launch("token", "create", name, *rights).stdout.strip()
+        statuses = [node.ask(name, "DELETE", f"/history?key={key}").status for key in ("customers/1", "orders/1")]
+        assert statuses == [200, 403]
+        node.ask("root", "DELETE", f"/auth/tokens/{name}")
+    assert "purge customers/" in launch("role", "list").stdout
+    assert "earlier values purged by privacy" in launch("history", "customers/1").stdout
+    node.ask("root", "DELETE", "/auth/roles/eraser")
+
+
 def test_commands_say_what_their_token_lacks(node: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a cluster that does not tell how it is is said not to serve."""
     monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["desk"])
