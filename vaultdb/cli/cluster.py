@@ -43,7 +43,6 @@ from vaultdb.health.cluster import Observer
 from vaultdb.supervisor import memory, supervisor
 from vaultdb.supervisor.ownership import lock_holder
 from vaultdb.tls import trust_of
-from vaultdb.typed import program
 
 
 @click.command()
@@ -100,7 +99,7 @@ def announce(configuration: Config, serves: bool, hint: str) -> None:
         Console().print(tables.endpoints(configuration))
         click.echo(f"The data is stored in {configuration.data_path}.")
     if not serves:
-        found = health.judged(view.look_at(configuration), Observer(program=program()))
+        found = health.judged(view.look_at(configuration), Observer.here("this command"))
         no_leader = (
             f"There is no leader after {START_DEADLINE_MS // 1000} s. The nodes keep trying: see `status` and `logs`."
         )
@@ -199,7 +198,7 @@ def kill(options: ClusterOptions, name: str, process: str | None) -> None:
     elif node.name not in record.launched(cluster.config):
         click.echo("It stays down until you start it again, in the same way as before.")
     else:
-        click.echo(f"To start it again: {program()} restart {node.name}")
+        click.echo(f"To start it again: {options.observer(cluster.config).command('restart', node.name)}")
 
 
 @click.command()
