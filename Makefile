@@ -20,13 +20,21 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -n $(WORKERS) --dist l
 test: $(VENV)/dev.stamp tools valkey
 	$(PYTEST) -m "not long"
 
-test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp tools proxies valkey
+test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp $(VENV)/lowest/stamp $(VENV)/lowest-client/stamp \
+  $(VENV)/typescript/stamp tools proxies valkey
 	$(PYTEST) -m long
 
-$(VENV)/libraries/stamp: $(VENV)/dev.stamp requirements-libraries.lock
-	$(BIN)/python -m venv $(VENV)/libraries
-	$(VENV)/libraries/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-libraries.lock
+# Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
+$(VENV)/%/stamp: requirements-%.lock $(VENV)/dev.stamp
+	$(BIN)/python -m venv --clear $(@D)
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
 	touch $@
+
+TYPESCRIPT = tests/clients/typescript/package.json tests/clients/typescript/package-lock.json
+$(VENV)/typescript/stamp: $(TYPESCRIPT) $(VENV)/dev.stamp
+	@packaging/install_tools.sh npm:npm
+	mkdir -p $(@D) && cp $(TYPESCRIPT) $(@D)
+	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund && touch $@; fi
 
 test-fast: $(VENV)/dev.stamp
 	$(BIN)/python -m pytest -m "not system"
@@ -220,12 +228,16 @@ compiled: $(VENV)/dev.stamp
 deb:
 	@packaging/build_deb.sh
 
-# Resolves the newest versions that pyproject.toml allows. Needs uv.
+# Resolves the newest versions that pyproject.toml allows, and for a test the lowest. Needs uv and npm.
+COMPILE = uv pip compile --generate-hashes --universal --no-emit-index-url --no-header --no-annotate
 lock:
-	uv pip compile pyproject.toml --generate-hashes --universal --no-emit-index-url --no-header --no-annotate -o requirements.lock
-	uv pip compile pyproject.toml --extra dev -c requirements.lock --generate-hashes --universal --no-emit-index-url --no-header --no-annotate -o requirements-dev.lock
-	uv pip compile --group fuzz --generate-hashes --universal --no-emit-index-url --no-header --no-annotate -o requirements-fuzz.lock
-	uv pip compile --group libraries --generate-hashes --universal --no-emit-index-url --no-header --no-annotate -o requirements-libraries.lock
+	$(COMPILE) pyproject.toml -o requirements.lock
+	$(COMPILE) pyproject.toml --extra dev -c requirements.lock -o requirements-dev.lock
+	$(COMPILE) --group fuzz -o requirements-fuzz.lock
+	$(COMPILE) --group libraries -o requirements-libraries.lock
+	$(COMPILE) pyproject.toml --extra xlsx --resolution lowest-direct --upgrade -o requirements-lowest.lock
+	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements-lowest-client.lock
+	npm install --prefix tests/clients/typescript --package-lock-only --omit-lockfile-registry-resolved --ignore-scripts --no-audit
 
 clean:
 	rm -rf $(VENV) $(VENV).unfinished build .mypy_cache .pytest_cache .ruff_cache .hypothesis
