@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from pathlib import Path
 
@@ -79,6 +80,13 @@ _HOMES = {name: module for section in SECTIONS.values() for name, (module, _) in
 
 _ELSEWHERE = {"set": "put", "delete": "del", "rm": "del", "keys": "scan", "list": "scan", "ls": "scan"}
 """What other stores and shells call some of them."""
+_NEED_LINUX = ("start", "stop", "restart", "kill", "demo", "doctor", "node", "monitor", "restore", "rebuild", "recover")
+"""These run the processes of a node, or write its data."""
+
+
+def _check_system(command: str) -> None:
+    if command in _NEED_LINUX and sys.platform != "linux":
+        raise click.ClickException(f"`{command}` needs Linux; on this system, use a container or a virtual machine.")
 
 
 class Program(SentenceGroup):
@@ -102,6 +110,8 @@ class Program(SentenceGroup):
             meant = _ELSEWHERE.get(args[0]) or next(iter(difflib.get_close_matches(args[0], _HOMES, 1)), None)
             hint = f" Did you mean '{meant}'?" if meant else ""
             ctx.fail(f"No such command '{args[0]}'.{hint}")
+        if not ctx.resilient_parsing:
+            _check_system(args[0])
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
@@ -133,6 +143,7 @@ def cli(context: click.Context) -> None:
     """VaultDB, a distributed, strongly consistent key-value store. Without a command, this starts a local cluster."""
     allow_open_files()
     if context.invoked_subcommand is None:
+        _check_system("start")
         from vaultdb.cli.cluster import start
 
         context.invoke(start)

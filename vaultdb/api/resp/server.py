@@ -16,15 +16,20 @@ from vaultdb.errors import Fatal
 from vaultdb.logs import logger
 
 _TRY_AGAIN_S = 5
-_KEEP_ALIVE = [
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 300),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 100),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
-]
-"""A connection may be idle for ever, as in Redis; the kernel notices within ten minutes that its client is gone. The
-times are those of Redis. They are shorter than those after which firewalls usually forget a connection.
-"""
+
+
+def _keep_alive() -> list[tuple[int, int, int]]:
+    """A connection may be idle for ever, as in Redis; the kernel notices within ten minutes that its client is gone.
+    The times are those of Redis. They are shorter than those after which firewalls usually forget a connection.
+
+    This is not a constant, because the module is also imported on systems without TCP_KEEPIDLE.
+    """
+    return [
+        (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 300),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 100),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
+    ]
 
 
 class RedisServer:
@@ -47,7 +52,7 @@ class RedisServer:
         if self._connections.is_leaving:
             return
         try:
-            listeners = bind(self._addresses, self._port, "redis", _KEEP_ALIVE)
+            listeners = bind(self._addresses, self._port, "redis", _keep_alive())
             try:
                 for listener in listeners:
                     listener.listen(BACKLOG)
