@@ -31,7 +31,7 @@ def run(main: Any) -> None:
 
 
 async def revoke(client: AsyncClient, lease: Lease) -> None:
-    await client._run(client._calls.read(Revoke(lease.id)))
+    await client._run(client._calls.core.read(Revoke(lease.id), PATIENCE_S))
 
 
 async def asynchronous(*_: object) -> None: ...

@@ -127,7 +127,7 @@ def test_the_error_for_an_invalid_url_has_no_password(url: str) -> None:
 )
 def test_a_password_that_the_server_repeats_is_not_shown(reply: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as pool:
-        address = Address(*server.getsockname(), password="secret")
+        address = Address("127.0.0.1", server.getsockname()[1], password="secret")
         connecting = pool.submit(RedisClient, address)
         with server.accept()[0] as connection:
             connection.sendall(f"-{reply}\r\n".encode())

@@ -158,12 +158,12 @@ def test_an_existing_directory_is_filled_in_place(original: Path, existing: Path
     inode, before = existing.stat().st_ino, set(os.listdir(existing))
     manifest = received(tar_of(original), existing)
     assert set(os.listdir(existing)) - before == set(os.listdir(original))
-    for arguments in (("backup", "verify"), ("restore",)):
+    for arguments in (["backup", "verify"], ["restore"]):
         done = command(config, *arguments, str(existing))
         assert done.exit_code == 0, done.output
     backup.discard(existing, manifest, keep_directory=True)
     assert set(os.listdir(existing)) == before
-    for arguments in (("backup", "--local", "--from", str(config.node(0).data_dir)), ("backup", "verify")):
+    for arguments in (["backup", "--local", "--from", str(config.node(0).data_dir)], ["backup", "verify"]):
         assert "500 keys" in command(config, *arguments, str(existing)).output
     assert existing.stat().st_ino == inode
     assert {mode_of(table) for table in tables_of(existing)} == {0o600}

@@ -64,7 +64,7 @@ def stops_cleaned_up() -> Iterator[None]:
             signal.signal(number, previous[number])
 
 
-def without_passwords(message: str) -> str:
+def _without_passwords(message: str) -> str:
     """The message with *** in place of the password of each URL in it."""
     return _PASSWORD.sub(r"\1***@", message)
 
@@ -79,14 +79,15 @@ def one_sentence() -> Iterator[None]:
             yield
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
-    except click.ClickException as error:  # It may quote any argument.
-        error.message = without_passwords(error.message)
+    except click.UsageError as error:  # It may quote any argument.
+        if _PASSWORD.search(message := error.format_message()):
+            raise click.UsageError(_without_passwords(message), error.ctx) from None
         raise
     except ConfigInvalid as error:
-        click.echo(f"Error: {without_passwords(str(error))}", err=True)
+        click.echo(f"Error: {_without_passwords(str(error))}", err=True)
         sys.exit(EXIT_USAGE)
     except VaultError as error:
-        click.echo(f"Error: {without_passwords(str(error))}", err=True)
+        click.echo(f"Error: {_without_passwords(str(error))}", err=True)
         sys.exit(1)
     except BrokenPipeError:  # of standard output: nobody reads
         raise
