@@ -3,16 +3,32 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner
 
+from tests.released.commands import commands_of
 from vaultdb import Client
 from vaultdb.cli import Setting, cli
-from vaultdb.cli.paths import PATH
+from vaultdb.cli.paths import PATH, LocalPath
 from vaultdb.client.admin import address_of
 from vaultdb.errors import ConfigInvalid
+
+
+def path_parameters() -> Iterator[tuple[str, click.Parameter]]:
+    for name, command in commands_of(cli).items():
+        for parameter in command.params:
+            if isinstance(parameter.type, click.Path) or parameter.metavar in ("FILE", "[FILE]", "DIR", "DATA"):
+                yield name, parameter
+
+
+def test_every_parameter_that_names_a_path_refuses_urls() -> None:
+    found = list(path_parameters())
+    assert len(found) > 50
+    assert [(name, one.name) for name, one in found if not isinstance(one.type, LocalPath)] == []
 
 
 @pytest.mark.parametrize("url", ["s3://bucket/monday", "file:///monday", "me@host:/monday", "sftp://me:secret@host/a"])

@@ -10,6 +10,7 @@ import click
 from vaultdb import config, tokens
 from vaultdb.cli.console import DescribedGroup
 from vaultdb.cli.options import LOCAL_CONFIG, ClusterOptions, Setting, cluster_options
+from vaultdb.cli.paths import PATH
 from vaultdb.cluster import defaults, template
 from vaultdb.config import Config
 from vaultdb.tls import CALLER, MONITOR
@@ -22,7 +23,7 @@ def configurations() -> None:
 
 
 @configurations.command("init")
-@click.argument("path", metavar="[FILE]", required=False, type=click.Path(path_type=Path))
+@click.argument("path", metavar="[FILE]", required=False, type=PATH)
 @click.option(
     "--hosts", metavar="A,B,C", help="One node on each host (name or address); default: five nodes on this machine."
 )
