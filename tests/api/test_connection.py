@@ -6,6 +6,7 @@ import asyncio
 import re
 import tracemalloc
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import Executor
 from contextlib import contextmanager
 from typing import Any, cast
 
@@ -118,10 +119,8 @@ def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) 
     asyncio.run(story())
 
 
-def test_a_body_takes_no_more_memory_than_it_has_bytes() -> None:
-    """Catches: an object for each chunk, and trailers that nobody asks for."""
-
-    async def story() -> None:
+def bytes_held_for_a_chunked_body() -> int:
+    async def story() -> int:
         head = PUT.replace(b"Content-Length: 1", b"Transfer-Encoding: chunked")[:-1]
         asked = Asked()
         with Conversation(asked) as conversation:
@@ -136,11 +135,16 @@ def test_a_body_takes_no_more_memory_than_it_has_bytes() -> None:
                 held_bytes, _ = tracemalloc.get_traced_memory()
             finally:
                 tracemalloc.stop()
-            assert held_bytes < 4 * 100_000
             conversation.say(b"\r\n")
             assert request.body == b"ab" * 50_000
+            return held_bytes
 
-    asyncio.run(story())
+    return asyncio.run(story())
+
+
+def test_a_body_takes_no_more_memory_than_it_has_bytes(fresh_process: Executor) -> None:
+    """Catches: an object for each chunk, and trailers that nobody asks for."""
+    assert fresh_process.submit(bytes_held_for_a_chunked_body).result() < 4 * 100_000
 
 
 def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:

@@ -137,7 +137,7 @@ def test_the_examples_fit_their_schemas() -> None:
 
 
 def test_an_undescribed_field_is_noticed() -> None:
-    history = {"key": "a", "revision": 1, "oldest_revision": 0, "more": False, "next_revision": None}
+    history = {"key": "a", "revision": 1, "oldest_revision": 0, "more": False, "next_revision": None, "purges": []}
     check({**history, "changes": [{"revision": 1, "value": "a"}]}, schemas.RESPONSES["History"])
     with pytest.raises(AssertionError, match="colour"):
         check({**history, "changes": [{"revision": 1, "colour": "a"}]}, schemas.RESPONSES["History"])
@@ -201,6 +201,8 @@ def _transactions(ask: DescribedNode) -> None:
     ]
     compare = [
         {"key": "n", "exists": True},
+        {"key": "n", "number": "500.25", "relation": "<"},
+        {"key": "n", "number": 5},
         {"key": "n", "revision": 0, "relation": ">"},
         {"key": "n", "value": "x", "relation": "!="},
         {"key": "bytes", "value_base64": "/w=="},
@@ -228,14 +230,14 @@ def _ranges_and_history(ask: DescribedNode) -> None:
     ask("PUT /retention?prefix=a&count=5")
     ask("GET /retention")
     ask("DELETE /history?key=n")
-    ask("GET /history?key=n")
+    assert ask("GET /history?key=n")["purges"]
     ask("GET /diff?from_revision=2")
     ask("DELETE /retention?prefix=a")
     ask("DELETE /keys?prefix=t")
 
 
 def _tokens(ask: DescribedNode) -> None:
-    ask("PUT /auth/roles/desk", {"read": ["a"], "write": ["a"], "may": ["metrics"]})
+    ask("PUT /auth/roles/desk", {"read": ["a"], "write": ["a"], "purge": ["a"], "may": ["metrics"]})
     made = ask("POST /auth/tokens", {"name": "one", "role": "desk", "ttl_ms": 600_000}, status=201)
     ask("PUT /key/n", b"1", tokens.headers(made["token"]), status=403)
     ask("GET /key/n", None, tokens.headers(tokens.drawn()), status=401)

@@ -132,7 +132,7 @@ _LEASE = {"lease": "5d1f2a", "ttl_ms": 60_000, "revision": 4711}
 _ENDED = {"lease": "5d1f2a", **_DELETED}
 _SESSION = {"session": "9c3be1", "revision": 4711}
 _TTL = {"ttl_ms": 60_000}
-_RIGHTS = {"read": ["prices/"], "write": ["orders/"], "may": ["metrics"]}
+_RIGHTS = {"read": ["prices/"], "write": ["orders/"], "purge": [], "may": ["metrics"]}
 _TOKEN = {"name": "desk", "role": None, **_RIGHTS, "expires_ms": 0, "created_ms": 1_700_000_000_000}
 _MEMBERS = {"leader": 1, "term": 4, "members": [{"id": 1, "name": "node0", "role": "voter"}]}
 _VERSIONS = {"in_use": {"log": 2, "commands": 2}, "newest": {"log": 2, "commands": 2}, "obstacles": []}
@@ -144,6 +144,7 @@ _HISTORY = {
     "changes": [{"revision": 4711, "time": "2026-12-20T10:32:00.123Z", "value": "100.5"}],
     "revision": 4711,
     "oldest_revision": 0,
+    "purges": [],
     "more": False,
     "next_revision": None,
 }
@@ -201,7 +202,7 @@ _OPERATIONS = (
         "the changes of a key, the last one first",
         _HISTORY, query=past_requests.HISTORY_PARAMETERS, page="history.md", returns="History", required=("key",)),
     Operation("DELETE", "/history", retention_requests.plan_purge, MEMBERS,
-        "erases all earlier values of a key from the past",
+        "erases all earlier values of a key from the past; a token with a `purge` prefix of the key may do so too",
         {"key": "price", "revision": 4711}, query=retention_requests.KEY, returns="Purged", required=("key",)),
     Operation("GET", "/diff", past_requests.plan_diff, KEYS,
         "the keys of a range that differ between two revisions",

@@ -51,7 +51,7 @@ _AUTHOR = {
 _NEXT_PAGE = {"more": BOOLEAN, "cursor": about("Send it as `cursor` for the next page.", nullable(TEXT))}
 _RULE = {"prefix": TEXT, **each("age_ms count", about("Null stands for no limit.", nullable(COUNT)))}
 _RIGHTS = {
-    **each("read write", about("Prefixes of keys. The empty prefix allows every key.", array(TEXT))),
+    **each("read write purge", about("Prefixes of keys. The empty prefix allows every key.", array(TEXT))),
     "may": array(enum(*rights.NAMES)),
 }
 _WANTED_RIGHTS = {f"{name}?": schema for name, schema in _RIGHTS.items()}
@@ -76,8 +76,10 @@ _ERROR_DETAILS = {
     "oldest_revision?": about("The oldest revision that can still be read.", INTEGER),
     "oldest_time?": about("The oldest time that can still be read.", TEXT),
     "rebuild?": about("The state of the rebuild, if the node has lost its data.", TEXT),
+    "lost_data?": about("The node cannot check tokens, because its data is lost.", BOOLEAN),
     "awaits_cluster?": about("The node cannot check tokens, because it is not a member of a cluster yet.", BOOLEAN),
 }
+_DECIMAL = about('An integer, or a decimal number in a string such as "100.25".', any_of({"type": "integer"}, TEXT))
 _RELATION = {"relation?": about("`=` by default.", enum("=", "!=", "<", ">"))}
 
 
@@ -102,6 +104,7 @@ REQUESTS: dict[str, Schema] = {
         closed({"key": KEY, "revision": about("0 stands for a missing key.", COUNT), **_RELATION}),
         closed({"key": KEY, "value": about("Compared byte by byte.", TEXT), **_RELATION}),
         closed({"key": KEY, "value_base64": BASE64, **_RELATION}),
+        closed({"key": KEY, "number": _DECIMAL, **_RELATION}),
         closed({"key": KEY, "exists": BOOLEAN, "relation?": enum("=")}),
     ),
     "Operation": _operations({}),
@@ -218,6 +221,7 @@ RESPONSES: dict[str, Schema] = {
         "changes": array(ref("Change")),
         **_REVISION,
         "oldest_revision": INTEGER,
+        "purges": about("Purges of the key, newest first.", array(record({**_REVISION, **each("time? by?", TEXT)}))),
         "more": BOOLEAN,
         "next_revision": about("Send it as `revision` for the next page.", nullable(COUNT)),
     }),

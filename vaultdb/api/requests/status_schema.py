@@ -38,6 +38,13 @@ SCHEMAS: dict[str, Schema] = {
         "api": ref("ApiStatus"),
         "processes": array(ref("ProcessStatus")),
         "starts": nullable(record({"last_hour": COUNT, "last_end": _TEXT_OR_NULL})),
+        "service": about("How the node was started.", nullable(record({
+            "launcher": BOOLEAN,
+            "unit": nullable(record({"name": TEXT, "user": BOOLEAN})),
+            "container": nullable(record(each("engine name namespace", TEXT))),
+            **each("program options", array(TEXT)),
+            "node_ids": array(COUNT),
+        }))),
         "degraded": array(enum("consensus", "storage", "reads", "disk")),
     }),
     "NodeAddress": record({
@@ -51,7 +58,7 @@ SCHEMAS: dict[str, Schema] = {
         "leader": about("Negative if no leader is known.", INTEGER),
         **each("term commit_index applied_index last_index stable_index", COUNT),
         **each("flushed_index? last_term? log_base_index? log_segments? log_bytes? uncommitted_bytes?", COUNT),
-        **each("admitted has_lease? disk_full?", BOOLEAN),
+        **each("admitted has_lease? disk_full? lost_data?", BOOLEAN),
         **each("notice awaited_cluster_id? snapshot_failure?", _TEXT_OR_NULL),
         **each("transferring? disk_free_bytes? log_time_ms?", _COUNT_OR_NULL),
         "sync?": record({"typical_ms": NUMBER, "since_ms": _COUNT_OR_NULL}),
