@@ -121,6 +121,8 @@ def _values(parameter: click.Parameter) -> list[str]:
     if isinstance(parameter, click.Option) and parameter.is_flag:
         return []
     kind = parameter.type
+    if "DURATION" in (parameter.metavar, kind.name.upper()):
+        return ["1d"]
     if isinstance(kind, click.Choice):
         return [str(choice) for choice in kind.choices]
     if isinstance(kind, click.IntRange):
