@@ -197,7 +197,9 @@ class Calls:
 
     def _packed_record(self) -> str:
         data = bytes(self._random.choice([0, 1, 2, 127, 128, 255, self._random.randrange(256)]) for _ in range(30))
-        return f"{''.join(self._fields())!r}, {literal(data)}, {self._one_of('nil', 'nil', self.small)}"
+        fields = self._fields()
+        offset = self._one_of("nil", self.small) if set(fields).isdisjoint(_BAD_FIELDS) else "nil"  # One fault at most.
+        return f"{''.join(fields)!r}, {literal(data)}, {offset}"
 
     def _setting(self) -> str:
         return self._one_of("true", "false", "'on'", "'off'", "'null'", self.small, self.small, "nil")

@@ -70,7 +70,7 @@ def to_reply(value: Any, protocol: int, script_protocol: int, depth: int = 0) ->
         return None
     if depth == _DEPTH_MAX:
         return error("ERR reached lua stack limit")
-    members = _members(value)
+    members: Any = _members(value)
     for field, mark in ((b"err", b"-"), (b"ok", b"+")):
         if type(text := members.get(field)) is bytes:
             text = text.partition(b"\0")[0].rstrip(b"\r\n") if field == b"err" else text
