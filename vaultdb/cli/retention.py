@@ -27,17 +27,18 @@ def retention() -> None:
 @data_command
 @click.argument("prefix")
 @click.option("--all", "everything", is_flag=True, help="Keep all changes.")
-@click.option("--age", type=durations.Duration(None), help="Keep the changes of this time (30m, 2h, 1d).")
+@click.option("--age", metavar="DURATION", help="Keep the changes of this time (30m, 2h, 1d).")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Keep the last N changes of each key.")
-def set_rule(client: Client[bytes], prefix: str, everything: bool, age: float | None, count: int | None) -> None:
+def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | None, count: int | None) -> None:
     """Keep the changes of all keys that start with PREFIX ('' for every key), from now on.
 
     With --age and --count, those are kept that are within both limits. The rule with the longest prefix applies.
     """
     if everything == (age is not None or count is not None):
         raise click.UsageError("Write --all, or --age, --count or both.")
-    client.set_retention(prefix, age_s=age, count=count)
-    click.echo(f"The changes of {_shown(prefix)} are kept from now on: {_kept(age, count)}.")
+    age_s = None if age is None else durations.Duration(None).convert(age, None, None)
+    client.set_retention(prefix, age_s=age_s, count=count)
+    click.echo(f"The changes of {_shown(prefix)} are kept from now on: {_kept(age_s, count)}.")
 
 
 @retention.command("list", cls=DataCommand)
