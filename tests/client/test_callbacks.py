@@ -166,16 +166,18 @@ def test_on_lost_is_awaited_to_its_end_although_the_block_is_left(
 def test_on_lost_can_cancel_the_holder_and_wait_for_it(memory: str) -> None:
     async def main() -> None:
         finished = asyncio.Event()
+        leases: list[Lease] = []
 
         async def on_lost() -> None:
+            leases[0].ttl_s = 10 * PATIENCE_S  # The end of the block must not wait for `on_lost`.
             holder.cancel()
             await asyncio.wait([holder])
             finished.set()
 
         async def hold() -> None:
             async with client.lease(ttl_s=1, on_lost=on_lost) as lease:
+                leases.append(lease)
                 await revoke(client, lease)
-                lease.ttl_s = 10 * PATIENCE_S  # The end of the block must not wait for `on_lost`.
                 await asyncio.Future()
 
         async with AsyncClient(memory) as client:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -111,13 +112,29 @@ def test_csv_refuses_what_it_cannot_hold(tmp_path: Path) -> None:
 def test_a_new_volume_counts_as_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "lost+found" / "#12").touch()
-    monkeypatch.setattr(Path, "is_mount", lambda path: path == tmp_path)
+    monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path)
     exporting.check_target(tmp_path, is_directory=True, is_forced=False)
     with pytest.raises(Unreadable, match="the same name"), exporting.whole_directory(tmp_path) as place:
         directory.write(place, "lost+found/a", b"1")
     with exporting.whole_directory(tmp_path) as place:
         directory.write(place, "a", b"1")
     assert list(directory.files(tmp_path)) == [tmp_path / "a"]
+
+
+def test_only_the_directory_of_a_volume_is_skipped_as_lost_and_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plain, volume, link = tmp_path / "plain", tmp_path / "volume", tmp_path / "link"
+    monkeypatch.setattr(os.path, "ismount", lambda path: path == volume)
+    link.symlink_to(volume)
+    directory.write(plain, "lost+found/a", b"1")
+    monkeypatch.chdir(plain)
+    assert list(directory.files(Path())) == [Path("lost+found/a")]
+    directory.write(volume, "lost+found", b"1")
+    assert list(directory.files(volume)) == [volume / "lost+found"]
+    (volume / "lost+found").unlink()
+    directory.write(volume, "lost+found/#12", b"1")
+    assert list(directory.files(link)) == []
 
 
 def test_an_unfinished_export_is_neither_imported_nor_overwritten(tmp_path: Path) -> None:

@@ -191,6 +191,16 @@ def test_a_backup_in_place_has_no_manifest_until_it_is_complete(
         assert set(os.listdir(existing)) == before
 
 
+def test_a_volume_without_permissions_takes_a_backup(
+    original: Path, existing: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def chmod(*_: object) -> None:
+        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+
+    monkeypatch.setattr(Path, "chmod", chmod)
+    assert received(tar_of(original), existing) == verify.load(existing)
+
+
 def test_a_file_that_appears_during_a_backup_stays(original: Path, existing: Path) -> None:
     data = tar_of(original)
     with pytest.raises(Unavailable, match="something else was created"):

@@ -35,9 +35,9 @@ def check_complete(top: Path) -> None:
 def files(top: Path) -> Iterator[Path]:
     """All but litter, in the order of their names. Raises OSError for a directory that cannot be read."""
     for entry in sorted(os.scandir(top), key=lambda entry: entry.name):
-        if entry.name == disks.LOST_AND_FOUND and top.is_mount():
-            continue
         if entry.is_dir():
+            if entry.name == disks.LOST_AND_FOUND and os.path.ismount(top.resolve()):
+                continue
             if entry.is_symlink():
                 raise Unreadable(f"{entry.path} is a link to another directory; import that directory separately")
             yield from files(Path(entry.path))

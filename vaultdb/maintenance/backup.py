@@ -117,7 +117,7 @@ def _publish(partial: Path, target: Path, manifest: Manifest) -> None:
         raise Unavailable(f"something else was created in {target} during the backup; use another directory")
     try:
         if is_in_place:
-            with contextlib.suppress(PermissionError):  # It may be another user's. The files are private anyway.
+            with contextlib.suppress(OSError):  # It may be another user's, or on a file system without modes.
                 target.chmod(0o700)
             disks.move_up(partial)
             checkpoint.sync_directory(target)
