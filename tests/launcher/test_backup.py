@@ -653,7 +653,7 @@ def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Pa
         assert desk.ask(ipc.DIFFERENCES, b"risk/", b"risk0", last - 1, revision).rows == []
     time_ms = 5_000_000 + clock_ms
     told = [desk.ask(ipc.MOMENT, b"risk/A", b"risk/A\x00", at) for at in (time_ms - 1, time_ms + 1, wall_ms())]
-    assert [one.rows for one in told] == [[[last - 1]], [], [[restored.revision]]]
+    assert [[row[0] for row in one.rows] for one in told] == [[last - 1], [], [restored.revision]]
     assert told[1].next[0] == restored.revision
     engine.close()
 
