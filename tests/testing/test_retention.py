@@ -269,3 +269,18 @@ def test_removing_an_inner_rule_leaves_the_past_of_other_keys(
         client.remove_retention("x")
         with pytest.raises(Compacted):
             client.at(last).get("p/a")
+
+
+def test_a_range_that_starts_under_an_inner_rule_is_limited_by_it(client: Client[bytes], node: MemoryNode) -> None:
+    client.set_retention("")
+    client.set_retention("orders/", age_s=60)
+    revision = client.put("orders/7", b"open")
+    client.delete("orders/7")
+    for _ in range(3):
+        node.advance(60)
+        be_loud(client)
+    with pytest.raises(Compacted):
+        list(client.at(revision).scan(start="orders/5"))
+    with pytest.raises(Compacted):
+        client.diff(start="orders/5", from_revision=revision)
+    assert list(client.at(revision).scan(start="p")) == []

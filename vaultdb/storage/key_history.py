@@ -75,8 +75,12 @@ class KeyHistory:
         covering = [prefix for prefix in self._complete if _is_within(start, end, prefix)]
         if not covering or _is_within(start, end, limits.MESSAGE_PREFIX):
             return None
-        within = (prefix for prefix in self._complete if start <= prefix and (not end or prefix < end))
-        found = [self._complete[prefix] for prefix in (max(covering, key=len), *within)]
+        outer = max(covering, key=len)
+        found = [
+            since
+            for prefix, since in self._complete.items()
+            if prefix.startswith(outer) and (start.startswith(prefix) or (start < prefix and (not end or prefix < end)))
+        ]
         return None if None in found else max(since for since in found if since is not None)
 
     def gap(self, revision: int) -> Gap | None:
