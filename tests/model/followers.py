@@ -1,0 +1,122 @@
+"""The readers that stay connected. After each write, they must receive exactly what the model has added since.
+
+An event that should not have been sent is found when the next right one is due, so a run ends with a write that every
+follower receives.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from tests.model.model import Span
+from tests.model.world import Mismatch, World, expect
+from vaultdb import clock
+from vaultdb.errors import Compacted
+
+
+class Watch:
+    """A watch that is replaced from time to time by one of another range, which starts at an earlier revision."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._open(Span(""), 1)
+        world.stack.callback(lambda: self._watch.close())
+
+    def _open(self, span: Span, first: int) -> None:
+        self._span, self._next = span, first
+        self._watch = self._world.client.watch(**span._asdict(), from_revision=first)
+
+    def __call__(self) -> None:
+        world = self._world
+        try:
+            if self._follow() and world.chance(0.3):
+                self._watch.close()
+                self._open(world.span(), world.revision() + 1)
+                self._follow()
+        except Compacted as error:
+            world.refused(error, must_answer=self._next >= world.model.oldest)
+            self._watch.close()
+            self._open(world.span(), world.model.revision + 1)
+
+    def _follow(self) -> bool:
+        """Read the events that are due, and return whether there were any."""
+        model, first = self._world.model, self._next
+        self._world.note("watch", self._span, "from", first)
+        for number, (time_ms, changes, cause) in enumerate(model.log[first:], first):
+            visible = {
+                key: changes[key] for key in changes if self._span.has(key) and (key, number) not in model.erased
+            }
+            if visible:
+                timeout = threading.Timer(self._world.patience_s, self._watch.close)
+                timeout.start()
+                try:
+                    event = next(self._watch, None)
+                finally:
+                    timeout.cancel()
+                found = event and (event.revision, event.changes, event.time_ms, event.cause)
+                expect(found, (number, visible, time_ms, cause))
+                self._next = number + 1
+        return self._next > first
+
+
+class Mirror:
+    """A mirror is equal to the model at the mirror's own revision, and reaches the last change of its range."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._span = world.pick((Span(""), world.span()))
+        self._mirror = world.stack.enter_context(world.client.mirror(**self._span._asdict()))
+
+    def __call__(self) -> None:
+        model, deadline_ns = self._world.model, clock.deadline_after_ms(1000 * self._world.patience_s)
+        last = max(model.last_change(key, model.revision) for key in self._span.names)
+        while True:
+            revision, values = self._mirror.snapshot()
+            expect(values, {entry.key: entry.value for entry in model.entries(self._span, revision)})
+            if revision >= last:
+                return
+            if clock.ms_until(deadline_ns) <= 0:
+                raise Mismatch(f"the mirror of {self._span} stays at revision {revision}, before {last}")
+            clock.sleep_ms(1)
+
+
+class Subscriber:
+    """A subscriber of all channels receives every message once, in the order in which it was published."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._received = 0
+        self._wire = world.connect()
+        self._wire.ask("PSUBSCRIBE", "*")
+
+    def __call__(self) -> None:
+        wanted = self._world.model.messages[self._received :]
+        expect([tuple(self._wire.receive()[2:]) for _ in wanted], wanted)
+        self._received += len(wanted)
+
+
+class Keyspace:
+    """A subscriber of keyspace notifications. The keys of one revision may come in any order."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._next = 1
+        database = world.pick((0, 1, 2))
+        self._prefix = f"__keyspace@{database}__:"
+        self._wire = world.connect()
+        self._wire.ask_all([("SELECT", database), ("PSUBSCRIBE", f"{self._prefix}*")])
+
+    def __call__(self) -> None:
+        for _, changes, cause in self._world.model.log[self._next :]:
+            deleted = (b"del", b"expired") if cause in ("ttl_over", "lease_ended") else (b"del",)
+            wanted = [
+                [(self._prefix + key).encode(), name]
+                for key, value in sorted(changes.items())
+                for name in (deleted if value is None else (b"set",))
+            ]
+            expect(sorted((self._wire.receive()[2:] for _ in wanted), key=lambda push: push[0]), wanted)
+            self._next += 1
+
+
+FOLLOWERS: list[Callable[[World], Callable[[], None]]] = [Watch, Mirror, Subscriber, Keyspace]

@@ -1,0 +1,179 @@
+"""The readers that send a request. Each chooses its arguments, and compares the reply with the model."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from itertools import takewhile
+from urllib.parse import quote
+
+import pytest
+
+from tests.model.model import KEYS, PREFIXES, Span
+from tests.model.world import Moment, World, expect, time_of
+from vaultdb.client import Difference, Entry
+from vaultdb.errors import BadRequest, Compacted, Rejected
+
+Reader = Callable[[World], None]
+READERS: list[Reader] = []
+_LIMITS = (None, 3, 100)
+
+
+def reader(function: Reader) -> Reader:
+    READERS.append(function)
+    return function
+
+
+@reader
+def get(world: World) -> None:
+    model, key = world.model, world.key()
+    expect(world.client.get_many(KEYS), {key: item.value for key, item in model.keys.items()})
+    expect(world.client.entry(key), model.entry(key, model.revision))
+
+
+@reader
+def scan(world: World) -> None:
+    model, span, limit, reverse = world.model, world.span(), world.pick(_LIMITS), world.chance(0.3)
+    world.note("scan", span, limit, reverse)
+    found = world.client.scan(**span._asdict(), limit=limit, reverse=reverse)
+    expect(list(found), sorted(model.entries(span, model.revision), reverse=reverse)[:limit])
+    expect(found.revision, model.revision)
+
+
+@reader
+def redis_keys(world: World) -> None:
+    model = world.model
+    deadlines = {key: item.deadline_ms - model.now_ms if item.deadline_ms else -1 for key, item in model.keys.items()}
+    keys, size, *ttls = world.redis.ask_all([("KEYS", "*"), ("DBSIZE",), *(("PTTL", key) for key in deadlines)])
+    expect((sorted(keys), size), (sorted(map(str.encode, model.keys)), len(model.keys)))
+    expect(dict(zip(deadlines, ttls, strict=True)), deadlines)
+
+
+@reader
+def get_at(world: World) -> None:
+    key, moment = world.key(), world.moment()
+    world.note("get", key, "at", repr(moment))
+    try:
+        found = world.client.at(moment.argument).entry(key)
+    except Compacted as error:
+        world.refused(error, must_answer=world.must_know([key], moment))
+    else:
+        expect(found, world.model.entry(key, moment.revision))
+        world.expect_not_erased([found])
+
+
+@reader
+def http_get_at(world: World) -> None:
+    """The Python client does not use this route for the past."""
+    key, moment = world.key(), world.moment()
+    path = f"/key/{quote(key)}?{'revision' if isinstance(moment.argument, int) else 'at'}={quote(str(moment))}"
+    world.note("GET", path, repr(moment))
+    world.http.request("GET", path, headers={"Accept": "application/octet-stream"})
+    response = world.http.getresponse()
+    body, wanted = response.read(), world.model.entry(key, moment.revision)
+    if response.status == 410:
+        world.refused(body, must_answer=world.must_know([key], moment))
+    elif wanted.value is None:
+        expect(response.status, 404)
+    else:
+        expect((response.status, body, response.headers["ETag"]), (200, wanted.value, f'"{wanted.revision}"'))
+        world.expect_not_erased([wanted])
+
+
+@reader
+def get_many_at(world: World) -> None:
+    keys, moment = [world.key(), world.key()], world.moment()
+    world.note("get_many", keys, "at", repr(moment))
+    try:
+        found = world.client.at(moment.argument).get_many(keys)
+    except Compacted as error:
+        world.refused(error, must_answer=world.must_know(keys, moment))
+    else:
+        entries = [entry for entry in world.model.entries(Span(), moment.revision) if entry.key in keys]
+        expect(found, {entry.key: entry.value for entry in entries})
+        world.expect_not_erased(entries)
+
+
+@reader
+def scan_at(world: World) -> None:
+    span, moment, limit = world.span(), world.moment(), world.pick(_LIMITS)
+    world.note("scan", span, limit, "at", repr(moment))
+    try:
+        found = list(world.client.at(moment.argument).scan(**span._asdict(), limit=limit))
+    except Compacted as error:
+        world.refused(error, must_answer=world.must_know(span.names, moment))
+    else:
+        expect(found, world.model.entries(span, moment.revision)[:limit])
+        world.expect_not_erased(found)
+
+
+@reader
+def future(world: World) -> None:
+    """A revision or a time that has not come yet is an error, not another name for the present."""
+    tomorrow = max(datetime.now(UTC), time_of(world.model.now_ms)) + timedelta(days=1)
+    moments: list[int | datetime] = [world.model.revision + 1, tomorrow]
+    with pytest.raises(BadRequest):
+        world.client.at(world.pick(moments)).get(world.key())
+
+
+@reader
+def history(world: World) -> None:
+    """The history has the last changes without a gap. It may end before the first one that need not be known."""
+    model, key, limit = world.model, world.key(), world.pick(_LIMITS)
+    world.note("history", key, limit)
+    found = world.client.history(key, limit=limit)
+    revisions = [*takewhile(lambda one: (key, one) not in model.erased, model.changes(key, model.revision))][:limit]
+    required = [one for one in revisions if one >= model.oldest or model.is_retained(key, one - 1)]
+    present = model.entry(key, model.revision).revision
+    expect([version.revision for version in found], revisions[: max(len(found), len(required), bool(present))])
+    for version in found:
+        time_ms, changes, cause = model.log[version.revision]
+        expect((version.value, version.deleted), (changes[key], changes[key] is None))
+        if version.time is not None or version.revision in required:
+            expect((version.time, version.cause), (time_of(time_ms), cause))
+    purges = [(one, time_of(model.log[one].time_ms)) for purged, one in reversed(model.purges) if purged == key]
+    expect([(purge.revision, purge.time) for purge in found.purges], purges)
+
+
+@reader
+def diff(world: World) -> None:
+    model, span = world.model, world.span()
+    now = Moment(model.revision, model.revision)
+    begin, end = sorted((world.moment(), world.pick((now, world.moment()))), key=lambda moment: moment.revision)
+    world.note("diff", span, "from", repr(begin), "to", repr(end))
+    until = None if end is now else end.argument
+    try:
+        found = world.client.diff(**span._asdict(), from_revision=begin.argument, to_revision=until)
+    except Compacted as error:
+        knows_begin = begin.revision >= model.oldest or world.must_know(span.names, begin)
+        world.refused(error, must_answer=knows_begin and world.must_know(span.names, end))
+        return
+    unknown = [difference.key for difference in found if difference.before is None]
+    wanted = []
+    for key in filter(span.has, KEYS):
+        before, after, item = model.entry(key, begin.revision), model.entry(key, end.revision), model.keys.get(key)
+        is_bound = item is not None and item.revision == after.revision and item.is_bound
+        if key in unknown:
+            world.refused(f"the earlier value of {key} is not kept", must_answer=world.must_know([key], begin))
+            wanted.append(Difference(key, None, after, is_bound))
+        elif before.value != after.value:
+            wanted.append(Difference(key, before, after, is_bound))
+    expect(found, wanted)
+    world.expect_not_erased(entry for one in found for entry in (one.before, one.after) if entry is not None)
+
+
+@reader
+def export(world: World) -> None:
+    model, span, moment = world.model, Span(world.pick(PREFIXES)), world.pick((None, world.moment()))
+    at = () if moment is None else ("--at", str(moment))
+    try:
+        rows = map(json.loads, world.command_line("export", "-", "--prefix", str(span.prefix), *at).splitlines())
+    except Rejected as error:
+        world.refused(error, must_answer=moment is None or world.must_know(span.names, moment))
+        return
+    found = [(row["key"], row["value"].encode() if "value" in row else b64decode(row["value_base64"])) for row in rows]
+    wanted: list[Entry[bytes]] = model.entries(span, model.revision if moment is None else moment.revision)
+    expect(found, [(entry.key, entry.value) for entry in wanted])
+    world.expect_not_erased(wanted)

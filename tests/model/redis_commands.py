@@ -1,0 +1,146 @@
+"""Redis commands with their effects on the model. writes.py sends each of them alone, in MULTI and from a script."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import ANY
+
+from tests.model.model import Draft, Failed, Item
+from tests.model.world import DURATIONS_MS, World
+from tests.resp.wire import Request
+
+Effect = Callable[[Draft], Any]
+"""Applies a command to the draft and returns the reply. Raises Failed, before any change, if the reply is an error."""
+Command = Callable[[World, str], tuple[Request, Effect]]
+COMMANDS: list[Command] = []
+
+
+def command(function: Command) -> Command:
+    COMMANDS.append(function)
+    return function
+
+
+@command
+def get(_: World, key: str) -> tuple[Request, Effect]:
+    return ("GET", key), lambda draft: draft.entry(key).value
+
+
+@command
+def set_(world: World, key: str) -> tuple[Request, Effect]:
+    value, ttl_ms, option = world.value(), world.pick(DURATIONS_MS), world.pick(("", "PX", "NX", "KEEPTTL"))
+
+    def effect(draft: Draft) -> bytes | None:
+        if option == "NX" and key in draft.keys:
+            return None
+        item = Item(value, deadline_ms=draft.now_ms + ttl_ms if option == "PX" else 0)
+        draft.put(key, draft.keys.get(key, item)._replace(value=value) if option == "KEEPTTL" else item)
+        return b"OK"
+
+    return ("SET", key, value, *{"": (), "PX": ("PX", ttl_ms)}.get(option, (option,))), effect
+
+
+@command
+def delete(_: World, key: str) -> tuple[Request, Effect]:
+    return ("DEL", key), lambda draft: int(draft.delete(key))
+
+
+@command
+def incrby(_: World, key: str) -> tuple[Request, Effect]:
+    return ("INCRBY", key, 5), lambda draft: draft.increment(key, 5)
+
+
+@command
+def rename(world: World, key: str) -> tuple[Request, Effect]:
+    target = world.key()
+
+    def effect(draft: Draft) -> bytes:
+        if key not in draft.keys:
+            raise Failed
+        if target != key:
+            draft.put(target, draft.keys[key])
+            draft.delete(key)
+        return b"OK"
+
+    return ("RENAME", key, target), effect
+
+
+@command
+def pexpire(world: World, key: str) -> tuple[Request, Effect]:
+    ttl_ms = world.pick(DURATIONS_MS)
+
+    def effect(draft: Draft) -> int:
+        if key in draft.keys:
+            draft.keys[key] = draft.keys[key]._replace(deadline_ms=draft.now_ms + ttl_ms, lease="")
+        return int(key in draft.keys)
+
+    return ("PEXPIRE", key, ttl_ms), effect
+
+
+@command
+def persist(_: World, key: str) -> tuple[Request, Effect]:
+    def effect(draft: Draft) -> int:
+        if key not in draft.keys or not draft.keys[key].deadline_ms:
+            return 0
+        draft.keys[key] = draft.keys[key]._replace(deadline_ms=0)
+        return 1
+
+    return ("PERSIST", key), effect
+
+
+def _fields(draft: Draft, key: str) -> dict[str, str]:
+    value = draft.entry(key).value
+    if value is not None and not value.startswith(b"{"):
+        raise Failed
+    return dict(json.loads(value or b"{}"))
+
+
+def _store(draft: Draft, key: str, fields: dict[str, str]) -> None:
+    if fields:
+        value = json.dumps(fields, separators=(",", ":")).encode()
+        draft.put(key, draft.keys.get(key, Item(b""))._replace(value=value))
+    else:
+        draft.delete(key)
+
+
+@command
+def hset(world: World, key: str) -> tuple[Request, Effect]:
+    name, value = world.pick("fg"), str(world.random.randrange(100))
+
+    def effect(draft: Draft) -> int:
+        fields = _fields(draft, key)
+        _store(draft, key, fields | {name: value})
+        return int(name not in fields)
+
+    return ("HSET", key, name, value), effect
+
+
+@command
+def hdel(world: World, key: str) -> tuple[Request, Effect]:
+    name = world.pick("fg")
+
+    def effect(draft: Draft) -> int:
+        fields = _fields(draft, key)
+        if fields.pop(name, None) is None:
+            return 0
+        _store(draft, key, fields)
+        return 1
+
+    return ("HDEL", key, name), effect
+
+
+@command
+@command
+@command
+def publish(world: World, key: str) -> tuple[Request, Effect]:
+    """It is three times as likely as the others, so that transactions often have several messages. A channel has the
+    name of a key.
+    """
+    message = world.value()
+
+    def effect(draft: Draft) -> object:
+        draft.messages.append((key.encode(), message))
+        return ANY  # The number of subscribers is 0 in a script.
+
+    return ("PUBLISH", key, message), effect

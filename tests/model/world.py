@@ -1,0 +1,150 @@
+"""The node, its clients, the model and the random choices of one run."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
+from typing import Any, NamedTuple, TypeVar
+from unittest.mock import patch
+
+import click
+from click.testing import CliRunner
+
+from tests.model.model import KEYS, PREFIXES, Model, Span
+from tests.model.node import HOST, ListeningNode
+from tests.resp.wire import Wire
+from vaultdb import Client
+from vaultdb.cli import Setting, cli
+from vaultdb.client import Entry
+
+T = TypeVar("T")
+
+_START_MS = 1_700_000_000_000
+_SPANS = (*map(Span, PREFIXES), Span(start="a/2", end="a/b/2"), Span(start="a/b/2"), Span(start="a/1", end="b/2"))
+DURATIONS_MS = (1, 40, 400, 999, 1_000, 3_000, 61_000)
+"""Times to live and steps of the clock are the same, so that the clock often stops exactly at a deadline. A minute lets
+the node remove what its rules no longer keep.
+"""
+
+
+class Mismatch(AssertionError):
+    """The node has done something that the model does not allow."""
+
+
+def expect(found: object, wanted: object) -> None:
+    if found != wanted:
+        raise Mismatch(f"the node has   {found!r}\nthe model has  {wanted!r}")
+
+
+def time_of(time_ms: int) -> datetime:
+    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
+
+
+class Moment(NamedTuple):
+    argument: int | datetime
+    """A revision or a time, as the client takes it."""
+    revision: int
+
+    def __str__(self) -> str:
+        return str(self.argument) if isinstance(self.argument, int) else self.argument.isoformat()
+
+
+class World:
+    def __init__(self, seed: int, stack: ExitStack, patience_s: float) -> None:
+        """`stack` closes the node and the connections. `patience_s` is the time to wait for an event that is due."""
+        self.random = random.Random(seed)
+        self.stack = stack
+        self.patience_s = patience_s
+        self._hot_key = self.pick(KEYS)
+        self.trace: list[str] = []
+        self.counts: Counter[str] = Counter()
+        history_revisions, is_native = self.pick((3, 6, 12, 40)), self.chance(0.5)
+        self.note(f"history_revisions={history_revisions}, the client uses {'both ports' if is_native else 'HTTP'}")
+        if self.chance(0.5):
+            self.note("the client asks for pages of two rows")
+            stack.enter_context(patch("vaultdb.client.following._PAGE_KEYS_MAX", 2))
+            stack.enter_context(patch("vaultdb.client.past._PAGE_ROWS", 2))
+        self.model = Model(history_revisions, _START_MS)
+        self.node = stack.enter_context(
+            ListeningNode(history_revisions=history_revisions, start_ms=_START_MS, announces_native_port=is_native)
+        )
+        self._address = f"{HOST}:{self.node.http_port}"
+        self.client: Client[bytes] = stack.enter_context(Client(self._address, timeout_s=patience_s))
+        self.redis = self.connect()
+        self.http = stack.enter_context(closing(HTTPConnection(self._address, timeout=patience_s)))
+
+    def connect(self) -> Wire:
+        wire = self.stack.enter_context(closing(Wire(self.node.native_port)))
+        wire.socket.settimeout(self.patience_s)
+        return wire
+
+    def command_line(self, name: str, *arguments: str) -> str:
+        """Run a command of `vaultdb` and return its output. Its error is raised, not printed."""
+        self.note("vaultdb", name, *arguments)
+        command = cli.get_command(click.Context(cli), name)
+        assert command is not None
+        arguments += ("--nodes", self._address)
+        return (
+            CliRunner().invoke(command, arguments, obj=Setting(), catch_exceptions=False, standalone_mode=False).stdout
+        )
+
+    def note(self, *words: object) -> None:
+        """Add a line to the trace that a failure prints."""
+        self.trace.append(" ".join(map(str, words)))
+
+    def changed_no_key(self) -> None:
+        """Let the model catch up with the revisions that the node has used for something other than keys."""
+        self.model.skip_to(self.redis.ask("VAULT.VALUES", "linearizable", "none")[0])
+
+    # Checks for reads of the past.
+
+    def must_know(self, keys: Iterable[str], moment: Moment) -> bool:
+        model, revision = self.model, moment.revision
+        is_dated = isinstance(moment.argument, int) or revision >= model.oldest
+        return all(model.must_know(key, revision) and (is_dated or model.is_retained(key, revision)) for key in keys)
+
+    def refused(self, error: object, *, must_answer: bool) -> None:
+        self.counts["refused"] += 1
+        if must_answer:
+            raise Mismatch(f"the node must still know this, but answers: {error}")
+
+    def expect_not_erased(self, entries: Iterable[Entry[Any]]) -> None:
+        if erased := [entry for entry in entries if (entry.key, entry.revision) in self.model.erased]:
+            raise Mismatch(f"the node returns values that were purged: {erased}")
+
+    # Random choices.
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def pick(self, choices: Iterable[T]) -> T:
+        return self.random.choice(list(choices))
+
+    def key(self) -> str:
+        """One key is more frequent than the others, so that it reaches the limits of rules and has a past to purge."""
+        return self._hot_key if self.chance(0.35) else self.pick(KEYS)
+
+    def span(self) -> Span:
+        return self.pick(_SPANS)
+
+    def value(self) -> bytes:
+        """Most values are numbers, so that increments and numeric comparisons succeed."""
+        if self.chance(0.85):
+            return b"%d" % self.random.randrange(-10, 10 ** self.random.randint(1, 4))
+        return self.pick((b"", b"text", b"\xff\x00", b"1.5", b'{"f":"7"}'))
+
+    def revision(self) -> int:
+        """Half of them are close to the beginning of the shared history, or after it."""
+        model = self.model
+        return self.random.randint(max(0, model.oldest - 3) if self.chance(0.5) else 0, model.revision)
+
+    def moment(self) -> Moment:
+        revision = self.revision()
+        if not revision or self.chance(0.5):
+            return Moment(revision, revision)
+        time_ms = min(self.model.log[revision].time_ms + self.pick((-1, 0, 0, 1, 300)), self.model.now_ms)
+        return Moment(time_of(time_ms), self.model.revision_at(time_ms))

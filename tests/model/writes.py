@@ -1,0 +1,298 @@
+"""The writes. Each chooses its arguments, sends a request, checks the reply and updates the model."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.model.model import KEYS, PREFIXES, Draft, Failed, Item, Lease, Span
+from tests.model.redis_commands import COMMANDS, Effect
+from tests.model.world import DURATIONS_MS, Mismatch, World, expect
+from tests.resp.wire import Request
+from vaultdb import errors
+from vaultdb.client import Key, RetentionRule
+from vaultdb.client.requests import Comparison, Operation
+
+Write = Callable[[World], None]
+WRITES: dict[Write, int] = {}
+"""All writes, with their relative frequencies."""
+
+SCRIPT = """
+local replies, at = {}, 1
+while at <= #ARGV do
+  local count = tonumber(ARGV[at])
+  replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + count))
+  at = at + count + 1
+end
+return replies
+"""
+"""Runs the commands in ARGV, where each is preceded by its length."""
+
+
+def write(frequency: int) -> Callable[[Write], Write]:
+    def register(function: Write) -> Write:
+        WRITES[function] = frequency
+        return function
+
+    return register
+
+
+def _binding(world: World, value: bytes) -> tuple[dict[str, Any], Item]:
+    """The options of a put, which may give the key a ttl or a lease, and the resulting item."""
+    if world.chance(0.2):
+        ttl_ms = world.pick(DURATIONS_MS)
+        return {"ttl_s": ttl_ms / 1000}, Item(value, deadline_ms=world.model.now_ms + ttl_ms)
+    if world.model.leases and world.chance(0.4):
+        lease = world.pick(world.model.leases)
+        return {"lease": lease}, Item(value, lease=lease)
+    return {}, Item(value)
+
+
+@write(12)
+def put(world: World) -> None:
+    key, draft = world.key(), world.model.draft()
+    options, item = _binding(world, world.value())
+    if world.chance(0.3):
+        options["if_revision"] = world.model.entry(key, world.revision()).revision
+    world.note("put", key, item.value, options)
+    if options.get("if_revision") in (None, draft.entry(key).revision):
+        expect(world.client.put(key, item.value, **options), draft.put(key, item))
+        world.model.commit(draft)
+    else:
+        with pytest.raises(errors.PreconditionFailed):
+            world.client.put(key, item.value, **options)
+
+
+@write(3)
+def put_many(world: World) -> None:
+    values, draft = {key: world.value() for key in world.random.sample(KEYS, 3)}, world.model.draft()
+    options, item = _binding(world, b"")
+    world.note("put_many", values, options)
+    for key, value in values.items():
+        draft.put(key, item._replace(value=value))
+    expect(world.client.put_many(values, **options), draft.revision)
+    world.model.commit(draft)
+
+
+@write(3)
+def batch(world: World) -> None:
+    """Its operations have separate revisions, but share one entry of the log and one row of the history."""
+    with world.client.batch() as operations:
+        for _ in range(3):
+            key, value, draft = world.key(), world.value(), world.model.draft()
+            if world.chance(0.7):
+                world.note("put", key, value)
+                operations.put(key, value)
+                draft.put(key, Item(value))
+            else:
+                world.note("delete", key)
+                operations.delete(key)
+                draft.delete(key)
+            world.model.commit(draft)
+
+
+@write(4)
+def delete(world: World) -> None:
+    key = world.key()
+    world.note("delete", key)
+    expect(world.client.delete(key), bool(world.model.delete([key])))
+
+
+@write(1)
+def delete_range(world: World) -> None:
+    span = world.span()
+    world.note("delete_range", span)
+    arguments: dict[str, Any] = {"everything": True} if span == Span("") else span._asdict()
+    expect(world.client.delete_range(**arguments), world.model.delete(filter(span.has, KEYS)))
+
+
+@write(3)
+def increment(world: World) -> None:
+    key, draft = world.key(), world.model.draft()
+    world.note("increment", key)
+    try:
+        total = draft.increment(key, -3)
+    except Failed:
+        with pytest.raises(errors.NotANumber):
+            world.client.increment(key, -3)
+    else:
+        expect(world.client.increment(key, -3), total)
+        world.model.commit(draft)
+
+
+def _comparison(world: World) -> tuple[Comparison, Callable[[Draft], bool]]:
+    key, relation = world.key(), world.pick((operator.eq, operator.ne, operator.lt, operator.gt))
+    revision, value = world.model.entry(key, world.revision()).revision, world.value()
+    order, number = world.pick((operator.lt, operator.gt)), world.pick((-2, 1.5, 9, 500))
+
+    def value_holds(draft: Draft) -> bool:
+        stored = draft.entry(key).value
+        return relation is operator.ne if stored is None else bool(relation(stored, value))
+
+    def number_holds(draft: Draft) -> bool:
+        stored = draft.entry(key).value
+        if stored is not None and not re.fullmatch(rb"-?[\d.]+", stored):
+            raise Failed
+        return stored is not None and bool(order(float(stored), number))
+
+    choices: list[tuple[Comparison, Callable[[Draft], bool]]] = [
+        (Key(key).exists, lambda draft: key in draft.keys),
+        (relation(Key(key).revision, revision), lambda draft: relation(draft.entry(key).revision, revision)),
+        (relation(Key(key).value, value), value_holds),
+        (order(Key(key).value, number), number_holds),
+    ]
+    return world.pick(choices)
+
+
+def _operation(world: World) -> tuple[Operation, Effect]:
+    key = world.key()
+    options, item = _binding(world, world.value())
+    choices: list[tuple[Operation, Effect]] = [
+        (Key(key).put(item.value, **options), lambda draft: draft.put(key, item)),
+        (Key(key).delete(), lambda draft: draft.delete(key)),
+        (Key(key).increment(2), lambda draft: draft.increment(key, 2)),
+        (Key(key).get(), lambda draft: draft.entry(key)),
+    ]
+    return world.pick(choices)
+
+
+@write(8)
+def transaction(world: World) -> None:
+    comparisons = [_comparison(world) for _ in range(world.random.randint(0, 2))]
+    then, otherwise = ([_operation(world) for _ in range(world.random.randint(1, 4))] for _ in range(2))
+    compare = [comparison for comparison, _ in comparisons]
+    branches: dict[str, Any] = {"then": [one for one, _ in then], "otherwise": [one for one, _ in otherwise]}
+    world.note("txn", compare, branches)
+    draft = world.model.draft()
+    try:
+        holds = all(check(draft) for _, check in comparisons)
+        results = [effect(draft) for _, effect in (then if holds else otherwise)]
+    except Failed:
+        with pytest.raises(errors.NotANumber):
+            world.client.txn(*compare, **branches)
+    else:
+        world.model.commit(draft)
+        outcome = world.client.txn(*compare, **branches)
+        expect((outcome.succeeded, list(outcome.results), outcome.revision), (holds, results, world.model.revision))
+
+
+@write(12)
+def advance(world: World) -> None:
+    duration_ms = world.pick(DURATIONS_MS)
+    world.note("advance", duration_ms, "ms")
+    world.node.advance(duration_ms / 1000)
+    world.model.advance(duration_ms)
+
+
+@write(4)
+def lease(world: World) -> None:
+    """The client would renew its leases in real time, so these are managed over the Redis protocol."""
+    model = world.model
+    action = world.pick(("GRANT", "KEEP", "REVOKE")) if model.leases else "GRANT"
+    if action == "GRANT":
+        ttl_ms = world.pick((1_000, 3_000, 100_000))
+        name = world.redis.ask("VAULT.LEASE", action, ttl_ms)[1].decode()
+    else:
+        name = world.pick(model.leases)
+        ttl_ms = model.leases[name].ttl_ms
+        reply = ttl_ms if action == "KEEP" else model.end_leases([name], "lease_revoked")
+        expect(world.redis.ask("VAULT.LEASE", action, name), [model.revision, reply])
+    world.note("lease", action, name, ttl_ms, "ms")
+    if action != "REVOKE":
+        model.leases[name] = Lease(ttl_ms, model.now_ms + ttl_ms)
+
+
+def _reply_of(effect: Effect, draft: Draft) -> Any:
+    try:
+        return effect(draft)
+    except Failed:
+        return Failed
+
+
+def _redis(world: World, count: int, send: Callable[[list[Request]], Any]) -> None:
+    """Run `count` random commands as one atomic write. `send` returns their replies."""
+    calls = [world.pick(COMMANDS)(world, world.key()) for _ in range(count)]
+    requests, draft = [request for request, _ in calls], world.model.draft()
+    wanted = [_reply_of(effect, draft) for _, effect in calls]
+    if any(key not in draft.keys and key not in world.model.keys for key in draft.changes):
+        return  # Whether it is a change to create a key and delete it again depends on the other commands.
+    world.note(*requests)
+    replies = send(requests)
+    if not isinstance(replies, list):
+        raise Mismatch(f"the node answers {replies!r}")
+    expect([Failed if str(reply).startswith(("-ERR", "-WRONGTYPE")) else reply for reply in replies], wanted)
+    world.model.commit(draft)
+    if draft.messages:
+        world.changed_no_key()
+
+
+@write(10)
+def redis_command(world: World) -> None:
+    _redis(world, 1, world.redis.ask_all)
+
+
+@write(7)
+def multi(world: World) -> None:
+    _redis(world, world.random.randint(1, 5), lambda calls: world.redis.ask_all([("MULTI",), *calls, ("EXEC",)])[-1])
+
+
+@write(7)
+def script(world: World) -> None:
+    def send(requests: list[Request]) -> Any:
+        declared = [request[1] for request in requests if world.chance(0.5)]
+        arguments = [word for request in requests for word in (len(request), *request)]
+        return world.redis.ask("EVAL", SCRIPT, len(declared), *declared, *arguments)
+
+    world.redis.ask("SCRIPT", "LOAD", SCRIPT)  # Storing the text takes a revision the first time.
+    world.changed_no_key()
+    _redis(world, world.random.randint(1, 5), send)
+
+
+@write(4)
+def retention(world: World) -> None:
+    prefix, model = world.pick(PREFIXES), world.model
+    if prefix in model.rules and world.chance(0.6):
+        world.note("remove_retention", repr(prefix))
+        world.client.remove_retention(prefix)
+        model.remove_rule(prefix)
+    else:
+        rule = RetentionRule(prefix, world.pick((None, None, 60, 150)), world.pick((None, None, 1, 3)))
+        world.note("set_retention", rule)
+        world.client.set_retention(prefix, age_s=rule.age_s, count=rule.count)
+        model.rules[prefix] = rule
+    world.changed_no_key()
+    expect(world.client.retention(), [model.rules[prefix] for prefix in sorted(model.rules)])
+
+
+@write(4)
+def purge(world: World) -> None:
+    key = world.key()
+    world.note("purge", key)
+    world.client.purge(key)
+    world.changed_no_key()
+    world.model.purge(key)
+
+
+@write(3)
+def revert(world: World) -> None:
+    span, moment, model = Span(world.pick(PREFIXES[1:])), world.moment(), world.model
+    draft = model.draft()
+    earlier = [model.entry(key, moment.revision) for key in span.names]
+    differing = [entry for entry in earlier if entry.value != draft.entry(entry.key).value]
+    is_bound = any(model.keys[key].is_bound for key, _, _ in differing if key in model.keys)
+    try:
+        world.command_line("revert", str(span.prefix), "--to", str(moment), "--yes")
+    except errors.Compacted as error:
+        world.refused(error, must_answer=world.must_know(span.names, moment))
+    except errors.Conflict:
+        expect(True, is_bound)
+    else:
+        expect(False, is_bound)
+        world.expect_not_erased(differing)
+        for key, value, _ in differing:
+            _ = draft.delete(key) if value is None else draft.put(key, Item(value))
+        model.commit(draft)
