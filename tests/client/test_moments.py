@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from itertools import product
 from zoneinfo import ZoneInfo
 
 import click
@@ -12,6 +13,7 @@ import pytest
 
 from vaultdb import Client
 from vaultdb.cli.moments import MOMENT, time_of
+from vaultdb.client.past import named
 from vaultdb.client.times import utc_of
 from vaultdb.errors import BadRequest
 from vaultdb.testing import MemoryNode
@@ -74,13 +76,19 @@ def test_a_number_is_a_revision() -> None:
     assert MOMENT.convert("17", None, None) == 17
 
 
-@pytest.mark.parametrize("zone", [None, ZoneInfo("Europe/Paris")])
-def test_the_client_refuses_a_local_time_that_is_repeated_or_skipped(zone: ZoneInfo | None) -> None:
-    repeated = datetime(2025, 10, 26, 2, 30, tzinfo=zone)
+def test_the_client_refuses_a_local_time_that_is_repeated_or_skipped() -> None:
+    repeated = datetime(2025, 10, 26, 2, 30)
     assert utc_of(repeated.replace(fold=1)) == datetime(2025, 10, 26, 1, 30, tzinfo=UTC)
     with MemoryNode() as node, Client(node.address) as client:
         with pytest.raises(BadRequest, match="occurs twice"):
             client.at(repeated).get("a")
-        for fold in (0, 1):
+        for zone, fold in product((None, ZoneInfo("Europe/Paris")), (0, 1)):
             with pytest.raises(BadRequest, match="does not exist"):
                 client.diff("a", from_revision=datetime(2025, 3, 30, 2, 30, tzinfo=zone, fold=fold))
+
+
+@pytest.mark.parametrize("hour", [0, 1])
+def test_a_datetime_with_a_zone_is_one_instant_in_the_repeated_hour_too(hour: int) -> None:
+    """Both are 02:30 in Paris, as `datetime.now(zone)` returns them."""
+    instant = datetime(2025, 10, 26, hour, 30, tzinfo=UTC)
+    assert named(instant.astimezone(ZoneInfo("Europe/Paris")), "revision", "at") == {"at": instant.isoformat()}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -146,6 +147,21 @@ def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp
         "deleted",
         "2",
     ]
+
+
+def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched_page: WatchedPage) -> None:
+    desk.client.put("odd/password", b"leaked")
+    desk.client.put("odd/password", b"changed")
+    desk.client.purge("odd/password")
+    (purge,) = desk.client.history("odd/password").purges
+    assert purge.time is not None
+    desk.open(watched_page, "?prefix=odd/password")
+    choose(watched_page, "odd/password")
+    watched_page.page.get_by_role("button", name="History").click()
+    watched_page.wait_for_text(".key-history", "changed")
+    shown = watched_page.text(".keys-chosen")
+    assert re.search(rf"Earlier values were purged at {purge.time:%Y-%m-%d %H:%M:%S}.* by root\.", shown), shown
+    assert "leaked" not in shown
 
 
 def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPage) -> None:

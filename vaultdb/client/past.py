@@ -131,7 +131,7 @@ class PastCalls(Generic[V]):
 def named(moment: Moment, revision: str, time: str) -> dict[str, str | int]:
     """One of these two parameters. Raises BadRequest."""
     if isinstance(moment, datetime):
-        return {time: utc_of(moment).isoformat()}
+        return {time: utc_of(moment, trusts_fold=moment.tzinfo is not None).isoformat()}
     return {revision: integer_of("a revision is a number from 0 on, and a time a datetime", moment, least=0)}
 
 

@@ -30,6 +30,7 @@ than what a connection is given at once.
 """
 PART_BYTES = 16
 """The approximate number of bytes that JSON adds to a key or a value."""
+_MESSAGES = Range.of_prefix(limits.MESSAGE_PREFIX)
 
 
 class Frame:
@@ -82,9 +83,16 @@ class Subject(NamedTuple):
     keys_only: bool
     serialise: Serialise = sse.change_rest
 
+    @property
+    def _hides_messages(self) -> bool:
+        """Messages are not keys. A watch only gets them if its whole range starts with a NUL byte, as they do."""
+        start, end = self.range
+        return not (start.startswith(b"\x00") and end and end <= b"\x01")
+
     def matches(self, key: bytes) -> bool:
         start, end = self.range
-        return key >= start and (not end or key < end)
+        is_in_range = key >= start and (not end or key < end)
+        return is_in_range and not (key.startswith(limits.MESSAGE_PREFIX) and self._hides_messages)
 
     def frame(self, event: Event) -> Frame | None:
         """The part of an event that matches, or None if nothing does. The cost hardly grows with the size of
@@ -101,6 +109,13 @@ class Subject(NamedTuple):
         numbers = range(len(flat) // 2)
         first = bisect_left(numbers, start, key=key)
         last = bisect_left(numbers, end, first, key=key) if end else len(numbers)
+        if start < _MESSAGES.end and self._hides_messages:
+            low, high = (bisect_left(numbers, bound, first, last, key=key) for bound in _MESSAGES)
+            if low == first:
+                first = high
+            elif low < high:
+                visible = flat[2 * first : 2 * low] + flat[2 * high : 2 * last]
+                return Frame((event[0], event[1], visible, event[3]), self)
         return Frame(event, self, 2 * first, 2 * last) if first < last else None
 
 

@@ -51,7 +51,7 @@ class History:
         """The events from `from_revision` on. There are none if nothing happened for a while, or if they are not kept
         any more, in which case `oldest` is above `from_revision`. None if storage did not answer. The keys of an event
         are in the order in which they were written. With `for_watches` they are sorted, so that the part that matches a
-        range is a slice, and published messages are left out.
+        range is a slice.
         """
         if self._stopped:
             return None
@@ -99,10 +99,9 @@ def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequ
 def _for_clients(event: Sequence[Any], for_watches: bool) -> Event:
     """The event without the keys that the cluster keeps for itself."""
     revision, clock_ms, flat, by = event if len(event) == 4 else (*event, None)
-    hidden = (limits.KEYS_END, limits.MESSAGE_PREFIX) if for_watches else limits.KEYS_END
     if len(flat) == 2:
-        return revision, clock_ms, [] if flat[0].startswith(hidden) else flat, by
-    pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if not pair[0].startswith(hidden)]
+        return revision, clock_ms, [] if flat[0].startswith(limits.KEYS_END) else flat, by
+    pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if not pair[0].startswith(limits.KEYS_END)]
     if for_watches:
         pairs.sort(key=itemgetter(0))
     return revision, clock_ms, [part for pair in pairs for part in pair], by
