@@ -95,7 +95,9 @@ def unit_of(pid: int, proc: Path = Path("/proc")) -> Unit | None:
     with contextlib.suppress(OSError):
         found = _UNIT.search((proc / str(pid) / "cgroup").read_text())
         parent = _PARENT.search((proc / str(pid) / "status").read_text())
-        if found and parent and (proc / parent[1] / "comm").read_text().strip() == "systemd":
+        # ProtectProc=invisible hides the parent from the node itself.
+        is_main = os.environ.get("SYSTEMD_EXEC_PID") == str(pid) == str(os.getpid())
+        if found and parent and (is_main or (proc / parent[1] / "comm").read_text().strip() == "systemd"):
             return Unit(found[2], is_users="/user@" in found[1])
     return None
 

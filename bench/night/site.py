@@ -144,7 +144,7 @@ class Site(EncryptedHosts, Nodes):
         text = self.config_path.read_text(encoding="utf-8")
         file.write_text(f'{text}\n[[monitor.webhook]]\nurl = "{self.receiver.url}"\n', encoding="utf-8")
         command = ["setpriv", "--pdeathsig", "KILL", sys.executable, str(ROOT / "launcher.py"), "monitor"]
-        environment = {**os.environ, tokens.FILE_VARIABLE: str(self.monitor_token)}
+        environment = {**os.environ, tokens.FILE_VARIABLE: str(self.monitor_token), "no_proxy": _HERE}
         with log.open("wb") as output:
             process = subprocess.Popen([*command, "--config", str(file)], env=environment, stdout=output, stderr=output)
         try:

@@ -39,9 +39,11 @@ class Digest:
         for finding in lasting.current:
             if finding.severity not in self._told_severities or self._ledger.is_told(finding):
                 continue
+            if not lasting.is_announced(finding):
+                continue
             if self._takes_back_end(finding):
                 self._ledger.tell(_for_others(finding))
-            elif lasting.is_announced(finding) and not is_silenced(finding):
+            elif not is_silenced(finding):
                 told = _for_others(finding)
                 self._ledger.tell(told)
                 self._items[Event.BEGUN].append(Item(told))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import sys
 from dataclasses import replace
@@ -14,7 +15,7 @@ from tests.health.seen import REFUSED, TIMEOUT, answer, cluster, found, parted, 
 from vaultdb.health import commands
 from vaultdb.health.cluster import Cluster, Observer, Seen
 from vaultdb.health.reading import read_service
-from vaultdb.service import DOCKER, KUBERNETES, PODMAN, Container, Service, Unit, own_container
+from vaultdb.service import DOCKER, KUBERNETES, PODMAN, Container, Service, Unit, own_container, unit_of
 
 PLAIN = Service(options=("--config", "/my c.toml"), node_ids=(0, 1, 2, 3, 4))
 OPTIONS = "--config '/my c.toml'"
@@ -129,6 +130,17 @@ def test_a_new_release_needs_a_new_launcher() -> None:
 @pytest.mark.parametrize("raw", [None, [], {"program": "sh"}, {"program": ["v"], "options": ["x" * 999]}])
 def test_a_malformed_service_is_unknown(raw: object) -> None:
     assert read_service(raw) is None
+
+
+def test_a_node_knows_its_unit_although_it_cannot_see_systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    own = tmp_path / str(os.getpid())
+    own.mkdir()
+    (own / "cgroup").write_text("0::/system.slice/vaultdb.service\n")
+    (own / "status").write_text("PPid:\t0\n")
+    monkeypatch.setenv("SYSTEMD_EXEC_PID", str(os.getpid() + 1))
+    assert unit_of(os.getpid(), tmp_path) is None
+    monkeypatch.setenv("SYSTEMD_EXEC_PID", str(os.getpid()))
+    assert unit_of(os.getpid(), tmp_path) == Unit("vaultdb.service")
 
 
 def test_a_container_counts_only_for_its_main_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -52,6 +52,7 @@ def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
 
         def follow(code: str, then: str = "") -> str:
             found = finding(code)
+            assert found["command"].startswith("sudo "), found
             return hosts[found["host"]].run("sh", "-c", SUDO + found["command"] + then)
 
         def wait_until_well() -> None:

@@ -120,6 +120,18 @@ def test_what_comes_of_one_fault_is_one_message() -> None:
     assert monitor.see(lost, DOWN, seconds=10) == [(Event.BEGUN, ["no_quorum", "node_down"])]
 
 
+def test_the_loss_of_the_quorum_resolves_nothing_and_the_recovery_pages_nobody() -> None:
+    at_risk = finding(availability.QUORUM_AT_RISK, node="")
+    lost = finding(availability.NO_QUORUM, Severity.CRITICAL, node="")
+    electing = finding(availability.NO_LEADER, Severity.CRITICAL, node="")
+    monitor = Monitor()
+    assert monitor.see(at_risk, seconds=20) == [(Event.BEGUN, ["quorum_at_risk"])]
+    assert monitor.see(lost, seconds=20) == [(Event.BEGUN, ["no_quorum"])]
+    assert monitor.see(electing, seconds=4) == []
+    assert monitor.see(at_risk, seconds=20) == [(Event.ENDED, ["no_quorum"])]
+    assert monitor.see(seconds=20) == [(Event.ENDED, ["quorum_at_risk"])]
+
+
 def test_a_short_finding_is_told_with_its_end() -> None:
     monitor = Monitor()
     assert monitor.see(BAD) == []
