@@ -60,9 +60,9 @@ def test_a_time_is_local_unless_it_has_a_zone(text: str, expected: str) -> None:
         ("10:32 America/Gotham", "'America/Gotham' is not the name of a time zone"),
         ("10:32 EST", "'EST' is not the name of a time zone"),
         ("10:32Z Europe/Paris", "either an offset or a time zone"),
-        ("2026-10-25T02:30", r"occurs twice.*2026-10-25T02:30:00\+02:00 or 2026-10-25T02:30:00\+01:00"),
+        ("2025-10-26T02:30", r"occurs twice.*2025-10-26T02:30:00\+02:00 or 2025-10-26T02:30:00\+01:00"),
         ("2026-03-29T02:30", "does not exist"),
-        ("2026-11-01 01:30 America/New_York", "occurs twice"),
+        ("2025-11-02 01:30 America/New_York", "occurs twice"),
         ("2026-03-08 02:30 America/New_York", "does not exist"),
         ("0001-01-01T00:00", "out of range"),
     ],
@@ -92,3 +92,9 @@ def test_a_datetime_with_a_zone_is_one_instant_in_the_repeated_hour_too(hour: in
     """Both are 02:30 in Paris, as `datetime.now(zone)` returns them."""
     instant = datetime(2025, 10, 26, hour, 30, tzinfo=UTC)
     assert named(instant.astimezone(ZoneInfo("Europe/Paris")), "revision", "at") == {"at": instant.isoformat()}
+
+
+def test_the_local_time_of_now_works_in_the_first_pass_of_the_repeated_hour(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = datetime(2025, 10, 26, 0, 30, tzinfo=UTC)
+    monkeypatch.setattr("vaultdb.client.times.wall_ms", lambda: 1000 * int(now.timestamp()))
+    assert utc_of(datetime(2025, 10, 26, 2, 30)) == now

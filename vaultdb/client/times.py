@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+from vaultdb.clock import wall_ms
 from vaultdb.errors import BadRequest
 
 
@@ -11,7 +12,8 @@ def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:
     """Convert a time to UTC. A time without a zone is local.
 
     Raises BadRequest for a time that a change of the clocks skips or repeats. Of a repeated time, `fold=1` selects the
-    second occurrence, and with `trusts_fold` the default `fold=0` selects the first.
+    second occurrence, and with `trusts_fold` the default `fold=0` selects the first. So it does while the second
+    one is still in the future.
     """
     try:
         first, second = (time.replace(fold=fold).astimezone(UTC) for fold in (0, 1))
@@ -24,7 +26,7 @@ def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:
     name = f"{wall.isoformat(' ')} ({time.tzinfo or 'local time'})"
     if shown[0].replace(tzinfo=None) != wall:
         raise BadRequest(f"{name} does not exist, because the clocks were set forward then")
-    if not time.fold and not trusts_fold:
+    if not time.fold and not trusts_fold and second.timestamp() <= wall_ms() / 1000:
         choices = " or ".join(one.isoformat() for one in shown)
         raise BadRequest(f"{name} occurs twice, because the clocks were set back then; give the offset: {choices}")
     return second if time.fold else first
