@@ -152,6 +152,15 @@ def test_memory_may_run_out_while_a_reply_enters_lua(wrap: Callable[[bytes], Rep
     assert reply.startswith(b"-ERR the script needs more memory")
 
 
+def test_coroutines_that_a_script_has_dropped_are_collected() -> None:
+    script = """for i = 1, 100 do
+        coroutine.wrap(function() local kept = string.rep('x', 1e3):rep(1e3) .. i coroutine.yield() end)()
+        collectgarbage()
+    end
+    return 1"""
+    assert evaluate(script) == 1
+
+
 def test_the_libraries_do_not_call_python(monkeypatch: pytest.MonkeyPatch) -> None:
     """A call of Python costs several times as much as packing a small table."""
     calls: list[object] = []

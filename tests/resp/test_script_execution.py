@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -262,6 +263,13 @@ def test_a_key_that_a_script_has_overwritten_can_be_read_and_deleted(run: Run) -
     run(story)
 
 
+def test_a_deadline_may_pass_while_a_script_overwrites_a_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("vaultdb.api.resp.commands.strings.wall_ms", itertools.count(999).__next__)
+    script = b"return redis.call('set', 'a', 1, 'PXAT', 1000)"
+    outcome = Runner().carry_out(Job([[SCRIPT, script, b"0"]], {}, 0, None, 2, {}, 1, 4))
+    assert outcome == Done([b"+OK\r\n"], commands.txn([], [commands.op_put(b"a", b"1", ttl_ms=1)]))
+
+
 class Transfers(FakeNode):
     """Moves one unit from the first account to the last when the one in the middle is first read."""
 
@@ -335,10 +343,12 @@ class Stalling(FakeNode):
 def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None:
     async def story(client: Client) -> None:
         await client.chain("k", 20)
+        await client.chain("other", 12)
         waiting = asyncio.ensure_future(client.ask("EVAL", f"{CHAIN} return n", 0, "k0"))
         while node.held is None:
             await asyncio.sleep(0.001)
         assert await client.another().ask("EVAL", "return redis.call('incr', KEYS[1])", 1, "n") == 1
+        assert await client.another().ask("EVAL", f"{CHAIN} return n", 1, "n", "other0") == 12
         node.held()
         assert await waiting == 20
 

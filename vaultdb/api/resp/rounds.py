@@ -54,6 +54,8 @@ _TOGETHER_MAX = 64
 """Transactions that share a command."""
 _RUNS_PER_EXPLORATION = 5
 """Other runs share their messages with the whole round, so they are cheaper for scripts that miss only a few keys."""
+_RUNS_BEFORE_WAITING = 20
+"""Only one script is explored at a time. Others continue with ordinary runs, and wait for it only after this many."""
 _TOO_MUCH = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
 
 
@@ -78,6 +80,8 @@ class Rounds:
         """Those of one round that are still to be proposed."""
         self._together_max = _TOGETHER_MAX
         """Less while others often change the same keys."""
+        self._explorations = 0
+        """The number that are running or waiting."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, transaction: Transaction, then: Then) -> None:
@@ -170,7 +174,9 @@ class Rounds:
     async def _learn(self, work: Work, wanted: Wanted) -> None:
         """Find out what was missing, and try again."""
         work.runs += 1
-        explores = not work.runs % _RUNS_PER_EXPLORATION
+        may_explore = not self._explorations or work.runs >= _RUNS_BEFORE_WAITING
+        explores = may_explore and not work.runs % _RUNS_PER_EXPLORATION
+        self._explorations += explores
         try:
             if work.runs > _RUNS_PER_EXPLORATION * ATTEMPTS_MAX:
                 raise Refusal(f"{TRY_AGAIN} the script used other keys each time that it ran; nothing was done")
@@ -184,6 +190,8 @@ class Rounds:
             work.then(fault)
         else:
             self._add(work)
+        finally:
+            self._explorations -= explores
 
     async def _look_up(self, work: Work, wanted: Wanted) -> list[bytes]:
         """List the wanted patterns, count the wanted subscribers, and return the keys that must be read in addition."""

@@ -4,11 +4,13 @@
 -- line. The frame stays if `f` is a C function, and `coroutine.wrap` is the only way to create one in Lua. Each library
 -- function therefore runs in a coroutine of its own. An error must not end that coroutine, so it is caught there, and
 -- a hook raises it again in the calling thread as the C function returns.
-local error, pairs, pcall, type = error, pairs, pcall, type
+local error, pairs, pcall, setmetatable, type = error, pairs, pcall, setmetatable, type
 local getinfo, sethook, gsub = debug.getinfo, debug.sethook, string.gsub
 local running, status, wrap, yield = coroutine.running, coroutine.status, coroutine.wrap, coroutine.yield
 
 local native = {}
+
+local WEAK_KEYS = {__mode = "k"}
 
 local threads -- The set of the current script's coroutines.
 local calls_in_progress = 0
@@ -68,7 +70,7 @@ function native.library(members)
     return members
 end
 
-function native.begin_script(thread) threads, pending_error = {[thread] = true}, nil end
+function native.begin_script(thread) threads, pending_error = setmetatable({[thread] = true}, WEAK_KEYS), nil end
 
 -- Each coroutine of a script must call this before it calls a library function.
 function native.register_thread() threads[running()] = true end

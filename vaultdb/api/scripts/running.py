@@ -113,7 +113,7 @@ class _Step:
         keys = command.keys_of(arguments)
         if command.writes and not all(map(rights.may_write, keys)):
             return False
-        return all(map(rights.may_read, keys)) or _only_overwrites(command, arguments)
+        return all(map(rights.may_read, keys)) or _blind_write(command, arguments) is not None
 
     def call(self, request: list[bytes]) -> Reply:
         """Carry out a command that a script gives. Raises NotNow."""
@@ -147,7 +147,9 @@ class _Step:
             missing = [key for key in keys if not self.view.knows(key)]
             for key in missing:  # the others have been checked
                 commands.check_key(key)
-            if missing and not _only_overwrites(command, arguments):
+            if missing:
+                if (plan := _blind_write(command, arguments)) is not None:
+                    return self.view.carry_out(plan)  # a second plan could differ, because it depends on the time
                 self._fetch(Wanted(keys=missing))
             if self._ask is not None:
                 self.keys_read.update((key, None) for key in keys if key in self._found)
@@ -171,10 +173,10 @@ class _Step:
         self._subscribers.update(more.subscribers or {})
 
 
-def _only_overwrites(command: Command, arguments: list[bytes]) -> bool:
-    """Whether a command, such as a plain SET, does not depend on its keys."""
+def _blind_write(command: Command, arguments: list[bytes]) -> Change | None:
+    """The plan of a command that does not depend on its keys, such as a plain SET. None for other commands."""
     try:
         plan = command.plan(arguments) if command.writes and command.plan is not None else None
     except (Refusal, Rejected):
-        return False
-    return isinstance(plan, Change) and plan.command[0] == commands.PUT
+        return None
+    return plan if isinstance(plan, Change) and plan.command[0] == commands.PUT else None
