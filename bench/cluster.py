@@ -13,6 +13,7 @@ import sys
 import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
@@ -142,9 +143,6 @@ class Cluster(ABC):
 class LocalCluster(Cluster):
     """Owns a temporary data directory and everything that runs on it, until `close`."""
 
-    trust: tls.Trust | None = None
-    """None if the nodes do not use TLS."""
-
     def __init__(
         self,
         nodes: int = 5,
@@ -171,9 +169,12 @@ class LocalCluster(Cluster):
         self._root_token = (self.directory / "keys/token").read_text().strip() if is_secure else ""
         self.config_path.write_text(self.config_text(range(nodes)), encoding="utf-8")
         if is_secure:
-            loaded = config.load(self.config_path, environment={})
-            credentials.make(loaded)
-            self.trust = tls.trust_of(loaded.security)
+            credentials.make(config.load(self.config_path, environment={}))
+
+    @cached_property
+    def trust(self) -> tls.Trust | None:
+        """None if the nodes do not use TLS."""
+        return tls.Trust(str(self.directory / "keys/ca.crt")) if self._root_token else None
 
     # Starting and stopping.
 

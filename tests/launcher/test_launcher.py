@@ -27,6 +27,7 @@ from vaultdb.cluster import failures
 from vaultdb.cluster.members import Member
 from vaultdb.errors import ExitCode
 from vaultdb.supervisor.identity import Identity
+from vaultdb.supervisor.ownership import DataLock
 
 pytestmark = pytest.mark.system
 
@@ -413,6 +414,14 @@ def test_stop_includes_a_node_that_the_launcher_did_not_start(cluster: LaunchedC
     assert cluster.command("stop").stdout == "The cluster is stopped.\n"
     assert not cluster.living()
     assert (cluster.finish(single)[0], cluster.finish(launcher)[0]) == (0, 0)
+
+
+def test_stop_fails_while_a_process_that_it_cannot_stop_has_the_data(cluster: LaunchedCluster) -> None:
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(DataLock.acquire(cluster.data / "unlisted" / "lock").release)
+        refused = cluster.command("stop")
+    assert (refused.returncode, refused.stdout) == (1, "")
+    assert f"unlisted is still in use by pid {os.getpid()}" in refused.stderr
 
 
 def test_a_launcher_with_another_runtime_directory_is_found(cluster: LaunchedCluster) -> None:

@@ -40,6 +40,7 @@ from vaultdb.cluster.runner import START_DEADLINE_MS, ClusterRunner
 from vaultdb.config import Config
 from vaultdb.errors import ConfigInvalid, Unavailable
 from vaultdb.health.cluster import Observer
+from vaultdb.service import unit_of
 from vaultdb.supervisor import memory, supervisor
 from vaultdb.supervisor.ownership import lock_holder
 from vaultdb.tls import trust_of
@@ -115,7 +116,7 @@ def stop(
     """Stop all nodes on this machine. Nodes on other machines keep running."""
     cluster = options.here()
     nodes = processes.nodes_with_data(cluster.config)
-    running = {node.name: units.unit_of(one.pid) for node in nodes for one in processes.of_node(node)[:1]}
+    running = {node.name: unit_of(one.pid) for node in nodes for one in processes.of_node(node)[:1]}
     elsewhere = _running_elsewhere(cluster) if cluster.launcher else []
     stop_cluster(cluster)
     if hidden := discovery.hidden_data(cluster.config):
