@@ -116,6 +116,13 @@ def test_the_steps_of_a_recovery_are_not_announced(states: list[tuple[str, State
     assert states[0][0] in ended
 
 
+def test_a_finding_that_is_only_kept_open_suppresses_no_other() -> None:
+    observer = Observer()
+    observer.watch(dict(OF_MEMBER)["receiving_snapshot"])
+    without_consensus = [seen(2, answer(2, **UNREADY) | {"consensus": None})]
+    assert observer.watch(without_consensus) == (["not_serving"], [])
+
+
 def test_a_recovery_that_stops_halfway_is_announced() -> None:
     observer = Observer()
     observer.watch(leaderless(2, 3, 4))

@@ -40,6 +40,7 @@ def no_token(cluster: Cluster) -> Iterator[Finding]:
 def split(cluster: Cluster) -> Iterator[Finding]:
     if len(cluster.clusters) > 1:
         told = "; ".join(f"{', '.join(names)} (id {one})" for one, names in cluster.clusters.items())
+        smallest = min(cluster.clusters.values(), key=len)
         yield Finding(
             code=SPLIT,
             severity=Severity.CRITICAL,
@@ -49,7 +50,7 @@ def split(cluster: Cluster) -> Iterator[Finding]:
                 "to keep one of them, stop all nodes, move the data directories of the other clusters' nodes away, and"
                 " start again: those nodes then join it"
             ),
-            witnesses=tuple(min(cluster.clusters.values(), key=len)),
+            witnesses=tuple(smallest),
         )
 
 

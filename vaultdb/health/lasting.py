@@ -113,7 +113,7 @@ class Lasting:
         worse = [
             episode.finding
             for subject, episode in self._episodes.items()
-            if episode.told is not None and subject not in subjects
+            if episode.told is not None and subject not in subjects and not _is_hidden(episode.finding, found, silent)
         ]
         for finding in found:
             episode = self._episodes.get(finding.subject)
