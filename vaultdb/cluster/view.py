@@ -239,18 +239,20 @@ def look_at_node(node: NodeConfig, timeout_s: float = HTTP_TIMEOUT_S) -> NodeVie
         asked_ms = wall_ms()
         answer = fetch(node, "/status", timeout_s)
         ahead_ms = clock_ahead_ms(read_status(answer).time_ms, asked_ms, wall_ms())
-        return replace(seen, answer=answer, clock_ahead_ms=ahead_ms, refusal=answer.get("not_ready_reason"))
+        refusal = answer.get("not_ready_reason")
+        return replace(seen, answer=answer, clock_ahead_ms=ahead_ms, refusal=refusal, has_lost_data=False)
     except ValueError:
         return replace(seen, silence=_STRANGER)
     except (Unavailable, Unauthorized, Forbidden) as error:
+        is_refusing = error.__cause__ is None  # then it runs, and a failure in its files is an old one
         return replace(
             seen,
             silence=str(error),
             is_refused=isinstance(error.__cause__, ConnectionRefusedError),
-            is_refusing=error.__cause__ is None,
+            is_refusing=is_refusing,
             wants_token=not isinstance(error, Unavailable),
             awaits_cluster=bool(error.about.get("awaits_cluster")),
-            has_lost_data=seen.has_lost_data or bool(error.about.get("lost_data")),
+            has_lost_data=bool(error.about.get("lost_data")) if is_refusing else seen.has_lost_data,
             distrust=tls.distrust(error.__cause__),
             processes=seen.processes or rebuild_told(error.about),
         )
