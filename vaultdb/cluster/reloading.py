@@ -15,8 +15,8 @@ from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid
 from vaultdb.supervisor import memory
 
-_SECURITY_OF_ONE_NODE = ("audit_writes", "cut_off_ms")
-"""The launcher, the monitor and the other nodes depend on all other fields of [security]."""
+_UNSHARED_SECURITY = ("audit_writes", "cut_off_ms", "token_file")
+"""The node has to agree with the launcher, the monitor and the other nodes on all other fields of [security]."""
 
 
 def settings_of_command(path: str | None, overrides: Sequence[str]) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def _shared_changes(old: Config, new: Config) -> list[str]:
     changed = [
         f"security.{field}"
         for field, value in asdict(new.security).items()
-        if value != before[field] and field not in _SECURITY_OF_ONE_NODE
+        if value != before[field] and field not in _UNSHARED_SECURITY
     ]
     if new.cluster.name != old.cluster.name:
         changed.append("cluster.name")
@@ -76,5 +76,7 @@ def _shared_changes(old: Config, new: Config) -> list[str]:
 
 def not_applied(running: Config, loaded: Config) -> list[str]:
     """Return the changes that do not concern the restarted node, and wait for the next `start`."""
-    new_nodes = [f"the new node {address.name}" for address in loaded.nodes if address not in running.nodes]
-    return ["[monitor]", *new_nodes] if loaded.monitor != running.monitor else new_nodes
+    changes = ["[monitor]"] if loaded.monitor != running.monitor else []
+    if loaded.security.token_file != running.security.token_file:
+        changes.append("security.token_file for the monitor")
+    return changes + [f"the new node {address.name}" for address in loaded.nodes if address not in running.nodes]
