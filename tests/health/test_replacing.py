@@ -128,3 +128,11 @@ def test_a_recovery_that_stops_halfway_is_announced() -> None:
     observer.watch(leaderless(2, 3, 4))
     begun, ended = observer.watch(without(3, 4))
     assert (begun, sorted(ended)) == (["quorum_at_risk"], ["no_quorum", "node_down"])
+
+
+def test_a_rebuild_that_ends_without_data_is_announced() -> None:
+    """A secure node without data refuses to report its state."""
+    observer = Observer()
+    assert observer.watch(dict(OF_MEMBER)["rebuild"])[0] == ["rebuild"]
+    refusing = [seen(2, "it cannot check tokens", is_refusing=True, has_lost_data=True)]
+    assert observer.watch(refusing)[0] == ["not_admitted"]
