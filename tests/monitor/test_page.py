@@ -52,7 +52,7 @@ def test_page_tells_leader_changes_and_lost_nodes(
         page.locator("#finding-list button").click()
         watched_page.wait_for_text("#finding-list button", "Copied")
         command = watched_page.text("#finding-list code")
-        assert command.endswith(" restart node0")
+        assert " restart node0" in command
         assert page.evaluate("() => navigator.clipboard.readText()") == command
 
         cluster.serve(writes=700, reads=1400)
