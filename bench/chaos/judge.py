@@ -37,6 +37,9 @@ def judged(run: Run) -> Result:
         position = max((frame.revision for watching in story.watchings for frame in watching.frames), default=0)
         if position < run.revision:
             wrong.append(f"{story.name} has come to revision {position}, not {run.revision}")
+    for kind in run.unsupported:
+        if any(record.fates[kind, DONE] for record in run.records):
+            wrong.append(f"{kind} was executed, although the cluster does not use the format that it needs")
     seconds = (run.healing_ns - run.begun_ns) / NS_PER_S
     ends = sorted(one.returned_ns for one in operations if one.returned_ns and one.returned_ns < run.healing_ns)
     gaps = [after - before for before, after in itertools.pairwise([run.begun_ns, *ends, run.healing_ns])]
@@ -76,7 +79,8 @@ def void(run: Run) -> list[str]:
     for record in run.records:
         for (kind, fate), count in record.fates.items():
             done[kind] += count if fate == DONE else 0
-    found = [f"void: only {count} of {kind}" for kind, count in done.items() if count < _KIND_MIN * seconds]
+    rare = {kind: count for kind, count in done.items() if count < _KIND_MIN * seconds and kind not in run.unsupported}
+    found = [f"void: only {count} of {kind}" for kind, count in rare.items()]
     if done.total() < _RATE_MIN * seconds:
         found.append(f"void: only {done.total()} operations in {seconds:.0f} s")
     if run.faults_begun < _FAULTS_MIN * seconds:

@@ -43,6 +43,9 @@ OPERATIONS = (
     Operation(past.Diff.drawn, 2, ways=past.WAYS),
 )
 
+NEED_NEWEST_FORMATS = (writes.Withdraw.__name__,)
+"""A cluster that was founded with the released version must refuse these requests."""
+
 _CONSTANCY = 0.5
 
 

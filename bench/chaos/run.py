@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 from bench.chaos.clients import Clients, Order
 from bench.chaos.controls import lose_change
 from bench.chaos.nemesis import Event, Nemesis
+from bench.chaos.operations import NEED_NEWEST_FORMATS
 from bench.chaos.reads import Read
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, Record
 from bench.chaos.requests import Hand
@@ -61,6 +62,8 @@ class Run:
     events: Sequence[Event] = ()
     wrong: list[str] = field(default_factory=list)
     """Problems that were found during the run."""
+    unsupported: Collection[str] = ()
+    """The kinds of requests that this cluster must refuse."""
 
     @property
     def operations(self) -> list[Operation]:
@@ -117,7 +120,7 @@ def run(
     """Runs load and faults for this many seconds, then heals the cluster. `is_control` plants violations."""
     ways = STORES[store].ways
     with STORES[store].site(seed) as site, ExitStack() as owned:
-        found = Run(seed, monotonic_ns())
+        found = Run(seed, monotonic_ns(), unsupported=() if site.is_new else NEED_NEWEST_FORMATS)
         nemesis = Nemesis(site, seed, faults=faults)
         found.events = nemesis.events
         load = []

@@ -206,10 +206,7 @@ class Increment(OfKey):
 
 @dataclass(frozen=True)
 class Withdraw(OfKey):
-    """Takes 1 from a counter if it is numerically above a floor. The answer is the new value, or None.
-
-    A cluster that still uses the formats of a released version refuses it.
-    """
+    """Takes 1 from a counter if it is numerically above a floor. The answer is the new value, or None."""
 
     floor: str
 
