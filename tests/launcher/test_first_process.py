@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from tests.launcher.conftest import NODE, PROJECT, free_ports
-from tests.processes import PATIENCE_S, wait_until
+from tests.processes import PATIENCE_S, kill_all, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -35,8 +35,9 @@ def test_a_node_reaps_orphans_and_stops_when_its_container_does(tmp_path: Path) 
             wait_until(lambda: is_ready(ports[0]), "the node serves", START_S)
             (first,) = psutil.Process(container.pid).children()
             inside = ["nsenter", "--target", str(first.pid), "--pid", "--mount"]
-            subprocess.run([*inside, "sh", "-c", "sleep 0.1 & sleep 0.2 &"], check=True)
-            assert "sleep" in names_below(first)
+            subprocess.run([*inside, "sh", "-c", "sleep 600 & sleep 600 &"], check=True)
+            wait_until(lambda: names_below(first).count("sleep") == 2, "the orphans are adopted")
+            kill_all(child for child in first.children() if child.name() == "sleep")
             wait_until(lambda: "sleep" not in names_below(first), "the orphans are reaped")
             first.send_signal(signal.SIGTERM)
             assert container.wait(START_S) == 0

@@ -167,6 +167,7 @@ def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched
 def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPage) -> None:
     """Promise: nobody overwrites or deletes what he has not seen, and each deletion is asked for."""
     page, client = watched_page.page, desk.client
+    client.delete_range("orders/")
     client.put("orders/1", b"old", ttl_s=3600)
     desk.open(watched_page, "?prefix=orders/")
     choose(watched_page, "orders/1")

@@ -57,8 +57,16 @@ def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: Encry
     assert (refused.returncode, "has changed in security.client_certs" in refused.stderr) == (1, True)
 
 
-def test_a_node_joins_with_keys_of_its_own(cluster: EncryptedCluster) -> None:
+@pytest.fixture
+def own_cluster() -> Iterator[EncryptedCluster]:
+    """For a test that changes the members."""
+    with EncryptedCluster(3, TLS | CURVE) as running:
+        yield running
+
+
+def test_a_node_joins_with_keys_of_its_own(own_cluster: EncryptedCluster) -> None:
     """Planted bug: adding it before it is known whether it has keys."""
+    cluster = own_cluster
     join = cluster.command("node", "--join", f"https://127.0.0.1:{cluster.base_port}", "--name", "node3")
     refused = subprocess.run(join, capture_output=True, text=True, timeout=90)
     assert "to create new keys, use `vaultdb config keys node3`" in refused.stderr
