@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from tests.launcher.conftest import NODE, PROJECT, free_ports
-from tests.processes import PATIENCE_S, kill_all, wait_until
+from tests.processes import kill_all, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -54,7 +54,7 @@ def names_below(process: psutil.Process) -> list[str]:
 
 
 def is_ready(port: int) -> bool:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5)  # the caller asks again
     try:
         connection.request("GET", "/health/ready")
         return connection.getresponse().status == 200
