@@ -59,9 +59,10 @@ class Alerts:
         """Send what is due; to be called several times a second."""
         if self._heartbeat is not None:
             self._heartbeat.turn(now_ns)
+        now_ms = wall_ms()  # All recipients of a mail get the same date and Message-ID.
         for way in self._ways:
             way.note_outcomes()
-            for message in way.digest.due(now_ns, wall_ms()):
+            for message in way.digest.due(now_ns, now_ms):
                 way.courier.take(message)
 
     def close(self) -> None:

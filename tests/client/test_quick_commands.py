@@ -29,6 +29,7 @@ def loaded(*arguments: str, **variables: str) -> set[str]:
 @pytest.mark.parametrize("words", [("put", "price", "100.50"), ("get", "price")], ids=["put", "get"])
 def test_a_command_for_keys_loads_little(words: tuple[str, ...], node: LocalCluster, tmp_path: Path) -> None:
     """Planted: the configuration is read and all nodes are asked each time, with all that this takes."""
+    node.put(0, "price", "100")
     budget = 2 * len(loaded("import click, asyncio"))
     line = (PROGRAM, str(PROJECT), *words, "--config", str(node.config_path))
     first = loaded(*line, XDG_CACHE_HOME=str(tmp_path))
