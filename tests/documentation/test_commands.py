@@ -17,6 +17,11 @@ ELSEWHERE = {
     "hosts=10.0.0.1,": ("packaging/test_package.py", "test_five_hosts_as_the_documentation_has_it"),
     "docker compose -f ": ("packaging/test_container.py", "test_the_services_are_the_nodes_of_the_configuration"),
     "hosts=vaultdb-0.": ("packaging/test_container.py", "test_the_stateful_set_fits_the_nodes"),
+    "vaultdb config keys --config production.toml\nkubectl ": (
+        "packaging/test_kubernetes.py",
+        "test_pods_start_renew_their_keys_and_are_restarted",
+    ),
+    ".venv/bin/python -m tests.model ": ("model/test_model.py", "test_longer_runs_agree_too"),
     "python3 -m venv ~/vaultdb": ("launcher/test_installed.py", "test_an_installed_package_does_the_main_job"),
     "sudo mv /var/lib/vaultdb/node4 ": (
         "system/test_recover.py",
@@ -56,6 +61,7 @@ ELSEWHERE = {
     "$ vaultdb status\n…\nnode3 is down": ("health/test_members.py", "test_the_example_of_the_documentation"),
     "$ vaultdb monitor --test-alert": ("monitor/alerts/test_monitor.py", "test_each_receiver_is_tried"),
     "$ vaultdb silence": ("monitor/alerts/test_silence_command.py", "test_nobody_is_told_of_a_node_in_maintenance"),
+    "[Service]\nEnvironment=https_proxy=": ("monitor/alerts/test_proxies.py", "test_https_is_tunnelled"),
     "[[monitor.webhook]]": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
     "[monitor.": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
 }

@@ -11,11 +11,14 @@ import pytest
 from bench.cluster import ROOT, Reply
 from tests.client.transports import know_no_ports, know_ports
 from tests.processes import wait_until
-from tests.released.releases import NAMES, RELEASES
+from tests.released import state
+from tests.released.releases import RELEASES
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
 from vaultdb import Client, tokens
+from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
-pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("release", RELEASES, ids=NAMES)]
+OLDER = [release for release in RELEASES if state.expected(release)["formats"]["commands"] < COMMANDS_WITH_AUTHORS]
+pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("release", OLDER, ids=lambda one: one.name)]
 
 ROOT_TOKEN = tokens.drawn()
 LIMITS = "limits/"

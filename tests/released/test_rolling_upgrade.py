@@ -24,7 +24,7 @@ from tests.released import state
 from tests.released.releases import NAMES, RELEASES
 from vaultdb.consensus.peers.roster import Roster, render
 from vaultdb.errors import ExitCode
-from vaultdb.versions import FIRST
+from vaultdb.versions import COMMANDS_WITH_TIME, FIRST
 
 pytestmark = [
     pytest.mark.system,
@@ -152,7 +152,8 @@ def test_newer_formats_are_switched_on_under_writes_and_older_programs_refused(r
             assert (refused.status, refused.json["code"]) == (409, "change_refused")
             cluster.replace_all(newer)
             assert cluster.request(1, "GET", "/cluster/version").json["obstacles"] == []
-            assert not tells_time(cluster), "an older program would take such entries for damage"
+            knows_times = state.expected(release)["formats"]["commands"] >= COMMANDS_WITH_TIME
+            assert tells_time(cluster) == knows_times, "an older program would take such entries for damage"
             assert cluster.request(1, "POST", "/cluster/version").json["in_use"] == NEWER._asdict()
             cluster.check_writes()
             assert tells_time(cluster)

@@ -1,0 +1,60 @@
+"""Version 5 of the commands is refused while nodes of release 0.2.0 may run, and works after the upgrade."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+import redis
+
+from bench.cluster import ROOT
+from tests.processes import PATIENCE_S
+from tests.released import past
+from tests.released.releases import HERE
+from tests.released.test_rolling_upgrade import MixedNodes, check_out
+
+pytestmark = [pytest.mark.system, pytest.mark.long]
+
+OLD, NEW = 0, 1
+ORDER = json.dumps(
+    {"compare": [{"key": "risk/a", "number": 500, "relation": ">"}], "then": [{"put": "order", "value": "sent"}]}
+).encode()
+
+
+def check_messages(cluster: MixedNodes, sender: int, receiver: int) -> None:
+    sending, receiving = (redis.Redis(cluster.host, cluster.ports(node)["native"]) for node in (sender, receiver))
+    with sending, receiving, receiving.pubsub() as subscription:  # type: ignore[no-untyped-call]
+        subscription.subscribe("news")
+        subscription.get_message(timeout=PATIENCE_S)
+        sending.pipeline().publish("news", "first").publish("news", "second").execute()
+        assert [subscription.get_message(timeout=PATIENCE_S)["data"] for _ in range(2)] == [b"first", b"second"]
+
+
+def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_path: Path) -> None:
+    older = check_out(HERE / "3e3d948", tmp_path / "older")
+    with MixedNodes(3, older) as cluster:
+        cluster.replace(NEW, ROOT)
+        cluster.check_writes()
+        assert cluster.request(NEW, "PUT", "/retention?prefix=risk/").status == 200
+        past.wait_for_rules(cluster, range(3))
+        secret = cluster.put(NEW, "risk/a", "secret").json["revision"]
+        cluster.put(OLD, "risk/a", "10000")
+        assert cluster.request(NEW, "DELETE", "/history?key=risk/a").status == 200
+        check_messages(cluster, OLD, NEW)
+        check_messages(cluster, NEW, OLD)
+        refused = cluster.request(NEW, "POST", "/txn", ORDER)
+        assert (refused.status, refused.json["code"]) == (409, "change_refused")
+        assert "vaultdb cluster upgrade" in refused.json["detail"]
+        cluster.digests()
+
+        cluster.replace(NEW, older)  # It reads what the new release has written.
+        assert cluster.request(NEW, "GET", f"/key/risk/a?revision={secret}").status == 410
+        (change,) = cluster.request(NEW, "GET", "/history?key=risk/a").json["changes"]
+        assert change["value"] == "10000"
+
+        cluster.replace_all(ROOT)
+        cluster.launch("cluster", "upgrade")
+        assert cluster.request(NEW, "POST", "/txn", ORDER).json["succeeded"]
+        assert cluster.get(OLD, "order") == "sent"
+        cluster.digests()
