@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,13 +14,20 @@ from vaultdb.errors import ExitCode, Unavailable
 from vaultdb.supervisor import status
 
 
+@pytest.fixture
+def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The temporary directory of the test. Its path is short enough for sockets, which that of `tmp_path` is not."""
+    with tempfile.TemporaryDirectory(prefix="vdb") as path:
+        monkeypatch.setattr(tempfile, "tempdir", path)
+        yield Path(path)
+
+
 @pytest.mark.parametrize("state", ["down", "refuses", "answers"])
 def test_an_old_failure_counts_only_for_a_node_that_is_down(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str
+    directory: Path, monkeypatch: pytest.MonkeyPatch, state: str
 ) -> None:
     """The node may have been repaired and started by another user, so `rebuild` must not be advised."""
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    node = defaults.load(data_dir=str(tmp_path / "data")).node(1)
+    node = defaults.load(data_dir=str(directory / "data")).node(1)
     node.runtime_dir.mkdir(parents=True)
     status.write(node.supervisor_status_path, {"state": "failed", "exit_code": ExitCode.CORRUPT_DATA})
 
