@@ -61,7 +61,7 @@ def _private_runtime_dir() -> None:
 
 @pytest.fixture(scope="module")
 def fresh_process() -> Iterator[Executor]:
-    """Runs functions in a new interpreter, where no thread or garbage of an earlier test affects a measurement."""
+    """Runs functions in a new interpreter, which shares no threads, garbage or namespaces with other tests."""
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as executor:
         yield executor
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Executor
+
 import pytest
 
 from bench.chaos.judge import judged, void
@@ -20,9 +22,10 @@ def _site_is_possible() -> None:
         pytest.skip(f"NOT TESTED: {reason}")
 
 
-def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation() -> None:
+def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fresh_process: Executor) -> None:
     """Planted bugs: those of bench/chaos/controls.py."""
-    found = run(SECONDS, 1, ["killed-process", "cut-off", "paused-node"])
+    # A run moves its thread into another mount namespace, whose mounts RocksDB's older threads would not see.
+    found = fresh_process.submit(run, SECONDS, 1, ["killed-process", "cut-off", "paused-node"]).result()
     assert [fault for fault in judged(found).faults if fault not in void(found)] == []
     done = [record.way for record in found.records if any(fate == DONE for _, fate in record.fates)]
     assert "probe" in done
