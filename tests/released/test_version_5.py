@@ -24,10 +24,13 @@ ORDER = json.dumps(
 
 def check_messages(cluster: MixedNodes, sender: int, receiver: int) -> None:
     sending, receiving = (redis.Redis(cluster.host, cluster.ports(node)["native"]) for node in (sender, receiver))
-    with sending, receiving, receiving.pubsub() as subscription:  # type: ignore[no-untyped-call]
+    with sending, receiving, receiving.pubsub() as subscription:
         subscription.subscribe("news")
         subscription.get_message(timeout=PATIENCE_S)
-        sending.pipeline().publish("news", "first").publish("news", "second").execute()
+        transaction = sending.pipeline()
+        for message in ("first", "second"):
+            transaction.publish("news", message)
+        transaction.execute()
         assert [subscription.get_message(timeout=PATIENCE_S)["data"] for _ in range(2)] == [b"first", b"second"]
 
 
