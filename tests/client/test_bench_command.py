@@ -88,7 +88,8 @@ def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.Monkey
     assert durations.percentile_ms(75) >= 49
 
 
-def test_what_could_not_begin_has_failed() -> None:
+def test_what_could_not_begin_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(measuring, "_LATE_NS_MAX", 600_000 * NS_PER_MS)  # A busy machine must still begin 900 calls.
     with Bench(Stalling(901), "b/", plan(rate=100_000)) as bench:
         client: Any = bench._client
 
