@@ -76,13 +76,13 @@ checkers: $(VENV)/run.stamp
 	$(BIN)/python -m bench.checkers $(HISTORIES)
 
 overload: $(VENV)/run.stamp
-	$(BIN)/python -m bench.overload
+	$(BIN)/python -m bench.faults.overload
 
 growth: $(VENV)/run.stamp
-	$(BIN)/python -m bench.growth
+	$(BIN)/python -m bench.perf.scaling
 
 garbage: $(VENV)/run.stamp
-	$(BIN)/python -m bench.garbage
+	$(BIN)/python -m bench.faults.garbage
 
 # Coverage-guided, of all parsers, or of one: TARGET=http_connection.
 TARGET ?=
@@ -99,45 +99,45 @@ COMPILED ?=
 KEPT ?=
 bench: export BENCH_PROGRAM = $(if $(COMPILED),build/compiled)
 bench: $(VENV)/dev.stamp bench-tools $(if $(COMPILED),compiled)
-	$(BIN)/python -m bench.ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
+	$(BIN)/python -m bench.perf.ycsb.main $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
 	  $(if $(ROWS),--rows "$(ROWS)") $(if $(KEPT),--kept)
 
 KILLS ?= 20
 READS ?= 0
 leader-kills: $(VENV)/run.stamp
-	$(BIN)/python -m bench.leader_kills --kills $(KILLS) --reads $(READS)
+	$(BIN)/python -m bench.faults.leader_kills --kills $(KILLS) --reads $(READS)
 
 budget: $(VENV)/run.stamp
-	$(BIN)/python -m bench.budget
+	$(BIN)/python -m bench.perf.request_cost
 
 bench-prevote: $(VENV)/run.stamp
-	$(BIN)/python -m bench.prevote
+	$(BIN)/python -m bench.faults.prevote
 
 bench-members: $(VENV)/run.stamp
-	$(BIN)/python -m bench.members
+	$(BIN)/python -m bench.faults.membership
 
 MIB ?= 256
 bench-snapshot: $(VENV)/run.stamp
-	$(BIN)/python -m bench.snapshot_transfer --mib $(MIB)
+	$(BIN)/python -m bench.perf.snapshot_transfer --mib $(MIB)
 
 KEYS ?= 10000000
 bench-keys: $(VENV)/run.stamp
-	$(BIN)/python -m bench.many_keys --keys $(KEYS)
+	$(BIN)/python -m bench.perf.many_keys --keys $(KEYS)
 
 RESTART_KEYS ?= 1000000
 bench-restart: $(VENV)/run.stamp
-	$(BIN)/python -m bench.restart --keys $(RESTART_KEYS)
+	$(BIN)/python -m bench.perf.restart --keys $(RESTART_KEYS)
 
 SCAN_KEYS ?= 1000000
 bench-scan: $(VENV)/run.stamp
-	$(BIN)/python -m bench.scan --keys $(SCAN_KEYS) --writes
+	$(BIN)/python -m bench.perf.scan --keys $(SCAN_KEYS) --writes
 
 WATCHERS ?= 2000
 bench-watchers: $(VENV)/run.stamp
-	$(BIN)/python -m bench.watchers --watchers $(WATCHERS)
+	$(BIN)/python -m bench.perf.watchers --watchers $(WATCHERS)
 
 idle: $(VENV)/run.stamp
-	$(BIN)/python -m bench.idle --pages 1
+	$(BIN)/python -m bench.perf.idle --pages 1
 
 # The table of routes in docs/http.md, after a route was added or changed.
 docs: $(VENV)/dev.stamp
@@ -146,42 +146,42 @@ docs: $(VENV)/dev.stamp
 # What durability is shown by (docs/durability.md). power-cut wants root, disk-faults strace.
 CYCLES ?= 100
 power-cut: $(VENV)/run.stamp
-	$(BIN)/python -m bench.power_cut --control
-	$(BIN)/python -m bench.power_cut --cycles $(CYCLES)
+	$(BIN)/python -m bench.faults.power_cut --control
+	$(BIN)/python -m bench.faults.power_cut --cycles $(CYCLES)
 
 disk-faults: $(VENV)/run.stamp
-	$(BIN)/python -m bench.disk_faults
+	$(BIN)/python -m bench.faults.disk_faults
 
 FLIPS ?= 200
 byte-flips: $(VENV)/run.stamp
-	$(BIN)/python -m bench.byte_flips --flips $(FLIPS)
+	$(BIN)/python -m bench.faults.byte_flips --flips $(FLIPS)
 
 # What the data model promises: each write once, and watches without a gap.
 INCREMENTS ?= 20000
 exactly-once: $(VENV)/run.stamp
-	$(BIN)/python -m bench.exactly_once --control
-	$(BIN)/python -m bench.exactly_once --increments $(INCREMENTS)
+	$(BIN)/python -m bench.faults.exactly_once --control
+	$(BIN)/python -m bench.faults.exactly_once --increments $(INCREMENTS)
 
 # A counter under a lock of redis-py, while leaders are killed.
 LOCK_SECONDS ?= 300
 redis-lock: $(VENV)/dev.stamp
-	$(BIN)/python -m bench.redis_lock --seconds $(LOCK_SECONDS)
+	$(BIN)/python -m bench.faults.redis_lock --seconds $(LOCK_SECONDS)
 
 KILLING_MINUTES ?= 5
 watched-counter: $(VENV)/dev.stamp
-	$(BIN)/python -m bench.watched_counter --minutes $(KILLING_MINUTES)
+	$(BIN)/python -m bench.faults.redis_transactions --minutes $(KILLING_MINUTES)
 
 REVISIONS ?= 50000
 watch-events: $(VENV)/run.stamp
-	$(BIN)/python -m bench.watch_events --revisions $(REVISIONS)
+	$(BIN)/python -m bench.faults.watch_events --revisions $(REVISIONS)
 
 process-kills: KILLS = 50
 process-kills: $(VENV)/run.stamp
-	$(BIN)/python -m bench.process_kills --kills $(KILLS)
+	$(BIN)/python -m bench.faults.process_kills --kills $(KILLS)
 
 # A year of an operator's work under load (docs/reliability.md). Wants root, iproute2, nftables and e2fsprogs.
 operations: $(VENV)/dev.stamp
-	$(BIN)/python -m bench.operations
+	$(BIN)/python -m bench.faults.operations
 
 # A night in which things go wrong: is the operator told? (docs/reliability.md). Wants root. SITUATIONS=slow-disk,clock: these alone. QUIET_MINUTES=60: for so
 # long nothing goes wrong at first.
@@ -189,7 +189,7 @@ SITUATIONS ?=
 QUIET_MINUTES ?=
 night: export PYTHONDONTWRITEBYTECODE =
 night: $(VENV)/dev.stamp tools
-	$(BIN)/python -m bench.night $(if $(SITUATIONS),--situations $(SITUATIONS)) $(if $(QUIET_MINUTES),--quiet-minutes $(QUIET_MINUTES))
+	$(BIN)/python -m bench.faults.alerting $(if $(SITUATIONS),--situations $(SITUATIONS)) $(if $(QUIET_MINUTES),--quiet-minutes $(QUIET_MINUTES))
 
 $(VENV)/run.stamp: requirements.lock
 	@$(PYTHON) environment.py run

@@ -42,9 +42,9 @@ class _InPlaceOfVault(Client[str]):
         with _translated():
             return super()._run(steps)
 
-    def _join(self, request: Any) -> Any:
+    def _submit(self, request: Any) -> Any:
         with _translated():
-            return super()._join(request)
+            return super()._submit(request)
 
 
 @contextmanager

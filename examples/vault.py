@@ -86,7 +86,7 @@ class Vault:
         self._tls = None if cacert is None else ssl.create_default_context(cafile=cacert)
         self._token = {} if token is None else {"Authorization": f"Bearer {token}"}
         self.nodes = nodes
-        self._turn = 0
+        self._node_index = 0
         self.patience_s = patience_s
         self._answer_s = answer_s
         self._connection: http.client.HTTPConnection | None = None
@@ -101,7 +101,7 @@ class Vault:
     def get(self, key: str, **parameters: object) -> Value | None:
         """Linearizable unless `parameters` choose another level: `consistency="session", min_revision=…`."""
         try:
-            headers, body = self._ask("GET", _path(f"/key/{_quoted(key)}", parameters), None, {})
+            headers, body = self._request("GET", _path(f"/key/{_quoted(key)}", parameters), None, {})
         except Refused as refused:
             if refused.code == "not_found":
                 return None
@@ -131,7 +131,7 @@ class Vault:
 
     def repeat(self, method: str, path: str) -> None:
         """Make a write that may as well happen twice, such as a keep-alive: it needs no name, which would be kept."""
-        self._ask(method, path, None, {})
+        self._request(method, path, None, {})
 
     # Ranges.
 
@@ -148,22 +148,22 @@ class Vault:
 
         Goes to the next node when one fails. Raises Compacted, and Undecided when no node answers.
         """
-        told = from_revision - 1
-        tries = _Tries(self.patience_s)
+        last_revision = from_revision - 1
+        backoff = _Backoff(self.patience_s)
         while True:
-            previous = told
-            parameters = {**span, "from_revision": told + 1, "conflate": "true" if conflate else "false"}
+            previous = last_revision
+            parameters = {**span, "from_revision": last_revision + 1, "conflate": "true" if conflate else "false"}
             with contextlib.suppress(_NextNode):
                 for event in self._stream(_path("/watch", parameters)):
                     if event.previous != previous:
                         break  # something is missing in between
                     if event.changes:
                         previous = event.revision
-                    told = event.revision
-                    tries = _Tries(self.patience_s)
+                    last_revision = event.revision
+                    backoff = _Backoff(self.patience_s)
                     yield event
-            self._turn += 1
-            tries.pause("no node serves the watch")
+            self._node_index += 1
+            backoff.pause("no node serves the watch")
 
     # How it is done.
 
@@ -172,7 +172,7 @@ class Vault:
         parameters: dict[str, object] = dict(bounds)
         while True:
             try:
-                page = json.loads(self._ask("GET", _path("/keys", parameters), None, {})[1])
+                page = json.loads(self._request("GET", _path("/keys", parameters), None, {})[1])
             except Refused as refused:
                 if refused.code == "cursor_expired":  # pages of one view come from one node, and soon
                     raise _Restart from refused
@@ -183,31 +183,33 @@ class Vault:
             parameters = {"cursor": page["cursor"]}
 
     def _write(self, method: str, path: str, body: bytes | None, headers: dict[str, str], once: str | None) -> Document:
-        answer: Document = json.loads(self._ask(method, path, body, {**self._name(once), **headers})[1])
+        answer: Document = json.loads(self._request(method, path, body, {**self._name(once), **headers})[1])
         return answer
 
     def _name(self, once: str | None) -> dict[str, str]:
         """The header that says which write this is, the same for each of its tries."""
         return {"Idempotency-Key": once or str(uuid.uuid4())}
 
-    def _ask(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[dict[str, str], bytes]:
+    def _request(
+        self, method: str, path: str, body: bytes | None, headers: dict[str, str]
+    ) -> tuple[dict[str, str], bytes]:
         """Headers and body of the answer that tells the outcome: the same request goes from node to node until then."""
-        tries = _Tries(self.patience_s)
+        backoff = _Backoff(self.patience_s)
         while True:
             try:
                 status, fields, answer = self._try(method, path, body, headers)
             except (OSError, http.client.HTTPException) as error:
-                sentence = f"{self._node} did not answer: {error!r}"
+                message = f"{self._node} did not answer: {error!r}"
             else:
                 if status < 300:
                     return fields, answer
                 problem = json.loads(answer)
                 if problem.get("outcome") == "rejected" and "retry-after" not in fields:
                     raise Refused(status, problem)
-                sentence = f"{self._node} answered {status}: {problem.get('detail')}"
+                message = f"{self._node} answered {status}: {problem.get('detail')}"
             self.close()
-            self._turn += 1
-            tries.pause(sentence)
+            self._node_index += 1
+            backoff.pause(message)
 
     def _try(
         self, method: str, path: str, body: bytes | None, headers: dict[str, str]
@@ -225,7 +227,7 @@ class Vault:
 
     @property
     def _node(self) -> str:
-        return self.nodes[self._turn % len(self.nodes)]
+        return self.nodes[self._node_index % len(self.nodes)]
 
     def _stream(self, path: str) -> Iterator[Event]:
         """The Server-Sent Events of one connection. Ends, or raises _NextNode, when the node does not go on."""
@@ -294,17 +296,17 @@ class _Restart(Exception):
     pass
 
 
-class _Tries:
+class _Backoff:
     """Pauses that grow, until patience ends."""
 
     def __init__(self, patience_s: float) -> None:
         self._ends = time.monotonic() + patience_s
         self._pause_s = _PAUSE_MIN_S
 
-    def pause(self, sentence: str) -> None:
+    def pause(self, message: str) -> None:
         """Raises Undecided with the sentence when the time is over."""
         if time.monotonic() + self._pause_s > self._ends:
-            raise Undecided(sentence)
+            raise Undecided(message)
         time.sleep(self._pause_s)
         self._pause_s = min(2 * self._pause_s, _PAUSE_MAX_S)
 

@@ -7,8 +7,8 @@
     GET /health/live           200 while the loop turns
     POST /api/login            {"token": text}: a cookie with which the two above are answered, where tokens are wanted
     POST /api/logout           ends that
-    /api/silences              see monitor.silence_requests
-    /api/key, /api/keys, …     the keys (see monitor.keys)
+    /api/silences              see monitor.silence_api
+    /api/key, /api/keys, …     the keys (see monitor.key_proxy)
 
 A position that this life of the monitor did not give out is answered with the full report.
 """
@@ -27,13 +27,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs
 
-from monitor import keys, limits
+from monitor import key_proxy, limits
 from monitor.collector import Collector
-from monitor.logins import Logins
-from monitor.report import past, report
-from monitor.silence_requests import METHODS, SilenceRequests
-from vaultdb.clock import monotonic_ns, wall_ms
+from monitor.logins import LoginSessions
+from monitor.report import history_report, report
+from monitor.silence_api import METHODS, SilenceApi
 from vaultdb.errors import BadRequest, NotFound, Rejected, Unauthorized, Unavailable, Unknown
+from vaultdb.runtime.clock import monotonic_ns, wall_ms
 
 Scope = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
@@ -46,7 +46,7 @@ CONTENT_TYPES = {
     ".css": b"text/css; charset=utf-8",
     ".svg": b"image/svg+xml",
 }
-GUARDS: Headers = [
+SECURITY_HEADERS: Headers = [
     (
         b"content-security-policy",
         b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self';"
@@ -66,9 +66,9 @@ class MethodNotAllowed(BadRequest):
     code = "method_not_allowed"
     http_status = 405
 
-    def __init__(self, sentence: str, allowed: bytes = b"GET, HEAD") -> None:
+    def __init__(self, message: str, allowed: bytes = b"GET, HEAD") -> None:
         self.allowed = allowed
-        super().__init__(sentence)
+        super().__init__(message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,14 +100,14 @@ class MonitorApp:
         self,
         collector: Collector,
         assets: Mapping[str, Asset],
-        logins: Logins | None = None,
-        silences: SilenceRequests | None = None,
+        logins: LoginSessions | None = None,
+        silences: SilenceApi | None = None,
     ) -> None:
         """`logins`: None where everybody may see the figures."""
         self._silences = silences
         self._logins = logins
         self._collector = collector
-        self._keys = keys.Keys(collector, logins)
+        self._keys = key_proxy.KeyProxy(collector, logins)
         self._assets = assets
         self._incarnation = secrets.token_hex(4)
         self._streams = 0
@@ -156,20 +156,20 @@ class MonitorApp:
             if scope["method"] not in METHODS:
                 raise MethodNotAllowed("silences are read, begun and ended", ", ".join(METHODS).encode())
             body = partial(_body, receive, limits.LOGIN_BYTES_MAX)
-            found = await self._silences.answer(scope["method"], headers, body)
+            found = await self._silences.handle(scope["method"], headers, body)
             await _respond(send, 200, JSON, json.dumps(found).encode())
             return
-        if path in keys.PATHS:
+        if path in key_proxy.PATHS:
             methods = self._keys.methods(path)
             if scope["method"] not in methods:
                 raise MethodNotAllowed(f"only {', '.join(methods)} is possible here", ", ".join(methods).encode())
             body = partial(_body, receive, limits.KEY_VALUE_BYTES_MAX)
-            visitor, _ = scope.get("client") or ("", 0)
-            answer = await self._keys.answer(scope["method"], path, scope["query_string"], headers, visitor, body)
+            client_host, _ = scope.get("client") or ("", 0)
+            answer = await self._keys.handle(scope["method"], path, scope["query_string"], headers, client_host, body)
             await _respond(send, *answer)
             return
-        known = path in self._assets or path in ("/api/state", "/api/stream", "/api/history", "/health/live")
-        if not known:
+        exists = path in self._assets or path in ("/api/state", "/api/stream", "/api/history", "/health/live")
+        if not exists:
             raise NotFound("there is no such page; the monitor is at /")
         if scope["method"] not in ("GET", "HEAD"):
             raise MethodNotAllowed("the monitor only answers GET and HEAD")
@@ -181,7 +181,7 @@ class MonitorApp:
         elif path == "/api/state":
             await _respond(send, 200, JSON, self._report(self._since(scope)))
         elif path == "/api/history":
-            found = past(self._collector, _minutes(scope), wall_ms())
+            found = history_report(self._collector, _minutes(scope), wall_ms())
             await _respond(send, 200, JSON, json.dumps(found, separators=(",", ":")).encode())
         elif path == "/health/live":
             await _respond(send, 200, JSON, b'{"status": "live"}')
@@ -191,16 +191,16 @@ class MonitorApp:
             await self._stream(receive, send, self._since(scope, headers.get(b"last-event-id")), cookies)
 
     async def _log_in_or_out(
-        self, logins: Logins, scope: Scope, headers: Mapping[bytes, bytes], receive: Receive, send: Send
+        self, logins: LoginSessions, scope: Scope, headers: Mapping[bytes, bytes], receive: Receive, send: Send
     ) -> None:
         if scope["method"] != "POST":
             raise MethodNotAllowed("log in and out with POST", b"POST")
         if headers.get(b"content-type", b"").partition(b";")[0].strip() != b"application/json":
             raise BadRequest("send application/json, which pages of other sites cannot do")
         if scope["path"] == "/api/logout":
-            cookie = logins.end(headers.get(b"cookie", b""))
+            cookie = logins.log_out(headers.get(b"cookie", b""))
         else:
-            cookie = await logins.begin(_token_of(await _body(receive, limits.LOGIN_BYTES_MAX)))
+            cookie = await logins.log_in(_token_of(await _body(receive, limits.LOGIN_BYTES_MAX)))
         await _respond(send, 204, [(b"set-cookie", cookie), (b"cache-control", b"no-store")], b"")
 
     async def _stream(self, receive: Receive, send: Send, since: int, cookies: bytes) -> None:
@@ -208,9 +208,9 @@ class MonitorApp:
         if self._streams >= limits.STREAMS_MAX:
             raise Unavailable(f"the limit of {limits.STREAMS_MAX} open streams is reached; poll /api/state instead")
         self._streams += 1
-        gone = asyncio.create_task(_disconnected(receive))
+        gone = asyncio.create_task(_wait_for_disconnect(receive))
         try:
-            await send({"type": "http.response.start", "status": 200, "headers": EVENTS + GUARDS})
+            await send({"type": "http.response.start", "status": 200, "headers": EVENTS + SECURITY_HEADERS})
             while not gone.done():
                 changed, version = self._changed, self._collector.version
                 message = {"type": "http.response.body", "body": self._message(since), "more_body": not self._closed}
@@ -218,9 +218,9 @@ class MonitorApp:
                 if self._closed:
                     return
                 since = version
-                turn = asyncio.create_task(changed.wait())
-                await asyncio.wait({turn, gone}, return_when=asyncio.FIRST_COMPLETED)
-                turn.cancel()
+                change = asyncio.create_task(changed.wait())
+                await asyncio.wait({change, gone}, return_when=asyncio.FIRST_COMPLETED)
+                change.cancel()
                 if self._logins is not None:
                     await self._logins.check(cookies)
         except (TimeoutError, Unauthorized):
@@ -288,14 +288,14 @@ def _token_of(body: bytes) -> str:
     return str(token.strip())
 
 
-async def _disconnected(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
 
 
-async def _respond_asset(send: Send, asset: Asset, known_etag: bytes) -> None:
+async def _respond_asset(send: Send, asset: Asset, cached_etag: bytes) -> None:
     headers = [(b"content-type", asset.content_type), (b"etag", asset.etag), (b"cache-control", b"no-cache")]
-    if asset.etag in known_etag:
+    if asset.etag in cached_etag:
         await _respond(send, 304, headers, b"")
     else:
         await _respond(send, 200, headers, asset.body)
@@ -303,5 +303,5 @@ async def _respond_asset(send: Send, asset: Asset, known_etag: bytes) -> None:
 
 async def _respond(send: Send, status: int, headers: Headers, body: bytes) -> None:
     length = [] if status in (204, 304) else [(b"content-length", str(len(body)).encode())]
-    await send({"type": "http.response.start", "status": status, "headers": headers + length + GUARDS})
+    await send({"type": "http.response.start", "status": status, "headers": headers + length + SECURITY_HEADERS})
     await send({"type": "http.response.body", "body": body})

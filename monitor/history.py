@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from monitor import limits
-from monitor.load import NO_LOAD, Load
+from monitor.load import NO_LOAD, ClusterLoad
 from vaultdb.health.findings import duration
 
 HOUR_MS = 3_600_000
@@ -18,7 +18,7 @@ DAY_MS = 24 * HOUR_MS
 
 
 @dataclass(frozen=True, slots=True)
-class Sample:
+class ChartSample:
     """One column of the charts: a value per node in the order of `node_ids`, None where unknown."""
 
     version: int
@@ -27,14 +27,14 @@ class Sample:
     writes_per_s: tuple[float | None, ...]
     reads_per_s: tuple[float | None, ...]
     lag: tuple[float | None, ...]
-    load: Load = NO_LOAD
+    load: ClusterLoad = NO_LOAD
 
 
 class Mean(NamedTuple):
     total: float = 0
     values: int = 0
 
-    def with_(self, value: float) -> Mean:
+    def add(self, value: float) -> Mean:
         return Mean(round(self.total + value, 2), self.values + 1)
 
     @property
@@ -43,7 +43,7 @@ class Mean(NamedTuple):
 
 
 @dataclass(slots=True)
-class Step:
+class HistoryBucket:
     at_ms: int
     """Its beginning."""
     step_ms: int
@@ -53,12 +53,12 @@ class Step:
     means: dict[str, Mean] = field(default_factory=dict)
     """Of the values of the samples: "writes 3" is that of the node with the id 3."""
 
-    def take(self, sample: Sample) -> None:
+    def add(self, sample: ChartSample) -> None:
         for name, value in _values(sample):
             if value is not None:
-                self.means[name] = self.means.get(name, Mean()).with_(value)
+                self.means[name] = self.means.get(name, Mean()).add(value)
 
-    def sample(self, node_ids: tuple[int, ...]) -> Sample:
+    def sample(self, node_ids: tuple[int, ...]) -> ChartSample:
         """As one column of the charts."""
 
         def row(name: str, places: Iterable[int]) -> tuple[float | None, ...]:
@@ -66,16 +66,16 @@ class Step:
                 self.means[key].value if (key := f"{name} {place}") in self.means else None for place in places
             )
 
-        load = Load(*(row(name, range(len(values))) for name, values in NO_LOAD._asdict().items()))
-        writes, reads, lag = (row(name, node_ids) for name in _OF_NODES)
-        return Sample(0, self.at_ms, node_ids, writes, reads, lag, load)
+        load = ClusterLoad(*(row(name, range(len(values))) for name, values in NO_LOAD._asdict().items()))
+        writes, reads, lag = (row(name, node_ids) for name in _PER_NODE_SERIES)
+        return ChartSample(0, self.at_ms, node_ids, writes, reads, lag, load)
 
 
-_OF_NODES = ("writes_per_s", "reads_per_s", "lag")
+_PER_NODE_SERIES = ("writes_per_s", "reads_per_s", "lag")
 
 
-def _values(sample: Sample) -> Iterator[tuple[str, float | None]]:
-    for name in _OF_NODES:
+def _values(sample: ChartSample) -> Iterator[tuple[str, float | None]]:
+    for name in _PER_NODE_SERIES:
         yield from (
             (f"{name} {node_id}", value) for node_id, value in zip(sample.node_ids, getattr(sample, name), strict=True)
         )
@@ -83,25 +83,25 @@ def _values(sample: Sample) -> Iterator[tuple[str, float | None]]:
         yield from ((f"{name} {place}", value) for place, value in enumerate(values))
 
 
-class Series:
+class BucketSeries:
     """The steps of one length, oldest first."""
 
     def __init__(self, step_ms: int, kept_ms: int) -> None:
         self.step_ms = step_ms
         self.kept_ms = kept_ms
-        self.steps: deque[Step] = deque(maxlen=kept_ms // step_ms + 1)
+        self.steps: deque[HistoryBucket] = deque(maxlen=kept_ms // step_ms + 1)
 
-    def at(self, now_ms: int) -> Step:
+    def at(self, now_ms: int) -> HistoryBucket:
         """The step of this time. Those after it come from a clock that was ahead, and are forgotten."""
         begin_ms = now_ms - now_ms % self.step_ms
         while self.steps and self.steps[-1].at_ms > begin_ms:
             self.steps.pop()
         if not self.steps or self.steps[-1].at_ms < begin_ms:
-            self.steps.append(Step(begin_ms, self.step_ms))
+            self.steps.append(HistoryBucket(begin_ms, self.step_ms))
         return self.steps[-1]
 
 
-class Share(NamedTuple):
+class AvailabilityWindow(NamedTuple):
     """Availability in a time that ends now."""
 
     window_ms: int
@@ -114,25 +114,25 @@ class Share(NamedTuple):
         return self.accepted_ms / self.watched_ms if self.watched_ms else None
 
 
-class History:
+class ChartHistory:
     def __init__(self, poll_ms: int) -> None:
         """`poll_ms`: between two looks at the cluster. After a pause of more than two, nobody watched."""
-        self.series = tuple(Series(step_ms, kept_ms) for step_ms, kept_ms in limits.STEPS_MS)
+        self.series = tuple(BucketSeries(step_ms, kept_ms) for step_ms, kept_ms in limits.STEPS_MS)
         self._gap_ms = 2 * poll_ms + limits.WATCH_GAP_MS
-        self._looked_ms: int | None = None
+        self._observed_ms: int | None = None
         self._accepts: bool | None = None
 
-    def remember(self, steps: Iterable[Step]) -> None:
+    def restore(self, steps: Iterable[HistoryBucket]) -> None:
         """Go on from those of an earlier monitor."""
         by_length = {series.step_ms: series for series in self.series}
         for step in sorted(steps, key=lambda step: step.at_ms):
             if step.step_ms in by_length:
                 by_length[step.step_ms].steps.append(step)
 
-    def look(self, now_ms: int, *, accepts: bool | None) -> None:
+    def record_availability(self, now_ms: int, *, accepts: bool | None) -> None:
         """Whether the cluster accepts writes now; None: the monitor cannot tell. It counts until the next look."""
-        begin_ms, accepted = self._looked_ms, self._accepts
-        self._looked_ms, self._accepts = now_ms, accepts
+        begin_ms, accepted = self._observed_ms, self._accepts
+        self._observed_ms, self._accepts = now_ms, accepts
         if begin_ms is None or accepted is None or not 0 < now_ms - begin_ms <= self._gap_ms:
             return
         for series in self.series:
@@ -144,42 +144,44 @@ class History:
                 step.accepted_ms += end_ms - at_ms if accepted else 0
                 at_ms = end_ms
 
-    def measure(self, sample: Sample) -> None:
+    def add_sample(self, sample: ChartSample) -> None:
         for series in self.series:
-            series.at(sample.at_ms).take(sample)
+            series.at(sample.at_ms).add(sample)
 
-    def newest(self) -> list[Step]:
+    def newest(self) -> list[HistoryBucket]:
         """The steps that the last two polls may have changed."""
         return [step for series in self.series for step in (*series.steps,)[-2:]]
 
-    def since(self, begin_ms: int) -> Series:
+    def since(self, begin_ms: int) -> BucketSeries:
         """The finest series that goes back so far."""
         newest_ms = max((series.steps[-1].at_ms for series in self.series if series.steps), default=0)
         fitting = [series for series in self.series if newest_ms - begin_ms <= series.kept_ms]
         return (fitting or self.series[-1:])[0]
 
-    def shares(self, now_ms: int) -> list[Share]:
+    def availability(self, now_ms: int) -> list[AvailabilityWindow]:
         """Of the last hour, day and week."""
-        return [self._share(now_ms, window_ms) for window_ms in (HOUR_MS, DAY_MS, 7 * DAY_MS)]
+        return [self._window(now_ms, window_ms) for window_ms in (HOUR_MS, DAY_MS, 7 * DAY_MS)]
 
-    def _share(self, now_ms: int, window_ms: int) -> Share:
+    def _window(self, now_ms: int, window_ms: int) -> AvailabilityWindow:
         series = next(series for series in self.series if window_ms <= series.kept_ms)
         steps = [step for step in series.steps if now_ms - window_ms <= step.at_ms <= now_ms]
-        return Share(window_ms, sum(step.watched_ms for step in steps), sum(step.accepted_ms for step in steps))
+        return AvailabilityWindow(
+            window_ms, sum(step.watched_ms for step in steps), sum(step.accepted_ms for step in steps)
+        )
 
 
-def in_words(shares: Sequence[Share]) -> str:
+def describe_availability(windows: Sequence[AvailabilityWindow]) -> str:
     """One line for people, without periods that only repeat what a shorter one says."""
-    shorter = [0, *(share.watched_ms for share in shares)]
-    telling = [share for share, before in zip(shares, shorter, strict=False) if share.watched_ms > before]
-    return "Writes accepted: " + ", ".join(map(_words, telling or shares[:1]))
+    shorter = [0, *(window.watched_ms for window in windows)]
+    informative = [window for window, before in zip(windows, shorter, strict=False) if window.watched_ms > before]
+    return "Writes accepted: " + ", ".join(map(_describe_window, informative or windows[:1]))
 
 
-def _words(share: Share) -> str:
-    name = {HOUR_MS: "last hour", DAY_MS: "last day"}.get(share.window_ms, "last week")
-    if share.accepted is None:
+def _describe_window(window: AvailabilityWindow) -> str:
+    name = {HOUR_MS: "last hour", DAY_MS: "last day"}.get(window.window_ms, "last week")
+    if window.accepted is None:
         return f"{name} not watched"
-    thousandths = share.accepted_ms * 100_000 // share.watched_ms  # rounded down: 100 % means always
-    is_all = share.watched_ms >= share.window_ms * limits.WATCHED_ENOUGH
-    watched = "" if is_all else f" (of {duration(share.watched_ms / 1000)} watched)"
+    thousandths = window.accepted_ms * 100_000 // window.watched_ms  # rounded down: 100 % means always
+    is_all = window.watched_ms >= window.window_ms * limits.WATCHED_ENOUGH
+    watched = "" if is_all else f" (of {duration(window.watched_ms / 1000)} watched)"
     return f"{name} {thousandths / 1000:g} %{watched}"

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from monitor import limits
-from vaultdb.clock import NS_PER_MS, NS_PER_S
-from vaultdb.health.reading import NodeStatus
-from vaultdb.histograms import BOUNDS_US
+from vaultdb.health.node_status import NodeStatus
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
+from vaultdb.runtime.histograms import BOUNDS_US
 
 STAGES = ("write_queued", "write_synced", "write_replicated", "write_applied")
 """Where a write spends its time."""
@@ -18,7 +18,7 @@ _READ = "read_"
 """The names of the histograms of reads begin so; one for each level of consistency."""
 
 
-class Load(NamedTuple):
+class ClusterLoad(NamedTuple):
     """Of all nodes together, in the last limits.LOAD_MS. None: nothing is known, or there was nothing to measure."""
 
     write_ms: tuple[float | None, ...] = (None,) * (2 + len(STAGES))
@@ -29,15 +29,15 @@ class Load(NamedTuple):
     """HTTP requests that ended with an error, and those that were refused because the node could not serve."""
 
 
-NO_LOAD = Load()
+NO_LOAD = ClusterLoad()
 
 
-class _Told(NamedTuple):
+class _TimedStatus(NamedTuple):
     at_ns: int
     status: NodeStatus
 
 
-_Span = tuple[_Told, _Told]
+_Span = tuple[_TimedStatus, _TimedStatus]
 """The oldest and the newest answer of one node that still count."""
 
 
@@ -45,22 +45,24 @@ class LoadMeter:
     """Remembers the latest answers of each node."""
 
     def __init__(self) -> None:
-        self._told: dict[int, deque[_Told]] = {}
+        self._statuses: dict[int, deque[_TimedStatus]] = {}
 
     def observe(self, node_id: int, status: NodeStatus, now_ns: int) -> None:
-        told = self._told.setdefault(node_id, deque())
-        told.append(_Told(now_ns, status))
-        while len(told) > 2 and told[1].at_ns <= now_ns - limits.LOAD_MS * NS_PER_MS:
-            told.popleft()
+        statuses = self._statuses.setdefault(node_id, deque())
+        statuses.append(_TimedStatus(now_ns, status))
+        while len(statuses) > 2 and statuses[1].at_ns <= now_ns - limits.LOAD_MS * NS_PER_MS:
+            statuses.popleft()
 
-    def load(self, now_ns: int) -> Load:
+    def load(self, now_ns: int) -> ClusterLoad:
         silent_ns = now_ns - limits.LOAD_MS * NS_PER_MS
-        self._told = {node_id: told for node_id, told in self._told.items() if told[-1].at_ns > silent_ns}
-        spans = [(told[0], told[-1]) for told in self._told.values() if len(told) > 1]
-        times = _times(spans)
+        self._statuses = {
+            node_id: statuses for node_id, statuses in self._statuses.items() if statuses[-1].at_ns > silent_ns
+        }
+        spans = [(statuses[0], statuses[-1]) for statuses in self._statuses.values() if len(statuses) > 1]
+        times = _histogram_deltas(spans)
         writes, reads = times.get(_WRITE, ()), times.get(_READ, ())
         stages = [quantile_ms(times.get(stage, ()), 0.99) for stage in STAGES]
-        return Load(
+        return ClusterLoad(
             (quantile_ms(writes, 0.5), quantile_ms(writes, 0.99), *stages),
             (quantile_ms(reads, 0.5), quantile_ms(reads, 0.99)),
             (_rate(spans, lambda status: status.errors_total), _rate(spans, lambda status: status.refusals_total)),
@@ -78,12 +80,12 @@ def quantile_ms(counts: Sequence[int], share: float) -> float | None:
     return None
 
 
-def _times(spans: Sequence[_Span]) -> Mapping[str, Sequence[int]]:
+def _histogram_deltas(spans: Sequence[_Span]) -> Mapping[str, Sequence[int]]:
     """The growth of the histograms. All kinds of reads count together."""
     found: dict[str, list[int]] = {}
     for before, after in spans:
-        for name, counts in after.status.times.items():
-            old = before.status.times.get(name)
+        for name, counts in after.status.histograms.items():
+            old = before.status.histograms.get(name)
             if old is None:  # its process did not answer then
                 continue
             if any(now < then for now, then in zip(counts, old, strict=True)):  # its process is new

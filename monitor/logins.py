@@ -13,66 +13,66 @@ from dataclasses import dataclass
 from http.cookies import CookieError, SimpleCookie
 
 from monitor import limits
-from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.errors import Forbidden, Unauthorized, Unavailable
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
-_NAME = "vaultdb-monitor"
-_TERMS = "; Path=/; HttpOnly; SameSite=Strict"
+_COOKIE_NAME = "vaultdb-monitor"
+_COOKIE_ATTRIBUTES = "; Path=/; HttpOnly; SameSite=Strict"
 
 
 @dataclass(slots=True)
 class _Login:
     token: str
-    judged_ns: int
+    checked_ns: int
 
 
-class Logins:
+class LoginSessions:
     """Those of one process, at most limits.LOGINS_MAX: the one that was used the longest time ago makes room."""
 
-    def __init__(self, judge: Callable[[str], Awaitable[bool | None]], *, has_tls: bool) -> None:
-        """`judge` asks the nodes whether a token may see their figures; None: nobody answered."""
-        self._judge = judge
-        self._terms = _TERMS + ("; Secure" if has_tls else "")
-        self._open: OrderedDict[str, _Login] = OrderedDict()
+    def __init__(self, check_token: Callable[[str], Awaitable[bool | None]], *, has_tls: bool) -> None:
+        """`check_token` asks the nodes whether a token may see their figures; None: nobody answered."""
+        self._check_token = check_token
+        self._cookie_attributes = _COOKIE_ATTRIBUTES + ("; Secure" if has_tls else "")
+        self._sessions: OrderedDict[str, _Login] = OrderedDict()
 
-    async def begin(self, token: str) -> bytes:
+    async def log_in(self, token: str) -> bytes:
         """The value of Set-Cookie. Raises Forbidden, or Unavailable."""
-        is_welcome = await self._judge(token)
-        if is_welcome is None:
+        is_accepted = await self._check_token(token)
+        if is_accepted is None:
             raise Unavailable(
                 "no node answers, so the token cannot be checked; only the first token (keys/token) works now"
             )
-        if not is_welcome:
+        if not is_accepted:
             raise Forbidden('the nodes rejected this token; it must be valid and have the right "metrics"')
         name = secrets.token_urlsafe(32)
-        self._open[name] = _Login(token, monotonic_ns())
-        if len(self._open) > limits.LOGINS_MAX:
-            self._open.popitem(last=False)
-        return f"{_NAME}={name}{self._terms}".encode()
+        self._sessions[name] = _Login(token, monotonic_ns())
+        if len(self._sessions) > limits.LOGINS_MAX:
+            self._sessions.popitem(last=False)
+        return f"{_COOKIE_NAME}={name}{self._cookie_attributes}".encode()
 
-    def end(self, cookies: bytes) -> bytes:
+    def log_out(self, cookies: bytes) -> bytes:
         """The value of Set-Cookie that takes the cookie away."""
-        self._open.pop(_named(cookies), None)
-        return f"{_NAME}={self._terms}; Max-Age=0".encode()
+        self._sessions.pop(_session_id(cookies), None)
+        return f"{_COOKIE_NAME}={self._cookie_attributes}; Max-Age=0".encode()
 
     async def check(self, cookies: bytes) -> str:
         """The visitor's token. Raises Unauthorized. While no node answers, who was let in stays."""
-        name = _named(cookies)
-        login = self._open.get(name)
+        name = _session_id(cookies)
+        login = self._sessions.get(name)
         if login is None:
             raise Unauthorized("log in with a token to see the cluster")
-        self._open.move_to_end(name)
-        if monotonic_ns() - login.judged_ns > limits.LOGIN_TRUSTED_MS * NS_PER_MS:
-            login.judged_ns = monotonic_ns()
-            if await self._judge(login.token) is False:
-                self._open.pop(name, None)
+        self._sessions.move_to_end(name)
+        if monotonic_ns() - login.checked_ns > limits.LOGIN_TRUSTED_MS * NS_PER_MS:
+            login.checked_ns = monotonic_ns()
+            if await self._check_token(login.token) is False:
+                self._sessions.pop(name, None)
                 raise Unauthorized("the token is no longer valid")
         return login.token
 
 
-def _named(cookies: bytes) -> str:
+def _session_id(cookies: bytes) -> str:
     try:
-        found = SimpleCookie(cookies.decode("latin-1")).get(_NAME)
+        found = SimpleCookie(cookies.decode("latin-1")).get(_COOKIE_NAME)
     except CookieError:
         return ""
     return found.value if found else ""

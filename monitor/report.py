@@ -15,13 +15,13 @@ from __future__ import annotations
 from typing import Any
 
 from monitor import limits
-from monitor.collector import Collector, Contact, NodeView, total
-from monitor.events import Event
-from monitor.history import Sample, in_words
-from vaultdb.clock import NS_PER_MS
-from vaultdb.health import availability
+from monitor.collector import Collector, Contact, TrackedNode, total
+from monitor.events import MonitorEvent
+from monitor.history import ChartSample, describe_availability
 from vaultdb.health.findings import Finding, Severity
-from vaultdb.health.reading import Peer, Process
+from vaultdb.health.node_status import PeerLink, ProcessInfo
+from vaultdb.health.rules import availability
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, wall_ms: int) -> dict[str, Any]:
@@ -37,14 +37,14 @@ def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, w
         "history_ms": limits.HISTORY_MS,
         "cluster": cluster_summary(collector, now_ns),
         "availability": _availability(collector, wall_ms),
-        "findings": [_finding(finding, wall_ms) for finding in collector.lasting.current],
-        "nodes": [_node(collector, view, now_ns) for view in collector.nodes],
+        "findings": [_finding(finding, wall_ms) for finding in collector.tracker.current],
+        "nodes": [_node(collector, node, now_ns) for node in collector.nodes],
         "samples": [_sample(sample, collector.node_ids) for sample in collector.samples_since(since)],
         "events": [_event(event) for event in collector.events.since(since)],
     }
 
 
-def past(collector: Collector, minutes: int, wall_ms: int) -> dict[str, Any]:
+def history_report(collector: Collector, minutes: int, wall_ms: int) -> dict[str, Any]:
     """The charts of the last `minutes`: {step_ms, samples}, where each sample has the means of a step."""
     begin_ms = wall_ms - minutes * 60_000
     series = collector.history.since(begin_ms)
@@ -57,10 +57,10 @@ def past(collector: Collector, minutes: int, wall_ms: int) -> dict[str, Any]:
 
 def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
     """How long writes were accepted, of the time in which the monitor watched."""
-    shares = collector.history.shares(wall_ms)
+    windows = collector.history.availability(wall_ms)
     return {
-        "sentence": in_words(shares),
-        "windows": [{**share._asdict(), "accepted": share.accepted} for share in shares],
+        "sentence": describe_availability(windows),
+        "windows": [{**window._asdict(), "accepted": window.accepted} for window in windows],
     }
 
 
@@ -71,9 +71,9 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
     condition, headline = _condition(collector)
     leader = collector.leader
     processes = [
-        p for view in collector.nodes if view.contact is Contact.UP and view.status for p in view.status.processes
+        p for node in collector.nodes if node.contact is Contact.UP and node.status for p in node.status.processes
     ]
-    up = [view.status for view in collector.nodes if view.contact is Contact.UP and view.status]
+    up = [node.status for node in collector.nodes if node.contact is Contact.UP and node.status]
     counts = ((status.keys_exact, status.keys_estimate) for status in up if status.keys_estimate is not None)
     keys_exact, keys = max(counts, default=(False, None))
     return {
@@ -84,12 +84,12 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
         "term": max((status.term for status in up if status.term is not None), default=None),
         "leaderless_ms": _age_ms(collector.leaderless_since_ns, now_ns),
         "nodes_total": len(collector.nodes),
-        "nodes_up": sum(view.is_up for view in collector.nodes),
+        "nodes_up": sum(node.is_up for node in collector.nodes),
         "quorum": collector.cluster.quorum,
         "commit_index": max((status.commit_index for status in up if status.commit_index is not None), default=None),
         "revision": max((status.revision for status in up if status.revision is not None), default=None),
-        "writes_per_s": total([view.writes_per_s for view in collector.nodes]),
-        "reads_per_s": total([view.reads_per_s for view in collector.nodes]),
+        "writes_per_s": total([node.writes_per_s for node in collector.nodes]),
+        "reads_per_s": total([node.reads_per_s for node in collector.nodes]),
         "memory_bytes": total([process.memory_bytes for process in processes]),
         "cpu_percent": total([process.cpu_percent for process in processes]),
         "processes": len(processes),
@@ -106,7 +106,7 @@ _CONDITIONS[availability.NO_TOKEN] = "unknown"
 def _condition(collector: Collector) -> tuple[str, str]:
     if collector.version == 0 or collector.cluster.is_starting:
         return "starting", "Waiting for the first answers"
-    findings = [finding for finding in collector.lasting.current if finding.severity is not Severity.INFO]
+    findings = [finding for finding in collector.tracker.current if finding.severity is not Severity.INFO]
     for finding in findings:
         if finding.code in _CONDITIONS:
             return _CONDITIONS[finding.code], finding.what
@@ -115,31 +115,31 @@ def _condition(collector: Collector) -> tuple[str, str]:
     return "impaired", f"Serving – {findings[0].what if len(findings) == 1 else f'{len(findings)} findings'}"
 
 
-def _node(collector: Collector, view: NodeView, now_ns: int) -> dict[str, Any]:
-    address, status = view.address, view.status
-    known = {
+def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any]:
+    address, status = node.address, node.status
+    fields = {
         "id": address.id,
         "name": address.name,
         "http_address": address.http_address,
         "status_url": f"{collector.config.url_of(address)}/status",
-        "contact": view.contact,
-        "contact_ms": _age_ms(view.contact_since_ns or None, now_ns),
-        "reason": view.reason,
-        "refuses": view.seen is not None and view.seen.is_refusing,
-        "up": view.is_up,
-        "not_ready_reason": status.unready if status is not None and view.is_unready else None,
-        "not_ready_ms": status.unready_ms if status is not None and view.is_unready else None,
-        "age_ms": _age_ms(view.seen_ns, now_ns),
+        "contact": node.contact,
+        "contact_ms": _age_ms(node.contact_since_ns or None, now_ns),
+        "reason": node.reason,
+        "refuses": node.latest is not None and node.latest.refuses_status,
+        "up": node.is_up,
+        "not_ready_reason": status.not_ready_reason if status is not None and node.is_unready else None,
+        "not_ready_ms": status.not_ready_ms if status is not None and node.is_unready else None,
+        "age_ms": _age_ms(node.answered_ns, now_ns),
         "leads": collector.leader is not None and collector.leader.node_id == address.id,
-        "lag": collector.lag(view),
-        "writes_per_s": view.writes_per_s,
-        "reads_per_s": view.reads_per_s,
+        "lag": collector.lag(node),
+        "writes_per_s": node.writes_per_s,
+        "reads_per_s": node.reads_per_s,
         "status": None,
     }
     if status is not None:
-        known["status"] = {
+        fields["status"] = {
             "version": status.version,
-            "role": view.role,
+            "role": node.role,
             "term": status.term,
             "commit_index": status.commit_index,
             "applied_index": status.applied_index,
@@ -156,7 +156,7 @@ def _node(collector: Collector, view: NodeView, now_ns: int) -> dict[str, Any]:
             "memory_bytes": total([process.memory_bytes for process in status.processes]),
             "cpu_percent": total([process.cpu_percent for process in status.processes]),
             "restarts": total([process.restarts for process in status.processes]),
-            "processes": [] if view.contact is Contact.DOWN else [_process(process) for process in status.processes],
+            "processes": [] if node.contact is Contact.DOWN else [_process(process) for process in status.processes],
             "links": [_link(collector, peer) for peer in status.peers],
             "disk": {
                 "sync_ms": None if status.sync is None else status.sync.typical_ms,
@@ -165,22 +165,22 @@ def _node(collector: Collector, view: NodeView, now_ns: int) -> dict[str, Any]:
                 "is_full": status.disk_full,
                 "full_in_s": status.machine.full_in_s,
             },
-            "clock_ahead_ms": 0 if view.seen is None else view.seen.clock_ahead_ms,
+            "clock_ahead_ms": 0 if node.latest is None else node.latest.clock_ahead_ms,
             "certificate_ends_ms": status.machine.certificate_ends_ms,
             "certificate_fault": status.machine.certificate_fault,
             "starts_last_hour": None if status.starts is None else status.starts.last_hour,
             "last_end": None if status.starts is None else status.starts.last_end,
         }
-    return known
+    return fields
 
 
 def _finding(finding: Finding, wall_ms: int) -> dict[str, Any]:
     """With the parts of its sentence."""
     parts = {"what": finding.what, "why": finding.why, "effect": finding.effect, "has_duration": finding.has_duration}
-    return finding.record(wall_ms) | parts
+    return finding.to_json(wall_ms) | parts
 
 
-def _link(collector: Collector, peer: Peer) -> dict[str, Any]:
+def _link(collector: Collector, peer: PeerLink) -> dict[str, Any]:
     """From a node to another one. Round trip and loss are null without a connection."""
     return {
         "to": collector.cluster.name_of(peer.id),
@@ -191,7 +191,7 @@ def _link(collector: Collector, peer: Peer) -> dict[str, Any]:
     }
 
 
-def _process(process: Process) -> dict[str, Any]:
+def _process(process: ProcessInfo) -> dict[str, Any]:
     return {
         "name": process.name,
         "pid": process.pid,
@@ -204,7 +204,7 @@ def _process(process: Process) -> dict[str, Any]:
     }
 
 
-def _sample(sample: Sample, node_ids: tuple[int, ...]) -> list[Any]:
+def _sample(sample: ChartSample, node_ids: tuple[int, ...]) -> list[Any]:
     columns: list[list[Any]] = [_short(sample.writes_per_s), _short(sample.reads_per_s), list(sample.lag)]
     if sample.node_ids != node_ids:
         place = {node_id: index for index, node_id in enumerate(sample.node_ids)}
@@ -217,7 +217,7 @@ def _short(rates: tuple[float | None, ...]) -> list[float | None]:
     return [None if rate is None else round(rate, 1) for rate in rates]
 
 
-def _event(event: Event) -> dict[str, Any]:
+def _event(event: MonitorEvent) -> dict[str, Any]:
     news = event.news
     return {
         "number": event.number,

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from monitor.events import Kind, Level, News
-from monitor.store import Store
-from vaultdb.health import availability, machines
-from vaultdb.health.cluster import Cluster
+from monitor.events import EventDetails, EventKind, EventLevel
+from monitor.store import MonitorStore
 from vaultdb.health.findings import Finding, duration
-from vaultdb.logs import logger
+from vaultdb.health.observations import ClusterObservation
+from vaultdb.health.rules import availability, machines
+from vaultdb.runtime.logs import logger
 
 KIND = "silence"
 
@@ -29,29 +29,29 @@ class Silence:
     def subject(self) -> str:
         return f"about {self.node}" if self.node else "of any kind"
 
-    def sentence(self, now_ms: int) -> str:
+    def message(self, now_ms: int) -> str:
         until = datetime.fromtimestamp(self.until_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
         left = duration(max(0, self.until_ms - now_ms) / 1000)
         return f"No alerts {self.subject} are sent until {until} (for {left}){self.reason and f': {self.reason}'}"
 
-    def record(self, now_ms: int) -> dict[str, Any]:
+    def to_json(self, now_ms: int) -> dict[str, Any]:
         return {
             "node": self.node or None,
             "until_ms": self.until_ms,
             "reason": self.reason or None,
             "by": self.by or None,
-            "sentence": self.sentence(now_ms),
+            "sentence": self.message(now_ms),
         }
 
 
 class Silences:
     """At most one for each node, and one for everything. They outlive the monitor. Owned by its event loop."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: MonitorStore) -> None:
         self._store = store
         self._log = logger("alerts")
         self._by_node = {silence.node: silence for silence in store.load(KIND, Silence)}
-        self.news: list[News] = []
+        self.pending_events: list[EventDetails] = []
         """Events that nobody has taken yet."""
 
     @property
@@ -62,7 +62,7 @@ class Silences:
         """In place of any other about the same."""
         self._by_node[silence.node] = silence
         self._store.put(KIND, silence.node, silence.until_ms, silence)
-        self._tell(silence.sentence(now_ms), silence)
+        self._announce(silence.message(now_ms), silence)
 
     def end(self, node: str) -> bool:
         """False: there is none."""
@@ -70,28 +70,28 @@ class Silences:
         if silence is None:
             return False
         self._store.drop(KIND, node)
-        self._tell(f"Alerts {silence.subject} are sent again", silence)
+        self._announce(f"Alerts {silence.subject} are sent again", silence)
         return True
 
-    def turn(self, now_ms: int) -> None:
+    def expire(self, now_ms: int) -> None:
         """End those whose time is over."""
         for silence in self.current:
             if silence.until_ms <= now_ms:
                 self.end(silence.node)
 
-    def cover(self, finding: Finding, cluster: Cluster) -> bool:
+    def covers(self, finding: Finding, cluster: ClusterObservation) -> bool:
         """Whether nobody is told of it now."""
-        return "" in self._by_node or any(names <= self._by_node.keys() for names in _concerned(finding, cluster))
+        return "" in self._by_node or any(names <= self._by_node.keys() for names in _affected_nodes(finding, cluster))
 
-    def _tell(self, text: str, silence: Silence) -> None:
+    def _announce(self, text: str, silence: Silence) -> None:
         self._log.info(text, node=silence.node or None, until_ms=silence.until_ms, by=silence.by or None)
-        self.news.append(News(Kind.MONITOR, Level.INFO, text, silence.node or None))
+        self.pending_events.append(EventDetails(EventKind.MONITOR, EventLevel.INFO, text, silence.node or None))
 
 
-def _concerned(finding: Finding, cluster: Cluster) -> list[set[str]]:
+def _affected_nodes(finding: Finding, cluster: ClusterObservation) -> list[set[str]]:
     """Sets of nodes. If all of one set are in maintenance, the finding is to be expected."""
     if finding.code == availability.QUORUM_AT_RISK:
-        missing = {cluster.name_of(node_id) for node_id in cluster.voters - cluster.reached}
+        missing = {cluster.name_of(node_id) for node_id in cluster.voters - cluster.reachable_voters}
         return [missing] if missing else []
     ends = (finding.node, finding.part if finding.code == machines.BAD_LINK else "")
     return [{name} for name in ends if name]

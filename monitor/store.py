@@ -18,8 +18,8 @@ from pydantic_core import to_json
 
 from monitor import limits
 from monitor.alerts.threads import start_thread
-from vaultdb.clock import NS_PER_MS, wall_ms
-from vaultdb.logs import logger
+from vaultdb.runtime.clock import NS_PER_MS, wall_ms
+from vaultdb.runtime.logs import logger
 
 _PAGE_BYTES = 4096
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -37,7 +37,7 @@ class _Row(NamedTuple):
     body: str
 
 
-class Store:
+class MonitorStore:
     """`put`, `drop` and `load` belong to the monitor's loop and never wait for the disk. `save` may be called by any
     thread.
     """
@@ -53,22 +53,22 @@ class Store:
         self._kept_ms = kept_ms
         self._path = directory / "history.sqlite"
         self._connection: sqlite3.Connection | None = None
-        self._found: dict[str, dict[str, _Row]] = {}
+        self._loaded: dict[str, dict[str, _Row]] = {}
         self._changes: dict[tuple[str, str], _Row | None] = {}
         """None: the entry is to be deleted."""
         self._is_urgent = False
         self._due_ns = 0
         self._saver: threading.Thread | None = None
-        self._noting = threading.Lock()
-        self._saving = threading.Lock()
+        self._changes_lock = threading.Lock()
+        self._save_lock = threading.Lock()
         self._log = logger("monitor")
-        self._begin()
+        self._open()
 
     def load(self, kind: str, shape: type[T]) -> list[T]:
         """The stored entries of this kind, in the order of their keys, without those that are no `shape`."""
         adapter, loaded, lost = TypeAdapter(shape), [], 0
         now_ms = wall_ms()
-        for key, row in self._found.pop(kind, {}).items():
+        for key, row in self._loaded.pop(kind, {}).items():
             if row.at_ms < now_ms - self._kept_ms[kind]:
                 self.drop(kind, key)
                 continue
@@ -88,16 +88,16 @@ class Store:
         except ValueError as error:  # half a surrogate pair
             self._log.warning("an entry of the history cannot be written, and is left out", kind=kind, why=str(error))
             return
-        with self._noting:
+        with self._changes_lock:
             self._changes[kind, key] = row
         self._is_urgent |= soon
 
     def drop(self, kind: str, key: str) -> None:
-        with self._noting:
+        with self._changes_lock:
             self._changes[kind, key] = None
         self._is_urgent = True
 
-    def turn(self, now_ns: int) -> None:
+    def tick(self, now_ns: int) -> None:
         """Save in a thread when it is time; to be called several times a second."""
         if (now_ns < self._due_ns and not self._is_urgent) or (self._saver is not None and self._saver.is_alive()):
             return
@@ -106,13 +106,13 @@ class Store:
 
     def save(self) -> bool:
         """Write all changes. False: they are only in memory, for the reason in `fault`."""
-        with self._saving:
-            with self._noting:
+        with self._save_lock:
+            with self._changes_lock:
                 changes, self._changes = self._changes, {}
             try:
                 self._write(changes)
             except (OSError, sqlite3.Error) as error:
-                self._note_again(changes)
+                self._requeue(changes)
                 self._fail(str(error))
                 return False
             if self.fault:
@@ -123,7 +123,7 @@ class Store:
     def close(self) -> None:
         """Save for the last time."""
         self.save()
-        with self._saving:
+        with self._save_lock:
             if self._connection is not None:
                 with contextlib.suppress(sqlite3.Error):
                     self._connection.close()
@@ -131,11 +131,11 @@ class Store:
 
     # ------------------------------------------------------------------ the file
 
-    def _begin(self) -> None:
+    def _open(self) -> None:
         try:
             self._connection = _connect(self._path)
-            is_whole = self._read(self._connection)
-            self.damage = "" if is_whole else "parts of it cannot be read"
+            is_intact = self._read(self._connection)
+            self.damage = "" if is_intact else "parts of it cannot be read"
         except OSError as error:
             self._fail(str(error))
         except sqlite3.Error as error:
@@ -144,12 +144,12 @@ class Store:
                 return
             self.damage = str(error)
         if self.damage:
-            self._begin_anew()
+            self._replace_damaged_file()
 
-    def _begin_anew(self) -> None:
+    def _replace_damaged_file(self) -> None:
         """Move the damaged file aside, and put what was read into a new one."""
         path, aside = self._path, self._path.with_suffix(".damaged")
-        rows = {(kind, key): row for kind, found in self._found.items() for key, row in found.items()}
+        rows = {(kind, key): row for kind, found in self._loaded.items() for key, row in found.items()}
         self._log.error(
             "the history is damaged; the monitor goes on with what can be read",
             why=self.damage, entries=len(rows), moved_to=str(aside),
@@ -170,21 +170,21 @@ class Store:
 
     def _read(self, connection: sqlite3.Connection) -> bool:
         """Find all entries, or those before and after the damage. Returns whether there is none."""
-        is_whole = True
+        is_intact = True
         for kind in self._kept_ms:
             rows: dict[str, _Row] = {}
-            for order in (_SELECT, f"{_SELECT} DESC"):
+            for statement in (_SELECT, f"{_SELECT} DESC"):
                 try:
-                    for key, at_ms, body in connection.execute(order, (kind,)):
+                    for key, at_ms, body in connection.execute(statement, (kind,)):
                         if isinstance(at_ms, int) and isinstance(body, str):
                             rows[str(key)] = _Row(at_ms, body)
                     break
                 except sqlite3.DatabaseError as error:
                     if not _is_damage(error):
                         raise
-                    is_whole = False
-            self._found[kind] = dict(sorted(rows.items()))
-        return is_whole and connection.execute("PRAGMA quick_check(1)").fetchone() == ("ok",)
+                    is_intact = False
+            self._loaded[kind] = dict(sorted(rows.items()))
+        return is_intact and connection.execute("PRAGMA quick_check(1)").fetchone() == ("ok",)
 
     def _write(self, changes: dict[tuple[str, str], _Row | None]) -> None:
         if self._connection is None:
@@ -199,10 +199,10 @@ class Store:
             rows = [(*place, *row) for place, row in changes.items() if row is not None]
             transaction.executemany("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?)", rows)
 
-    def _note_again(self, changes: dict[tuple[str, str], _Row | None]) -> None:
+    def _requeue(self, changes: dict[tuple[str, str], _Row | None]) -> None:
         """Those that are not replaced by newer ones, and would still be kept."""
         now_ms = wall_ms()
-        with self._noting:
+        with self._changes_lock:
             newer, self._changes = self._changes, {}
             for (kind, key), row in changes.items():
                 if row is None or now_ms - row.at_ms <= self._kept_ms[kind]:
@@ -224,7 +224,7 @@ def _connect(path: Path) -> sqlite3.Connection:
     connection = sqlite3.connect(path, timeout=limits.STORE_WAIT_MS / 1000, check_same_thread=False)
     try:
         connection.text_factory = lambda text: text.decode(errors="replace")
-        for order in (
+        for statement in (
             f"PRAGMA page_size = {_PAGE_BYTES}",
             f"PRAGMA max_page_count = {limits.STORE_BYTES_MAX // _PAGE_BYTES}",
             "PRAGMA locking_mode = EXCLUSIVE",
@@ -232,7 +232,7 @@ def _connect(path: Path) -> sqlite3.Connection:
             f"PRAGMA journal_size_limit = {limits.STORE_BYTES_MAX // 16}",
             _TABLE,
         ):
-            connection.execute(order)
+            connection.execute(statement)
     except sqlite3.Error:
         connection.close()
         raise

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parent.parent
-COMPILED = ("raft", "kv", "wire", "storage", "consensus", "consensus/*")
+COMPILED = ("raft", "kv", "wire", "storage", "consensus")
 SOURCES = (
     "vaultdb/consensus/interfaces.py",  # protocols, of which tests make doubles
     "vaultdb/raft/protocol.py",
@@ -34,7 +34,7 @@ def extensions() -> list[Any]:
     """For setuptools. Raises ImportError without mypy."""
     from mypyc.build import mypycify
 
-    found = {str(path) for folder in COMPILED for path in Path("vaultdb").glob(f"{folder}/*.py")}
+    found = {str(path) for folder in COMPILED for path in Path("vaultdb", folder).rglob("*.py")}
     modules = [path for path in sorted(found.difference(SOURCES)) if not path.endswith("__init__.py")]
     made: list[Any] = mypycify(["--ignore-missing-imports", *modules], opt_level="1", debug_level="0", multi_file=True)
     return made

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from vaultdb.cluster.authority import Authority
+from vaultdb.cluster.provisioning.authority import CertificateAuthority
 from vaultdb.config import SecuritySettings
 
 
@@ -12,7 +12,7 @@ def made_certificates(directory: Path) -> dict[str, str]:
     """The [security] section of nodes that speak TLS; there are certificates for node0, the monitor and clients, which
     are reached at 127.0.0.1.
     """
-    Authority.begin(directory / "ca.crt", "tests")
+    CertificateAuthority.create(directory / "ca.crt", "tests")
     for name in ("node0", "monitor", "client"):
         renew(directory, name)
     return {
@@ -23,7 +23,7 @@ def made_certificates(directory: Path) -> dict[str, str]:
 
 
 def renew(directory: Path, name: str) -> None:
-    authority = Authority.read(directory / "ca.crt")
+    authority = CertificateAuthority.read(directory / "ca.crt")
     authority.issue(directory / f"{name}.crt", directory / f"{name}.key", name, ["127.0.0.1"])
 
 

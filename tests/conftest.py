@@ -21,8 +21,8 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from vaultdb import logs
 from vaultdb.config import LoggingSettings, load
+from vaultdb.runtime import logs
 from vaultdb.supervisor.ownership import make_private_dir
 
 # A fork must not collect the garbage of earlier tests: closing a RocksDB waits for threads that a fork does not have.

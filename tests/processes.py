@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 import psutil
 import pytest
 
-from vaultdb import clock
+from vaultdb.runtime import clock
 
 PATIENCE_S = 120.0
 """For what comes about in a moment: a busy machine may need longer, and a test that succeeds does not wait for it."""

@@ -148,8 +148,8 @@ PURE_MODULES = {
 }
 
 ONLY_IN = {
-    "time": {"vaultdb/clock.py"},
-    "rocksdict": {"vaultdb/storage/engine.py", "vaultdb/storage/tuning.py"},
+    "time": {"vaultdb/runtime/clock.py"},
+    "rocksdict": {"vaultdb/storage/db/engine.py", "vaultdb/storage/db/tuning.py"},
     "zmq": {
         "vaultdb/wire/sockets.py",
         "vaultdb/consensus/process.py",
@@ -157,7 +157,7 @@ ONLY_IN = {
         "vaultdb/consensus/peers/bus.py",
         "vaultdb/storage/process.py",
         "vaultdb/api/process.py",
-        "vaultdb/api/node/link.py",
+        "vaultdb/api/gateway/ipc/link.py",
     },
 }
 """Libraries with one home, or, for zmq, the loops that own sockets."""

@@ -61,7 +61,7 @@ from types import MappingProxyType
 from typing import Any, Self
 
 _SHOWN_CHARACTERS = 60
-_TOLD_CHARACTERS = 4_096
+_DETAIL_CHARACTERS_MAX = 4_096
 """As many as the longest key may have."""
 
 
@@ -101,7 +101,10 @@ class VaultError(Exception):
 
     def naming(self, **about: Any) -> Self:
         """The same error, which is about these too; what is longer than any name is cut."""
-        cut = {name: told[:_TOLD_CHARACTERS] if isinstance(told, str) else told for name, told in about.items()}
+        cut = {
+            name: detail[:_DETAIL_CHARACTERS_MAX] if isinstance(detail, str) else detail
+            for name, detail in about.items()
+        }
         self.about = {**self.about, **cut}
         return self
 

@@ -16,15 +16,15 @@ KEYS_END = b"\xff" * (KEY_BYTES_MAX + 1)
 begins with it is the cluster's own.
 """
 TOKENS_KEY = KEYS_END + b"tokens"
-"""Of the tokens (api/access/table.py)."""
+"""Of the tokens (api/auth/token_table.py)."""
 ANSWER_KEY = KEYS_END + b"answer"
-"""Never there: a transaction whose answer is to be kept sets, reads and deletes it (api/resp/transaction.py)."""
+"""Never there: a transaction whose answer is to be kept sets, reads and deletes it (api/resp/txn/attempt.py)."""
 RETENTION_KEY = KEYS_END + b"retention"
 """Of the rules of retention (kv/retention.py)."""
 PURGE_KEY = KEYS_END + b"purge"
-"""The key whose past was purged last. Writing it is what purges (storage/purge.py)."""
+"""The key whose past was purged last. Writing it is what purges (storage/db/purge.py)."""
 MESSAGE_PREFIX = b"\x00message\x00"
-"""A published message is a write under this prefix (api/resp/messages.py). Only subscribers see it."""
+"""A published message is a write under this prefix (api/resp/pubsub/broker.py). Only subscribers see it."""
 VALUE_BYTES_MAX = 1 * MIB
 COMMAND_BYTES_MAX = 4 * MIB
 """Keys and values of one atomic command, in sum."""
@@ -55,7 +55,7 @@ REDIS_ARGUMENTS_MAX = 99_999
 """Of one command, with its name."""
 REDIS_INLINE_BYTES_MAX = 64 * KIB
 """A command that somebody types, without lengths."""
-REDIS_STRANGER_BYTES_MAX = 64 * KIB
+REDIS_UNAUTHENTICATED_BYTES_MAX = 64 * KIB
 """Of a command from a client that has shown no token, where one is needed."""
 REDIS_READ_AHEAD_BYTES = 1 * MIB
 """Commands of one connection that wait for their turn. Beyond it nothing more is read until they were answered."""
@@ -88,7 +88,7 @@ IDEMPOTENCY_TTL_MS = 24 * 3_600_000
 IDEMPOTENCY_KEYS_MAX = 1_000_000
 """When there are so many, the oldest thousandth goes."""
 FINGERPRINT_BYTES = 16
-TIMES_MAX = 10_000
+CLOCK_OFFSETS_MAX = 10_000
 """Rows that say by how much log time was behind the wall clock. There are a few for each leader."""
 LEASES_MAX = 100_000
 LEASE_KEYS_MAX = 10_000
@@ -140,9 +140,9 @@ READS_WAITING_MAX = 10_000
 """Batches of reads that wait for an index in one process."""
 API_REQUESTS_MAX = 20_000
 """Operations that one api process has under way."""
-API_KEPT_REQUESTS = 1_000
+API_ADMITTED_REQUESTS_MIN = 1_000
 """So many it takes however long they wait."""
-API_KEPT_BYTES = 8 * MIB
+API_ADMITTED_BYTES_MIN = 8 * MIB
 """The same for the bytes of writes."""
 API_WAIT_MS = 500
 """Where a write takes longer, no more is under way than ends in this time. The rest is refused at once."""
@@ -160,9 +160,9 @@ what RocksDB has compacted away. A link that is slower than this cannot carry ba
 """
 HTTP_CONNECTIONS_MAX = 4096
 SOCKET_HWM_MESSAGES = 4096
-NAMES_MAX = 256
+DNS_NAMES_MAX = 256
 """Host names of which a process remembers the addresses."""
-LOOKUPS_MAX = 16
+DNS_LOOKUPS_MAX = 16
 """Of host names at the same time, each in a thread."""
 DRAIN_MESSAGES_MAX = 512
 """Messages taken from one socket before the loop acts."""
@@ -191,7 +191,7 @@ assert LEASE_KEYS_MAX <= ENTRY_REMOVALS_MAX
 assert 2 * TXN_READ_BYTES_MAX <= ENTRY_READ_BYTES_MAX  # read, and returned
 assert VALUE_BYTES_MAX <= EXPIRED_BYTES_PER_ENTRY
 assert ENTRY_READ_BYTES_MAX <= LEASE_VALUE_BYTES_MAX
-assert API_KEPT_REQUESTS < API_REQUESTS_MAX
-assert BATCH_BYTES_MAX < API_KEPT_BYTES < API_OUTBOX_BYTES_MAX
+assert API_ADMITTED_REQUESTS_MIN < API_REQUESTS_MAX
+assert BATCH_BYTES_MAX < API_ADMITTED_BYTES_MIN < API_OUTBOX_BYTES_MAX
 assert WATCHES_MAX < HTTP_CONNECTIONS_MAX
 assert 3 * KEY_BYTES_MAX < HTTP_HEADER_BYTES_MAX

@@ -8,8 +8,8 @@ What is in use stands in the roster of the cluster (consensus/peers/roster.py), 
 
     peers      consensus/peers/format.py   `Sender.version`
     log        consensus/log/format.py    each new segment is of the version that its membership names
-    database   storage/layout.py          `State.in_use` (kv/state.py), from the very entry on that switched it on
-    commands   kv/commands.py             the same; commands that are not in use yet are refused (kv/shapes.py)
+    database   storage/db/layout.py          `State.in_use` (kv/state.py), from the very entry on that switched it on
+    commands   kv/commands.py             the same; commands that are not in use yet are refused (kv/validation.py)
 
 A format gets a new version in three steps: the number is raised in NEWEST, its readers take both versions, and its
 writers ask which one is in use. What else nodes hand to each other (fields of the roster, manifests, promises) changes
@@ -59,13 +59,13 @@ COMMANDS_WITH_REMOVED_RULES = 5
 """From this version of `commands` on, removing a rule of retention never shortens the past of other keys."""
 
 
-def named(versions: Versions) -> dict[str, int]:
+def to_dict(versions: Versions) -> dict[str, int]:
     """Those above FIRST, by name: what older programs need not know of is not told."""
     return {name: version for name, version in versions._asdict().items() if version != getattr(FIRST, name)}
 
 
 def in_use(newer: object) -> Versions:
-    """The versions in use, from what `named` made of them. Raises WrongRelease if this program lacks one of them, and
+    """The versions in use, from what `to_dict` made of them. Raises WrongRelease if this program lacks one of them, and
     ValueError for what is nothing of the kind.
     """
     if not isinstance(newer, dict) or not all(type(version) is int for version in newer.values()):
@@ -89,10 +89,10 @@ def understood(named_versions: Mapping[str, int]) -> Versions:
     return FIRST._replace(**{name: number for name, number in named_versions.items() if name in Versions._fields})
 
 
-def lacking(understood: Versions, asked: Versions) -> str:
-    """Those of `asked` that are newer than what is understood, in words; empty: none."""
-    newer = [name for name in Versions._fields if getattr(asked, name) > getattr(understood, name)]
-    return ", ".join(f"{name} {getattr(asked, name)}" for name in newer)
+def describe_unsupported(understood: Versions, required: Versions) -> str:
+    """Those of `required` that are newer than what is understood, in words; empty: none."""
+    newer = [name for name in Versions._fields if getattr(required, name) > getattr(understood, name)]
+    return ", ".join(f"{name} {getattr(required, name)}" for name in newer)
 
 
 def newest_of(many: Iterable[Versions]) -> Versions:

@@ -23,14 +23,14 @@ import subprocess
 import sys
 from pathlib import Path
 
-from bench import results
 from bench.chaos import controls
 from bench.chaos.faults import FAULTS
 from bench.chaos.judge import judged, violations
 from bench.chaos.run import STORES, Run, run
-from bench.chaos.site import why_not
-from bench.cluster import ROOT
-from bench.isolation import SKIPPED
+from bench.chaos.site import missing_requirement
+from bench.harness import results
+from bench.harness.cluster import ROOT
+from bench.harness.isolation import SKIPPED
 
 KEPT = ROOT / "build" / "chaos"
 
@@ -45,7 +45,7 @@ def main() -> int:
     arguments = results.parse(parser)
     if arguments.judge is not None:
         return _report(pickle.loads(arguments.judge.read_bytes()), arguments.json)
-    if reason := why_not():
+    if reason := missing_requirement():
         print(f"NOT RUN: {reason}", file=sys.stderr)
         return SKIPPED
     faults = None if arguments.faults is None else arguments.faults.split(",")

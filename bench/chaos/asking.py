@@ -15,7 +15,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from vaultdb.client import AsyncClient
 from vaultdb.errors import Rejected, Unknown, VaultError
 
@@ -100,7 +100,7 @@ def text_or_none(value: bytes | None) -> str | None:
 class Way(ABC):
     """One client's access to the cluster, for one request at a time."""
 
-    def __init__(self, addresses: Sequence[Address], generator: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MemberAddress], generator: random.Random) -> None:
         self.addresses = addresses
         self.generator = generator
 
@@ -115,9 +115,9 @@ class Way(ABC):
 class Direct(Way):
     """Keeps one connection to each node, and chooses a node for each request."""
 
-    def __init__(self, addresses: Sequence[Address], generator: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MemberAddress], generator: random.Random) -> None:
         super().__init__(addresses, generator)
-        self._resting: dict[Address, float] = {}
+        self._resting: dict[MemberAddress, float] = {}
         self._is_careful = generator.random() < 0.5
         """A careful client names each write, and repeats it under that name until the outcome is known. Others give up
         with Unknown.
@@ -125,7 +125,7 @@ class Direct(Way):
         self._names = (f"{generator.getrandbits(64):x}-{count}" for count in itertools.count())
         self._last = addresses[0]
 
-    async def _choose(self) -> Address:
+    async def _choose(self) -> MemberAddress:
         """Returns a node that has not failed lately. If all have, waits for a moment and returns any of them."""
         now = asyncio.get_running_loop().time()
         awake = [address for address in self.addresses if self._resting.get(address, 0) <= now]
@@ -134,7 +134,7 @@ class Direct(Way):
         return self.generator.choice(awake or self.addresses)
 
     async def carry(
-        self, try_once: Callable[[Address, str | None], Awaitable[Any]], *, is_write: bool, follows: bool
+        self, try_once: Callable[[MemberAddress, str | None], Awaitable[Any]], *, is_write: bool, follows: bool
     ) -> Any:
         """Returns the answer of the first node that gives one."""
         loop = asyncio.get_running_loop()

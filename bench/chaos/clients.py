@@ -20,7 +20,7 @@ from bench.chaos.operations import drawn
 from bench.chaos.over_client import Program
 from bench.chaos.record import DONE, Record
 from bench.chaos.requests import Hand
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from bench.chaos.watching import WATCHERS
 from bench.chaos.ways import WAYS
 from vaultdb.errors import VaultError
@@ -42,7 +42,7 @@ class Order(NamedTuple):
     rate: float
     """Operations that its clients together start per second, as far as the cluster keeps up."""
     seed: int
-    addresses: Sequence[Address]
+    addresses: Sequence[MemberAddress]
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
 

@@ -13,8 +13,8 @@ from bench.chaos.run import Run
 from bench.checkers.judge import judge
 from bench.checkers.timeline import drawn
 from bench.checkers.violations import Violation
-from bench.results import Result
-from vaultdb.clock import NS_PER_MS, NS_PER_S
+from bench.harness.results import CampaignResult
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 _RATE_MIN = 100
 """Operations per second."""
@@ -30,7 +30,7 @@ def violations(run: Run) -> list[Violation]:
     return judge(run.operations, run.stories(), holdings, tellings=tellings, silent=run.silent_revisions)
 
 
-def judged(run: Run) -> Result:
+def judged(run: Run) -> CampaignResult:
     operations, stories = run.operations, run.stories()
     wrong = [*run.wrong, *(f"{drawn(one)}\n{_around(one, run.events)}" for one in violations(run))]
     for story in stories:
@@ -53,7 +53,7 @@ def judged(run: Run) -> Result:
         "longest_gap_ms": max(gaps) / NS_PER_MS,
         "load_of_the_machine": os.getloadavg()[0],
     }
-    return Result(figures, [*wrong, *void(run)], run.seed)
+    return CampaignResult(figures, [*wrong, *void(run)], run.seed)
 
 
 _AROUND_NS = 5 * NS_PER_S

@@ -9,7 +9,7 @@ from bench.chaos.requests import Hand, Held, Request
 from bench.chaos.writes import Put
 from bench.checkers.history import Changes, End, Lease, State, put
 from vaultdb.client import AsyncClient
-from vaultdb.clock import NS_PER_MS
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 def drawn(hand: Hand) -> Request:

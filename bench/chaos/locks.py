@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from bench.chaos.requests import Hand
 from bench.checkers.history import Changes, End, Holding, Lease, Operation, State, put
 from vaultdb.client import AsyncClient, Key, Lock
-from vaultdb.clock import NS_PER_S, monotonic_ns
 from vaultdb.errors import Unknown, VaultError
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 LOCK, ELECTION = "lock/chaos", "lock/election/chaos"
 FENCED = "fenced"

@@ -19,8 +19,8 @@ from typing import NamedTuple
 from bench.chaos import plan
 from bench.chaos.faults import ALL, FAULTS, LEADER, TWO, Scene
 from bench.chaos.target import Target
-from vaultdb.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 from vaultdb.errors import VaultError
+from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 _HEALED_WITHIN_MS = 300_000
 """The time limit for healing. Only a hang exceeds it."""

@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from bench.chaos.nodes import MEMBERS, Nodes
+from bench.harness.machines import MEMBERS, MachineCluster
 from vaultdb.errors import Unavailable
 
 _START_IT = "start it now"
@@ -42,7 +42,7 @@ class Order:
 class Operator:
     """Call `tend` about once a second. No method waits for a command to end."""
 
-    def __init__(self, site: Nodes) -> None:
+    def __init__(self, site: MachineCluster) -> None:
         self._site = site
         self._orders: dict[int, Order] = {}
         """By the node that the command changes."""
@@ -100,7 +100,7 @@ class Operator:
     def settle(self) -> bool:
         """Returns whether the cluster has the right members, and starts the changes that are missing."""
         leader = self._site.leader_now()
-        seen = None if leader is None else self._site.glance(leader)
+        seen = None if leader is None else self._site.probe(leader)
         if self._orders or seen is None or seen["consensus"] is None:
             return False
         membership = seen["consensus"]["membership"]
@@ -130,7 +130,7 @@ class Operator:
     def _is_gone(self, node: int) -> bool:
         """Returns whether a node that was to leave has left, whatever the command itself reported."""
         leader = self._site.leader_now()
-        seen = None if leader is None else self._site.glance(leader)
+        seen = None if leader is None else self._site.probe(leader)
         if node in self._site.members or seen is None or seen["consensus"] is None:
             return False
         membership = seen["consensus"]["membership"]
@@ -138,7 +138,7 @@ class Operator:
 
     def _give(self, node: int, via: int, *arguments: str) -> None:
         config = ("--config", str(self._site.config_of(via)))
-        command = self._site.begin(via, *arguments, *config)
+        command = self._site.spawn_vaultdb(via, *arguments, *config)
         assert command.stdout is not None
         os.set_blocking(command.stdout.fileno(), False)
         self._orders[node] = Order(arguments, via, command, holds_node=arguments[0] == "rebuild")

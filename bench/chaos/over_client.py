@@ -10,10 +10,10 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Exit
 from typing import Any, TypeVar
 
 from bench.chaos.asking import PATIENCE_S, Request, Told, Way, text_of
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from vaultdb.client import AsyncClient, Client, Codec, Entry, Event, Lock
-from vaultdb.client.batches import Operations
-from vaultdb.client.blocking import Changes, Scan
+from vaultdb.client.batches import BatchBuilder
+from vaultdb.client.blocking import ScanIterator, WatchIterator
 
 T = TypeVar("T")
 _VALUES = Codec("text or base64", str.encode, text_of)
@@ -22,7 +22,7 @@ _VALUES = Codec("text or base64", str.encode, text_of)
 class Program(Way):
     """Uses AsyncClient, which chooses nodes and retries by itself."""
 
-    def __init__(self, addresses: Sequence[Address], generator: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MemberAddress], generator: random.Random) -> None:
         super().__init__(addresses, generator)
         self.client = self._connected(_nodes(addresses))
 
@@ -76,7 +76,7 @@ class _InThreads:
         with await asyncio.to_thread(self._client.watch, *arguments, **options) as changes:
             yield _ChangesInThreads(changes)
 
-    def batch(self) -> AbstractAsyncContextManager[Operations[str]]:
+    def batch(self) -> AbstractAsyncContextManager[BatchBuilder[str]]:
         return _entered(self._client.batch())
 
     def lock(self, *arguments: Any, **options: Any) -> AbstractAsyncContextManager[Lock]:
@@ -94,7 +94,7 @@ async def _entered(context: AbstractContextManager[T]) -> AsyncIterator[T]:
 
 
 class _ScanInThreads:
-    def __init__(self, scan: Scan[str]) -> None:
+    def __init__(self, scan: ScanIterator[str]) -> None:
         self._scan = scan
 
     @property
@@ -107,7 +107,7 @@ class _ScanInThreads:
 
 
 class _ChangesInThreads:
-    def __init__(self, changes: Changes[str]) -> None:
+    def __init__(self, changes: WatchIterator[str]) -> None:
         self._changes = changes
         self.close = changes.close
 
@@ -118,5 +118,5 @@ class _ChangesInThreads:
         return event
 
 
-def _nodes(addresses: Sequence[Address]) -> str:
+def _nodes(addresses: Sequence[MemberAddress]) -> str:
     return ",".join(f"{address.host}:{address.http}" for address in addresses)

@@ -8,15 +8,15 @@ import random
 from collections.abc import Mapping, Sequence
 
 from bench.chaos.asking import CONNECT_S, TRY_S, Direct, HttpReply, Request, Told, fault
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from vaultdb.client.http import Connection
 from vaultdb.errors import Unavailable, Unknown, VaultError
 
 
 class Http(Direct):
-    def __init__(self, addresses: Sequence[Address], generator: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MemberAddress], generator: random.Random) -> None:
         super().__init__(addresses, generator)
-        self._connections: dict[Address, Connection] = {}
+        self._connections: dict[MemberAddress, Connection] = {}
 
     async def ask(self, request: Request) -> Told:
         return await request.http(self._ask)
@@ -32,7 +32,7 @@ class Http(Direct):
     ) -> HttpReply:
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
 
-        async def try_once(node: Address, name: str | None) -> HttpReply:
+        async def try_once(node: MemberAddress, name: str | None) -> HttpReply:
             named = {} if name is None else {"Idempotency-Key": name}
             connection = self._connections.get(node)
             if connection is None:

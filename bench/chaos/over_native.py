@@ -12,7 +12,7 @@ from typing import Any
 import hiredis
 
 from bench.chaos.asking import CONNECT_S, TRY_S, Direct, Request, Told, fault
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from vaultdb.errors import Rejected, Unavailable, Unknown, VaultError
 
 _CHUNK_BYTES = 1 << 16
@@ -21,15 +21,15 @@ _CHUNK_BYTES = 1 << 16
 class Native(Direct):
     """Sends one RESP 3 command at a time."""
 
-    def __init__(self, addresses: Sequence[Address], generator: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MemberAddress], generator: random.Random) -> None:
         super().__init__(addresses, generator)
-        self._lines: dict[Address, Line] = {}
+        self._lines: dict[MemberAddress, Line] = {}
 
     async def ask(self, request: Request) -> Told:
         return await request.native(self._ask)
 
     async def _ask(self, *words: str | int | bytes, follows: bool = False) -> Any:
-        async def try_once(node: Address, name: str | None) -> Any:
+        async def try_once(node: MemberAddress, name: str | None) -> Any:
             line = self._lines.get(node)
             if line is None:
                 line = self._lines[node] = await Line.open(node)
@@ -72,7 +72,7 @@ class Line:
     replies: Any = field(default_factory=lambda: hiredis.Reader(replyError=_error, notEnoughData=_NOTHING))
 
     @classmethod
-    async def open(cls, node: Address) -> Line:
+    async def open(cls, node: MemberAddress) -> Line:
         """Connects to a node. Raises Unavailable."""
         try:
             async with asyncio.timeout(CONNECT_S):

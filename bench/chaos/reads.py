@@ -11,7 +11,7 @@ from bench.chaos.asking import AskHttp, AskNative, Told, fault, text_or_none
 from bench.chaos.requests import COUNTERS, REGISTERS, Hand, Joined, Level, OfKey, Request
 from bench.checkers.history import Changes, State
 from vaultdb.client import AsyncClient
-from vaultdb.client.asynchronous import AsyncScan
+from vaultdb.client.asynchronous import AsyncScanIterator
 from vaultdb.errors import Rejected
 
 
@@ -143,7 +143,7 @@ class Scan(Request):
             return Told(tuple(snapshot.values.items()), snapshot.revision)
         return await self.scanned(client.scan("register/", read=self.level.option))
 
-    async def scanned(self, scan: AsyncScan[str]) -> Told:
+    async def scanned(self, scan: AsyncScanIterator[str]) -> Told:
         rows = [(entry.key, entry.value or "", entry.revision) async for entry in scan]
         return _scanned(rows, scan.revision)
 

@@ -10,8 +10,8 @@ from bench.chaos.asking import Told, Way
 from bench.chaos.requests import REFUSALS, Hand, Request
 from bench.checkers.history import Comparison, Holding, Operation, Telling
 from bench.checkers.watches import Watching
-from vaultdb.clock import monotonic_ns
 from vaultdb.errors import Unknown, VaultError
+from vaultdb.runtime.clock import monotonic_ns
 
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from bench.chaos.asking import AskHttp, AskNative, Told
 from bench.checkers.history import Changes, Lease, State
 from vaultdb.client import AsyncClient, Bounded
-from vaultdb.clock import NS_PER_MS
+from vaultdb.runtime.clock import NS_PER_MS
 
 REGISTERS = tuple(f"register/{number}" for number in range(5))
 """Every write to these keys has a unique value."""

@@ -17,12 +17,12 @@ from bench.chaos.operations import NEED_NEWEST_FORMATS
 from bench.chaos.reads import Read
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, Record
 from bench.chaos.requests import Hand
-from bench.chaos.site import Address, Site
+from bench.chaos.site import MemberAddress, Site
 from bench.chaos.ways import VAULTDB, WAYS
 from bench.chaos.writes import Put
 from bench.checkers.history import Operation
 from bench.checkers.watches import Story
-from vaultdb.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 T = TypeVar("T")
 _RATE = 300.0
@@ -124,7 +124,7 @@ def run(
         nemesis = Nemesis(site, seed, faults=faults)
         found.events = nemesis.events
         load = []
-        with site.at_clients():
+        with site.on_client_host():
             for number, way in enumerate(ways):
                 addresses = list(site.addresses().values())
                 order = Order(way, 100 * number, _CLIENTS, _RATE / len(ways), seed + number, addresses, is_control)
@@ -138,7 +138,7 @@ def run(
         except TimeoutError as error:
             found.wrong.append(f"not healed: {error}")
         _each(found, load, Clients.wait)
-        with site.at_clients():
+        with site.on_client_host():
             probe = asyncio.run(_probe(ways, list(site.addresses().values())))
         found.records.append(probe)
         found.wrong += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
@@ -169,7 +169,7 @@ def _each(found: Run, load: list[Clients], ask: Callable[[Clients], T]) -> list[
     return given
 
 
-async def _probe(ways: Sequence[str], addresses: Sequence[Address]) -> Record:
+async def _probe(ways: Sequence[str], addresses: Sequence[MemberAddress]) -> Record:
     """Writes and reads once through each member, over each way of access."""
     record, generator = Record("probe"), random.Random(0)
     hand = Hand(_PROBE, generator)

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from bench.chaos.nodes import Address, Nodes, why_not
 from bench.chaos.operator import Operator
-from bench.cluster import PATIENCE_MS, ROOT
-from vaultdb.clock import deadline_after_ms, ms_until, sleep_ms
+from bench.harness.cluster import ROOT, TIMEOUT_MS
+from bench.harness.machines import MachineCluster, MemberAddress, missing_requirement
 from vaultdb.limits import MIB
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
-__all__ = ["Address", "Site", "why_not"]
+__all__ = ["MemberAddress", "Site", "missing_requirement"]
 
 SETTINGS = {
     "log.segment_bytes": "65536",
@@ -30,7 +30,7 @@ SETTINGS = {
 """The log is cut early, so that a node that was away needs a snapshot, and the caches are too small for all data."""
 
 
-class Site(Nodes):
+class Site(MachineCluster):
     """Nodes 0 to 4 are the initial members."""
 
     def __init__(self, *, is_new: bool = False, settings: dict[str, str] | None = None) -> None:
@@ -47,7 +47,7 @@ class Site(Nodes):
         """
         if self.is_new:
             super().start()
-            self.write_files(self.nodes)
+            self.write_configs(self.nodes)
             return
         released = self.released()
         for node in sorted(self.members):
@@ -57,12 +57,12 @@ class Site(Nodes):
             self.stop_service(node)
             self.install(node, ROOT)
             self.run(node)
-        deadline_ns = deadline_after_ms(PATIENCE_MS)
-        while (ailing := self.standing()) and ms_until(deadline_ns) > 0:
+        deadline_ns = deadline_after_ms(TIMEOUT_MS)
+        while (ailing := self.unready_members()) and ms_until(deadline_ns) > 0:
             sleep_ms(100)
         if ailing:
             raise TimeoutError(f"after the upgrade, some members do not serve: {ailing}")
-        self.write_files(self.nodes)  # a node must be in the file before it can be added
+        self.write_configs(self.nodes)  # a node must be in the file before it can be added
 
     def close(self) -> None:
         self.operator.close()
@@ -83,7 +83,7 @@ class Site(Nodes):
     def ailment(self) -> str:
         if not self.operator.settle():
             return "the members are being changed, or have no leader"
-        return "; ".join(f"node{node}: {why}" for node, why in self.standing().items())
+        return "; ".join(f"node{node}: {why}" for node, why in self.unready_members().items())
 
     def complaints(self) -> list[str]:
         return [*self.operator.failures, *self.bugs()]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any, Protocol
 
-from bench.network import Network
+from bench.harness.network import Network
 
 
 class Target(Protocol):

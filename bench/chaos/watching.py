@@ -9,11 +9,11 @@ from typing import Any, Protocol
 from bench.chaos.asking import Way, text_or_none
 from bench.chaos.over_client import Program
 from bench.chaos.over_native import Line
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from bench.checkers.watches import CHANGE, COMPACTED, COMPACTED_ID, DROPPED, PROGRESS, Frame, Watching
-from bench.watcher import Watcher
-from vaultdb.clock import monotonic_ns
+from bench.load.watcher import ResumingWatcher
 from vaultdb.errors import Compacted, Unavailable, Unknown, VaultError
+from vaultdb.runtime.clock import monotonic_ns
 
 _LEAVE_SHARE = 0.002
 _SILENCE_S = 12.0
@@ -30,20 +30,20 @@ class Watches(Protocol):
     async def run(self, is_over: Callable[[], bool], pause: Callable[[], Awaitable[None]]) -> None: ...
 
 
-class HttpWatcher(Watcher):
+class HttpWatcher(ResumingWatcher):
     def __init__(self, way: Way) -> None:
         nodes = [(address.host, address.http) for address in way.addresses]
         super().__init__(nodes, "prefix=", way.generator.randrange(9), _LEAVE_SHARE, way.generator)
 
 
-class NativeWatcher(Watcher):
+class NativeWatcher(ResumingWatcher):
     def __init__(self, way: Way) -> None:
         nodes = [(address.host, address.native) for address in way.addresses]
         super().__init__(nodes, "", way.generator.randrange(9), _LEAVE_SHARE, way.generator)
 
     async def _frames(self, host: str, port: int) -> AsyncGenerator[Frame]:
         try:
-            line = await Line.open(Address(host, 0, port))
+            line = await Line.open(MemberAddress(host, 0, port))
         except Unavailable as error:
             raise ConnectionError(str(error)) from error
         begin = () if self.position is None else ("FROM", self.position + 1)

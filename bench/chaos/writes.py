@@ -11,8 +11,8 @@ from bench.chaos.reads import Read, read_of
 from bench.chaos.requests import COUNTERS, REGISTERS, Hand, Joined, OfKey, Request
 from bench.checkers.history import Changes, Lease, State, put, removed
 from vaultdb.client import AsyncClient, Key
-from vaultdb.clock import NS_PER_MS
 from vaultdb.errors import VaultError
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 @dataclass(frozen=True)

@@ -21,7 +21,7 @@ from bench.checkers.linearizability import Verdict, objects, search
 from bench.checkers.recorded import read
 from bench.checkers.shortest import violation
 from bench.checkers.timeline import drawn
-from vaultdb.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _BY_NAME = {"-ok": True, "-bad": False}
 

@@ -20,15 +20,15 @@ import tempfile
 from collections import Counter
 from pathlib import Path
 
-from bench import results
-from bench.cluster import ROOT
-from bench.isolation import SKIPPED
-from bench.results import Result
+from bench.harness import results
+from bench.harness.cluster import ROOT
+from bench.harness.isolation import SKIPPED
+from bench.harness.results import CampaignResult
 from bench.scorecard import page
 from bench.scorecard.page import Cells
-from bench.scorecard.rows import ROWS, Row, Run
+from bench.scorecard.rows import ROWS, CampaignRun, ScorecardRow
 
-_PATIENCE = 4
+_TIMEOUT_FACTOR = 4
 """A harness may take this many times as long as it should."""
 
 
@@ -36,30 +36,30 @@ class Unmeasured(Exception):
     """Raised when a harness could not run here, or gave no result."""
 
 
-class Runner:
+class ScorecardRunner:
     """Runs each command once, however many rows use it."""
 
     def __init__(self, *, is_quick: bool, seed: int | None) -> None:
         self._is_quick = is_quick
         self._seed = [] if seed is None else ["--seed", str(seed)]
-        self._known: dict[tuple[str, ...], Result] = {}
+        self._results: dict[tuple[str, ...], CampaignResult] = {}
 
-    def measure(self, row: Row) -> Cells:
+    def measure(self, row: ScorecardRow) -> Cells:
         """Measures a row. Raises Unmeasured."""
         load = os.getloadavg()[0]
         print(f"\n{row.number}: {row.what}", flush=True)
-        found = self._all(row)
+        found = self._run_all(row)
         peer = "–"
-        if row.peer is not None:
+        if row.etcd_figure is not None:
             try:
-                peer = _shown(row.peer, self._all(row, "--store", "etcd"))
+                peer = _shown(row.etcd_figure, self._run_all(row, "--store", "etcd"))
             except Unmeasured as error:
                 print(f"etcd was not measured: {error}", file=sys.stderr)
         verdict = "met" if not found.faults and row.is_met(found.figures) else "missed"
         seed = "" if found.seed is None else f"{found.seed}, "
         return Cells(_shown(row.figure, found), peer, verdict, f"{seed}`{_commit()}`, {load:.1f}")
 
-    def _all(self, row: Row, *options: str) -> Result:
+    def _run_all(self, row: ScorecardRow, *options: str) -> CampaignResult:
         figures: Counter[str] = Counter()
         faults: list[str] = []
         seeds = set()
@@ -69,17 +69,17 @@ class Runner:
             faults += found.faults
             seeds.add(found.seed)
         figures["wrong"] = len(faults)
-        return Result(dict(figures), faults, seeds.pop())
+        return CampaignResult(dict(figures), faults, seeds.pop())
 
-    def _run(self, run: Run, minutes: int, *options: str) -> Result:
+    def _run(self, run: CampaignRun, minutes: int, *options: str) -> CampaignResult:
         arguments = run.quick if self._is_quick and run.quick is not None else run.arguments
         command = (run.module, *shlex.split(arguments), *options, *self._seed)
-        if command not in self._known:
-            self._known[command] = _result_of(command, minutes)
-        return self._known[command]
+        if command not in self._results:
+            self._results[command] = _result_of(command, minutes)
+        return self._results[command]
 
 
-def _shown(text: str, found: Result) -> str:
+def _shown(text: str, found: CampaignResult) -> str:
     """Returns the figures, as far as the harness measured them."""
     try:
         return text.format_map(found.figures)
@@ -87,17 +87,17 @@ def _shown(text: str, found: Result) -> str:
         return f"broke off: {found.faults[0]}" if found.faults else "broke off"
 
 
-def _result_of(command: tuple[str, ...], minutes: int) -> Result:
+def _result_of(command: tuple[str, ...], minutes: int) -> CampaignResult:
     """Runs a harness and returns its result. Its output is passed through."""
     print(f"python -m {shlex.join(command)}   (at most {minutes} minutes on an idle machine)", flush=True)
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
         file = Path(directory) / "result.json"
         with subprocess.Popen([sys.executable, "-m", *command, "--json", str(file)], cwd=ROOT) as process:
             try:
-                status = process.wait(60 * minutes * _PATIENCE)
+                status = process.wait(60 * minutes * _TIMEOUT_FACTOR)
             except subprocess.TimeoutExpired:
                 process.terminate()  # it cleans up
-                raise Unmeasured(f"it took longer than {_PATIENCE} times as long as it should") from None
+                raise Unmeasured(f"it took longer than {_TIMEOUT_FACTOR} times as long as it should") from None
             except BaseException:
                 process.terminate()
                 raise
@@ -129,7 +129,7 @@ def main() -> int:
     rows = [row for row in ROWS if row.number in arguments.rows] if arguments.rows else list(ROWS)
     if arguments.quick and not arguments.rows:
         rows = [row for row in rows if row.is_quick]
-    runner = Runner(is_quick=arguments.quick, seed=arguments.seed)
+    runner = ScorecardRunner(is_quick=arguments.quick, seed=arguments.seed)
     measured: dict[int, Cells] = {}
     for row in rows:
         try:

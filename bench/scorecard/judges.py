@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bench import results
 from bench.checkers.__main__ import judge, verdicts
 from bench.checkers.linearizability import Verdict
-from bench.cluster import ROOT
-from bench.results import Result
+from bench.harness import results
+from bench.harness.cluster import ROOT
+from bench.harness.results import CampaignResult
 
 _KNOWN = {True: Verdict.LINEARIZABLE, False: Verdict.NOT_LINEARIZABLE}
 
@@ -22,7 +22,7 @@ def main() -> int:
     arguments = results.parse(parser)
     judged = [(path, judge(path) is _KNOWN[known]) for path, known in verdicts(arguments.directory)]
     wrong = [f"the verdict on {path.name} is not the known one" for path, agrees in judged if not agrees]
-    found = Result({"verdicts": len(judged), "verdicts_agreed": len(judged) - len(wrong)}, wrong)
+    found = CampaignResult({"verdicts": len(judged), "verdicts_agreed": len(judged) - len(wrong)}, wrong)
     return results.report(found, arguments.json)
 
 

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import report
-from bench.scorecard.rows import ROWS, Row
+from bench.perf.ycsb import report
+from bench.scorecard.rows import ROWS, ScorecardRow
 
 HEADING = "## Scorecard\n"
 MISSING = "not measured yet"
@@ -21,7 +21,7 @@ class Cells(NamedTuple):
     """The cells of a row that describe its last run."""
 
     figure: str = MISSING
-    peer: str = ""
+    etcd_figure: str = ""
     verdict: str = ""
     run: str = ""
     """The seed, commit and load."""
@@ -58,7 +58,7 @@ def section(measured: Mapping[int, Cells]) -> str:
     return "\n".join([*lines, ""])
 
 
-def _line(row: Row, cells: Cells) -> str:
+def _line(row: ScorecardRow, cells: Cells) -> str:
     return f"| {row.number} | {row.what} | {row.target} | " + " | ".join(cells) + " |"
 
 

@@ -11,11 +11,11 @@ from email.message import EmailMessage
 from email.utils import format_datetime
 
 from monitor import limits
-from monitor.alerts.calling import Undelivered, deadline, secret_in
-from monitor.alerts.message import Event, Message
-from vaultdb import tls
+from monitor.alerts.http_request import DeliveryFailed, deadline, read_secret
+from monitor.alerts.message import AlertEvent, AlertMessage
 from vaultdb.config import MailSettings
 from vaultdb.health.findings import Severity
+from vaultdb.net import tls
 
 _POLICY = email.policy.SMTP.clone(cte_type="7bit")
 """Not every server supports 8BITMIME."""
@@ -23,7 +23,7 @@ _TOO_MANY_RECIPIENTS = 552
 """As a reply to RCPT, this code is a temporary failure (RFC 5321, 4.5.3.1.10)."""
 
 
-class Mail:
+class MailReceiver:
     """One recipient. Each has its own transactions and retries, so a full mailbox does not affect the others."""
 
     needs_order = False
@@ -32,31 +32,31 @@ class Mail:
     def __init__(self, settings: MailSettings, recipient: str) -> None:
         self._settings = settings
         self._recipient = recipient
-        self.name = self.place = place_of(recipient)
+        self.name = self.identity = identity_of(recipient)
         self.severity = Severity(settings.severity)
 
-    def send(self, message: Message) -> None:
+    def send(self, message: AlertMessage) -> None:
         """Raises Undelivered."""
-        is_test = message.event is Event.TEST
+        is_test = message.event is AlertEvent.TEST
         timeout_s = (limits.MAIL_TEST_TIMEOUT_MS if is_test else limits.MAIL_TIMEOUT_MS) / 1000
         try:
-            self._submit(letter(message, self._settings).as_bytes(), timeout_s)
+            self._submit(build_mail(message, self._settings).as_bytes(), timeout_s)
         except smtplib.SMTPResponseException as error:
             raise _refusal(error.smtp_code, error.smtp_error) from error
         except UnicodeError as error:
-            raise Undelivered("the host of the mail server is not a name") from error
+            raise DeliveryFailed("the host of the mail server is not a name") from error
         except OSError as error:
             if _is_timeout(error):
-                raise Undelivered("no answer from the mail server in time") from error
+                raise DeliveryFailed("no answer from the mail server in time") from error
             if isinstance(error, smtplib.SMTPException):
-                raise Undelivered(str(error)) from error
-            raise Undelivered(f"the mail server cannot be reached: {tls.reason(error)}") from error
+                raise DeliveryFailed(str(error)) from error
+            raise DeliveryFailed(f"the mail server cannot be reached: {tls.reason(error)}") from error
 
     def _submit(self, content: bytes, timeout_s: float) -> None:
         settings = self._settings
-        password = secret_in(settings.password_file, "password") if settings.user else ""
+        password = read_secret(settings.password_file, "password") if settings.user else ""
         if not (settings.user + password).isascii():
-            raise Undelivered("the user and the password for the mail server must be ASCII")
+            raise DeliveryFailed("the user and the password for the mail server must be ASCII")
         server: smtplib.SMTP
         if settings.encryption == "tls":
             server = smtplib.SMTP_SSL(settings.host, settings.port, timeout=timeout_s, context=tls.Trust().context())
@@ -80,16 +80,16 @@ class Mail:
         _expect(2, *server.mail(self._settings.sender or ""))
         code, reply = server.rcpt(self._recipient)
         if code == _TOO_MANY_RECIPIENTS:
-            raise Undelivered(str(_refusal(code, reply)))
+            raise DeliveryFailed(str(_refusal(code, reply)))
         _expect(2, code, reply)
         _expect(3, *server.docmd("DATA"))
 
 
-def place_of(*recipients: str) -> str:
+def identity_of(*recipients: str) -> str:
     return f"mail to {', '.join(recipients)}"
 
 
-def letter(message: Message, settings: MailSettings) -> EmailMessage:
+def build_mail(message: AlertMessage, settings: MailSettings) -> EmailMessage:
     """Return the mail. Its Message-ID is the same in every attempt, so that a mailbox can discard a duplicate."""
     digest = hashlib.blake2b(repr((message.cluster, message.lines)).encode(), digest_size=12).hexdigest()
     mail = EmailMessage(_POLICY)
@@ -115,7 +115,7 @@ def _confirm(server: smtplib.SMTP, timeout_s: float) -> None:
         if not _is_timeout(error):
             raise  # a lost connection counts as 451 (RFC 5321, 3.8)
         reason = f"the mail server received the mail, but did not confirm it within {timeout_s:.0f} s"
-        raise Undelivered(reason, is_final=True) from error
+        raise DeliveryFailed(reason, is_final=True) from error
 
 
 def _quit(server: smtplib.SMTP) -> None:
@@ -138,6 +138,6 @@ def _expect(first_digit: int, code: int, reply: bytes) -> None:
         raise _refusal(code, reply)
 
 
-def _refusal(code: int, reply: bytes | str) -> Undelivered:
+def _refusal(code: int, reply: bytes | str) -> DeliveryFailed:
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
-    return Undelivered(f"the mail server answers {code} {' '.join(text.split())}", is_final=code >= 500)
+    return DeliveryFailed(f"the mail server answers {code} {' '.join(text.split())}", is_final=code >= 500)

@@ -8,47 +8,47 @@ from enum import StrEnum
 from typing import Any
 
 from vaultdb.health.findings import Finding, Severity
-from vaultdb.health.lasting import Ended
+from vaultdb.health.tracker import ResolvedFinding
 
 
-class Event(StrEnum):
+class AlertEvent(StrEnum):
     BEGUN = "begun"
     ENDED = "ended"
     TEST = "test"
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class AlertItem:
     """One finding of a message."""
 
     finding: Finding
-    ended: Ended | None = None
+    ended: ResolvedFinding | None = None
     """None: it holds."""
 
     def line(self, now_ms: int) -> str:
-        text = f"{self.finding.severity}: {self.finding.text(now_ms)}" if self.ended is None else self.ended.sentence
+        text = f"{self.finding.severity}: {self.finding.text(now_ms)}" if self.ended is None else self.ended.message
         return " ".join(text.split())
 
-    def record(self, now_ms: int) -> dict[str, Any]:
+    def to_json(self, now_ms: int) -> dict[str, Any]:
         """As in GET /cluster/health, and how long it lasted."""
         if self.ended is None:
-            return self.finding.record(now_ms) | {"lasted_ms": None}
-        over = {"sentence": self.ended.sentence, "command": None, "host": None, "lasted_ms": self.ended.lasted_ms}
-        return self.finding.record(now_ms) | over
+            return self.finding.to_json(now_ms) | {"lasted_ms": None}
+        over = {"sentence": self.ended.message, "command": None, "host": None, "lasted_ms": self.ended.lasted_ms}
+        return self.finding.to_json(now_ms) | over
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class AlertMessage:
     """Findings that began together, or that ended together; the worst first."""
 
-    event: Event
+    event: AlertEvent
     cluster: str
     at_ms: int
-    items: tuple[Item, ...]
+    items: tuple[AlertItem, ...]
 
     @property
     def headline(self) -> str:
-        resolved = "resolved: " if self.event is Event.ENDED else ""
+        resolved = "resolved: " if self.event is AlertEvent.ENDED else ""
         more = f" (and {len(self.items) - 1} more)" if len(self.items) > 1 else ""
         return " ".join(f"{self.cluster}: {resolved}{self.items[0].finding.what}{more}".split())
 
@@ -61,7 +61,7 @@ class Message:
         return datetime.fromtimestamp(self.at_ms / 1000, UTC)
 
 
-def trial(cluster: str, now_ms: int) -> Message:
+def sample_message(cluster: str, now_ms: int) -> AlertMessage:
     """For people who want to know whether messages arrive."""
     finding = Finding(code="test", severity=Severity.INFO, what="This is a test of the alerts; nothing is wrong")
-    return Message(Event.TEST, cluster, now_ms, (Item(finding),))
+    return AlertMessage(AlertEvent.TEST, cluster, now_ms, (AlertItem(finding),))

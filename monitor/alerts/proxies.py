@@ -9,17 +9,17 @@ from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from vaultdb import hosts
+from vaultdb.net import hosts
 
 
-class Proxy(NamedTuple):
+class HttpProxy(NamedTuple):
     host: str
     port: int
     headers: dict[str, str]
     """The credentials, if its URL has any."""
 
 
-def proxy_for(scheme: str, host: str, port: int) -> Proxy | None:
+def proxy_for(scheme: str, host: str, port: int) -> HttpProxy | None:
     """Return None for a direct connection. Raises ValueError, whose message never contains the proxy's password."""
     name = f"{scheme}_proxy"
     url = _variable(name)
@@ -30,7 +30,7 @@ def proxy_for(scheme: str, host: str, port: int) -> Proxy | None:
         if hosts.is_loopback(host) and not hosts.is_loopback(parts.hostname or ""):
             return None  # a proxy on another machine cannot reach this one's loopback
         if parts.scheme == "http" and parts.hostname:
-            return Proxy(parts.hostname, parts.port or 80, _credentials(parts))
+            return HttpProxy(parts.hostname, parts.port or 80, _credentials(parts))
     raise ValueError(f"the variable {name} must be a URL like http://proxy.example.com:3128")
 
 

@@ -6,8 +6,8 @@ import hashlib
 import json
 from typing import Any
 
-from monitor.alerts.calling import call, secret_in, url_of
-from monitor.alerts.message import Event, Item, Message
+from monitor.alerts.http_request import read_secret, send_request, url_of
+from monitor.alerts.message import AlertEvent, AlertItem, AlertMessage
 from vaultdb.config import PAGERDUTY_URL, WebhookSettings
 from vaultdb.health.findings import Severity
 
@@ -15,7 +15,7 @@ _SUMMARY_CHARACTERS_MAX = 1024
 """PagerDuty refuses longer ones."""
 
 
-class Webhook:
+class WebhookReceiver:
     needs_order = True
 
     def __init__(self, number: int, settings: WebhookSettings) -> None:
@@ -23,40 +23,40 @@ class Webhook:
         self._settings = settings
         self.name = f"webhook {number} ({settings.format})"
         self.severity = Severity(settings.severity)
-        self.place = json.dumps([settings.format, settings.url, settings.url_file, settings.key_file])
+        self.identity = json.dumps([settings.format, settings.url, settings.url_file, settings.key_file])
         """Tells receivers apart, in whatever order they are configured. It may have a secret."""
 
-    def send(self, message: Message) -> None:
+    def send(self, message: AlertMessage) -> None:
         """Raises Undelivered."""
         settings = self._settings
         if settings.format == "pagerduty":
             url = url_of(settings.url, settings.url_file) if settings.url or settings.url_file else PAGERDUTY_URL
-            key = secret_in(settings.key_file, "routing key")
+            key = read_secret(settings.key_file, "routing key")
             for item in message.items:
-                call(url, for_pagerduty(message, item, key))
+                send_request(url, for_pagerduty(message, item, key))
             return
         url = url_of(settings.url, settings.url_file)
-        call(url, for_slack(message) if settings.format == "slack" else as_json(message))
+        send_request(url, for_slack(message) if settings.format == "slack" else as_json(message))
 
 
-def as_json(message: Message) -> dict[str, Any]:
+def as_json(message: AlertMessage) -> dict[str, Any]:
     return {
         "event": message.event,
         "cluster": message.cluster,
         "at_ms": message.at_ms,
         "headline": message.headline,
-        "findings": [item.record(message.at_ms) for item in message.items],
+        "findings": [item.to_json(message.at_ms) for item in message.items],
     }
 
 
-def for_slack(message: Message) -> dict[str, Any]:
+def for_slack(message: AlertMessage) -> dict[str, Any]:
     text = "\n".join([f"*{message.headline}*", *message.lines])
     for character, escaped in (("&", "&amp;"), ("<", "&lt;"), (">", "&gt;")):
         text = text.replace(character, escaped)
     return {"text": text}
 
 
-def for_pagerduty(message: Message, item: Item, routing_key: str) -> dict[str, Any]:
+def for_pagerduty(message: AlertMessage, item: AlertItem, routing_key: str) -> dict[str, Any]:
     """An event for one finding: PagerDuty resolves them one by one. It recognises those that it has been told before,
     also by a monitor that was restarted since.
     """
@@ -64,10 +64,10 @@ def for_pagerduty(message: Message, item: Item, routing_key: str) -> dict[str, A
     subject = json.dumps([message.cluster, *finding.subject])
     event = {
         "routing_key": routing_key,
-        "event_action": "resolve" if message.event is Event.ENDED else "trigger",
+        "event_action": "resolve" if message.event is AlertEvent.ENDED else "trigger",
         "dedup_key": f"vaultdb-{hashlib.blake2b(subject.encode(), digest_size=16).hexdigest()}",
     }
-    if message.event is Event.ENDED:
+    if message.event is AlertEvent.ENDED:
         return event
     return event | {
         "client": "VaultDB",
@@ -78,6 +78,6 @@ def for_pagerduty(message: Message, item: Item, routing_key: str) -> dict[str, A
             "timestamp": message.time.isoformat(),
             "group": message.cluster,
             "class": finding.code,
-            "custom_details": item.record(message.at_ms),
+            "custom_details": item.to_json(message.at_ms),
         },
     }

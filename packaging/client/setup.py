@@ -60,7 +60,7 @@ def modules() -> "list[Path]":
                 continue
             for name in names:
                 place = Path(*name.split("."))
-                for file in (place.with_suffix(".py"), place / "__init__.py"):
+                for file in (place.with_suffix(".py"), place / "__init__.py", place.parent / "__init__.py"):
                     if name.startswith("vaultdb") and file not in found and (SOURCE / file).is_file():
                         found.append(file)
     return found

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from tests.api.lanes import FlaskLane, HttpLane, Lane
+from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend
 from tests.api.server import ApiServer
 from tests.api.siblings import Store
 from tests.certificates import made_certificates
 
 
-class ServerLane:
+class ServerFrontend:
     """The real process, as a lane."""
 
     def __init__(self, server: ApiServer) -> None:
@@ -54,10 +54,10 @@ def store(server: ApiServer) -> Iterator[Store]:
 
 def _lane(name: str, request: pytest.FixtureRequest) -> Any:
     if name == "flask":
-        return FlaskLane()
+        return FlaskFrontend()
     if name == "http":
-        return HttpLane()
-    lane = ServerLane(request.getfixturevalue("server" if name == "server" else "tls_server"))
+        return HttpFrontend()
+    lane = ServerFrontend(request.getfixturevalue("server" if name == "server" else "tls_server"))
     lane.store.reset()
     return lane
 
@@ -71,14 +71,14 @@ LANES = [
 
 
 @pytest.fixture(params=LANES)
-def lane(request: pytest.FixtureRequest) -> Lane:
+def lane(request: pytest.FixtureRequest) -> Frontend:
     """The API by each of its ways, over an empty store."""
-    found: Lane = _lane(request.param, request)
+    found: Frontend = _lane(request.param, request)
     return found
 
 
 @pytest.fixture(params=["flask", "http"])
-def fake_lane(request: pytest.FixtureRequest) -> Lane:
+def fake_lane(request: pytest.FixtureRequest) -> Frontend:
     """Both lanes in this process, over an empty store."""
-    found: Lane = _lane(request.param, request)
+    found: Frontend = _lane(request.param, request)
     return found

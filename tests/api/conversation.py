@@ -7,9 +7,9 @@ import io
 from collections.abc import Callable
 from typing import Any, Self
 
-from vaultdb.api.http.connections import HttpConnections
-from vaultdb.api.http.request import Answer, Request
-from vaultdb.api.requests.results import Counters
+from vaultdb.api.http.server.connections import HttpConnections
+from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.model.results import ApiCounters
 from vaultdb.config import ApiSettings
 
 _LONG_MS = 600_000
@@ -109,14 +109,14 @@ class Conversation:
 
     def __init__(
         self,
-        handle: Callable[[Request], Answer | None],
-        counters: Counters | None = None,
+        handle: Callable[[HttpRequest], HttpAnswer | None],
+        counters: ApiCounters | None = None,
         client: Client | None = None,
         connections: HttpConnections | None = None,
     ) -> None:
         """`connections` are those of another conversation with the same server."""
         settings = ApiSettings(connections_max=100, body_timeout_ms=_LONG_MS, idle_timeout_ms=_LONG_MS)
-        self.connections = connections or HttpConnections(handle, settings, counters or Counters())
+        self.connections = connections or HttpConnections(handle, settings, counters or ApiCounters())
         self.client = client or Client()
         self.connection = self.client.connection = self.connections()
         self.connection.connection_made(self.client)

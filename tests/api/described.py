@@ -12,12 +12,12 @@ from urllib.parse import parse_qsl
 
 import jsonschema_rs
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.processes import PATIENCE_S
-from vaultdb import tokens
-from vaultdb.api.requests import routes
-from vaultdb.api.requests.openapi import document
-from vaultdb.api.requests.route import JSON
+from vaultdb.api.http.routing import routes
+from vaultdb.api.http.routing.openapi import document
+from vaultdb.api.http.routing.route import JSON
+from vaultdb.net import tokens
 
 DOCUMENT = document(routes.ROUTES)
 _EVENTS = 10

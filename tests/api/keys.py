@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from tests.api.siblings import Store
-from vaultdb.api.node.reads import OnValues
-from vaultdb.api.node.writes import Names, OnOutcomes, Outcome, failure_of
-from vaultdb.api.requests.levels import Level
-from vaultdb.api.requests.once import Once
-from vaultdb.api.requests.results import Values, Versioned, WriteResult
+from vaultdb.api.gateway.reads import OnValues
+from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome, decode_failure
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.results import ReadValues, Versioned, WriteResult
 from vaultdb.errors import VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.kv.store import DONE, FAILED
@@ -20,14 +20,14 @@ from vaultdb.kv.store import DONE, FAILED
 class StoreKeys:
     """`messages` has the kinds and sizes of what was asked together, `levels` those of the reads."""
 
-    tells_leases = True
+    reveals_leases = True
 
     def __init__(self, store: Store | None = None) -> None:
         self.store = store or Store()
         self.messages: list[tuple[str, int]] = []
         self.authors: list[str] = []
         """Of the writes."""
-        self.levels: list[Level] = []
+        self.levels: list[ConsistencyLevel] = []
         self.refusal: VaultError | None = None
         """Of everything that is asked from now on."""
         self.ending: VaultError | None = None
@@ -43,32 +43,38 @@ class StoreKeys:
     def commands_in_use(self) -> int:
         return self.store.in_use.commands
 
-    def look(self, keys: Sequence[bytes], level: Level) -> Values | None:
-        return None if self.cache is None or level.asks_consensus else self._cached(keys)
+    def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
+        return None if self.cache is None or level.needs_consensus else self._cached(keys)
 
-    def ask(self, keys: Sequence[bytes], level: Level, then: OnValues) -> None:
+    def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         self.levels.append(level)
-        refusal = self.refusal or (self.store.failure if level.asks_consensus else None)
+        refusal = self.refusal or (self.store.failure if level.needs_consensus else None)
         if refusal is not None:
-            self._later(lambda: then(None, refusal))
+            self._later(lambda: callback(None, refusal))
         elif self.cache is not None:  # nobody but the leader is asked
-            self._later(lambda: then(self._cached(keys), None))
+            self._later(lambda: callback(self._cached(keys), None))
         else:
             self.messages.append(("read", len(keys)))
-            self._later(lambda: then(self.values(keys, level), None))
+            self._later(lambda: callback(self.values(keys, level), None))
 
     def propose(
-        self, commands: Sequence[Command], then: OnOutcomes, names: Names = None, *, queued: bool = False, by: str = ""
+        self,
+        commands: Sequence[Command],
+        callback: OnOutcomes,
+        idempotency_keys: IdempotencyKeys = None,
+        *,
+        queued: bool = False,
+        by: str = "",
     ) -> None:
         self.authors.append(by)
         self.messages.append(("write", len(commands)))
         if (refusal := self.refusal or self.store.failure) is not None:
-            refused: list[Outcome] = [refusal] * len(commands)
-            self._later(lambda: then(refused))
+            refused: list[WriteOutcome] = [refusal] * len(commands)
+            self._later(lambda: callback(refused))
         elif queued and not self.store.queue_is_full:
-            self._later(lambda: then([WriteResult(0, 0, queued=True)] * len(commands)))
+            self._later(lambda: callback([WriteResult(0, 0, queued=True)] * len(commands)))
         else:
-            self._later(lambda: then([*map(self._write, commands, names or [None] * len(commands))]))
+            self._later(lambda: callback([*map(self._write, commands, idempotency_keys or [None] * len(commands))]))
 
     def answer(self) -> None:
         """All that has been asked, in order."""
@@ -76,25 +82,25 @@ class StoreKeys:
         for end in waiting:
             end()
 
-    def values(self, keys: Sequence[bytes], level: Level) -> Values:
+    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
         found: list[Versioned | None] = [self.store.data.get(key) for key in keys]
         self.store.reads += len(keys)
-        self.store.linearizable_reads += level.asks_consensus
-        return Values(found, self.store.revision, self.store.applied, 0 if level.asks_consensus else None)
+        self.store.linearizable_reads += level.needs_consensus
+        return ReadValues(found, self.store.revision, self.store.applied, 0 if level.needs_consensus else None)
 
-    def _cached(self, keys: Sequence[bytes]) -> Values:
+    def _cached(self, keys: Sequence[bytes]) -> ReadValues:
         assert self.cache is not None
         found = [(self.cache[key], 1) if key in self.cache else None for key in keys]
-        return Values(found, self.store.revision, self.store.applied)
+        return ReadValues(found, self.store.revision, self.store.applied)
 
-    def _write(self, command: Command, once: Once | None) -> Outcome:
+    def _write(self, command: Command, once: IdempotencyKey | None) -> WriteOutcome:
         self.before_write()
-        asked = [1, command] if once is None else [1, command, once.proposed(command)]
+        asked = [1, command] if once is None else [1, command, once.encode(command)]
         ((_, outcome, revision, count, *rest),) = self.store.apply([asked])
         if self.ending is not None:
             return self.ending
         if outcome == FAILED:
-            return failure_of(rest[0], revision, replayed=rest[1])
+            return decode_failure(rest[0], revision, replayed=rest[1])
         assert outcome == DONE, command
         return WriteResult(revision, count, False, *rest)
 

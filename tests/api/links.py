@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from vaultdb.api.gateway import Gateway
-from vaultdb.api.node.node import read, write
-from vaultdb.api.requests.levels import LINEARIZABLE, Level
-from vaultdb.api.requests.results import Counters, ReadResult, WriteResult
-from vaultdb.clock import NS_PER_MS, monotonic_ns
+from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.node import read, write
+from vaultdb.api.model.results import ApiCounters, ReadResult, WriteResult
 from vaultdb.config import ApiSettings
 from vaultdb.kv import commands
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.wire.codec import pack, unpack
 
 ME = 4711
@@ -71,7 +71,7 @@ class Node:
     def __init__(self) -> None:
         self._began_ns = monotonic_ns()
         self.consensus, self.storage = ScriptedLink(), ScriptedLink()
-        self.counters = Counters()
+        self.counters = ApiCounters()
         self.gateway = Gateway(
             asyncio.get_running_loop(),
             self.consensus,
@@ -84,7 +84,7 @@ class Node:
     def write(self, key: bytes = b"k", value: bytes = b"v", *, queued: bool = False) -> asyncio.Future[WriteResult]:
         return write(self.gateway, commands.put([(key, value)]), queued=queued)
 
-    def read(self, key: bytes, level: Level = LINEARIZABLE) -> asyncio.Future[ReadResult]:
+    def read(self, key: bytes, level: ConsistencyLevel = LINEARIZABLE) -> asyncio.Future[ReadResult]:
         return read_one(self.gateway, key, level)
 
     def later(self, ms: int) -> None:
@@ -103,7 +103,7 @@ class Node:
         return [request for request, _ in unpack(payload)]
 
 
-def read_one(gateway: Gateway, key: bytes, level: Level = LINEARIZABLE) -> asyncio.Future[ReadResult]:
+def read_one(gateway: Gateway, key: bytes, level: ConsistencyLevel = LINEARIZABLE) -> asyncio.Future[ReadResult]:
     """Asked at once, whenever the answer is waited for."""
     asked = read(gateway, (key,), level)
 
@@ -119,7 +119,7 @@ def scripted(test: Callable[[Node], Coroutine[Any, Any, None]]) -> Callable[[], 
     async def run() -> None:
         node = Node()
         await test(node)
-        figures = node.gateway.figures()
+        figures = node.gateway.stats()
         assert set(figures.values()) == {0}, f"left behind: {figures}"
 
     def wrapper() -> None:

@@ -14,19 +14,19 @@ from urllib.parse import unquote_to_bytes
 from wsgiref.util import setup_testing_defaults
 
 from tests.api.conversation import Conversation, SlowClient, turns
-from tests.api.lanes import Reply
+from tests.api.frontends import Reply
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
-from vaultdb.api.gateway import Gateway
-from vaultdb.api.http.handler import Handler
-from vaultdb.api.node.node import Node
-from vaultdb.api.requests.levels import Level
-from vaultdb.api.requests.range_requests import RangePlan
-from vaultdb.api.requests.responses import Response
-from vaultdb.api.requests.results import Counters, ReadResult
-from vaultdb.api.streams import BlockingStream
-from vaultdb.clock import monotonic_ns
+from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.streams import BlockingStream
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import ApiCounters, ReadResult
 from vaultdb.config import ApiSettings
+from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
 
@@ -177,7 +177,7 @@ class Storage(Link):
         elif kind == ipc.SCAN:
             number, _, _, _, *scan = fields
             self.say(ipc.PAGE, number, *memory.scan(*scan))
-        elif kind == ipc.HISTORY:
+        elif kind == ipc.POLL_CHANGES:
             number, from_revision, bytes_max, _ = fields
             self.waiting.append((number, from_revision, bytes_max))
             self.tell()
@@ -214,7 +214,7 @@ class World:
         loop = asyncio.get_running_loop()
         self.memory = Memory()
         self.consensus, self.storage = Consensus(loop, self.memory), Storage(loop, self.memory)
-        self.counters = Counters()
+        self.counters = ApiCounters()
         self.gateway = Gateway(
             loop,
             self.consensus,
@@ -244,7 +244,7 @@ def in_world(
         gateway = world.gateway
         assert len(gateway.watches) == 0, "a watch was left behind"
         assert gateway.scans.streams == 0, "a stream was left behind"
-        assert not gateway.scans.views.used, f"views left in use: {gateway.scans.views.used}"
+        assert not gateway.scans.views.users, f"views left in use: {gateway.scans.views.users}"
         gateway.close()
 
     def wrapper() -> None:
@@ -322,12 +322,12 @@ class Blocking:
     def __init__(self, loop: asyncio.AbstractEventLoop, node: Node) -> None:
         self._loop, self._node = loop, node
 
-    def read(self, key: bytes, *, level: Level) -> ReadResult:
+    def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult:
         return self._wait_for(self._node.read(key, level=level))
 
-    def open(self, plan: RangePlan) -> Response | BlockingStream:
+    def open(self, plan: RangePlan) -> HttpResponse | BlockingStream:
         opened = self._wait_for(self._node.open(plan))
-        if isinstance(opened, Response):
+        if isinstance(opened, HttpResponse):
             return opened
         return BlockingStream(
             opened.headers,
@@ -346,7 +346,7 @@ class Blocking:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(PATIENCE_S)
 
 
-class WorldLane:
+class WorldFrontend:
     """A loop in a thread with a world in it. `kind`: flask or http."""
 
     def __init__(self, kind: str) -> None:
@@ -357,7 +357,7 @@ class WorldLane:
         self.world = self.run(self._make())
         self.memory = self.world.memory
         self.app = create_app(cast(Any, Blocking(self.loop, self.node)))
-        self.handler = Handler(self.node, self.app, Counters())
+        self.handler = HttpHandler(self.node, self.app, ApiCounters())
 
     async def _make(self) -> World:
         world = World()

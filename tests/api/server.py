@@ -15,18 +15,19 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from bench.ports import free_ports
-from tests.api.lanes import Reply
+from bench.harness.ports import free_ports
+from tests.api.frontends import Reply
 from tests.api.siblings import SiblingsThread
 from tests.processes import PATIENCE_S
-from vaultdb import config, logs
+from vaultdb import config
 from vaultdb.api import process
-from vaultdb.api.node.readiness import Readiness
-from vaultdb.clock import deadline_after_ms, ms_until, sleep_ms
+from vaultdb.api.gateway.readiness import Readiness
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode, Fatal
-from vaultdb.supervision import Supervision
-from vaultdb.tls import connection, trust_of
+from vaultdb.net.tls import connection, trust_of
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
+from vaultdb.runtime.supervisor_link import SupervisorLink
 
 START_TIMEOUT_MS = 60_000
 
@@ -125,8 +126,8 @@ def main(path: str) -> int:
     reader, heartbeat = os.pipe()
     os.set_blocking(reader, False)
     os.set_blocking(heartbeat, False)
-    supervision = Supervision(heartbeat, os.getppid())
-    supervision.arm()
+    supervision = SupervisorLink(heartbeat, os.getppid())
+    supervision.install_signal_handlers()
     Readiness.sweep = lambda _self, _now_ns: None  # type: ignore[method-assign, assignment]  # tests count reads
     try:
         return process.run(loaded.node(0), supervision)

@@ -17,10 +17,10 @@ import zmq
 
 from tests.kv.memory_store import MemoryStore
 from tests.processes import PATIENCE_S
-from vaultdb.api.requests.results import Digest, ReadResult
-from vaultdb.checkpoint import Manifest, seal
+from vaultdb.api.model.results import Digest, ReadResult
 from vaultdb.errors import Rejected, VaultError
-from vaultdb.kv.machine import Machine, Versioned
+from vaultdb.kv.machine import StateMachine, Versioned
+from vaultdb.runtime.checkpoint import Manifest, seal
 from vaultdb.versions import NEWEST
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.codec import pack, unpack
@@ -39,7 +39,7 @@ class Store:
 
     def reset(self) -> None:
         self._memory = MemoryStore(self.in_use)
-        self._machine = Machine(self._memory)
+        self._machine = StateMachine(self._memory)
         self.clock_ms = 1
         self.queue_is_full = False
         self.failure: VaultError | None = None
@@ -147,7 +147,7 @@ class Siblings:
         elif kind == ipc.STATUS:
             fields = {"role": "leader", "term": 3, "leader": 0, "commit_index": self.store.applied, "peers": []}
             fields["log_time_ms"] = self.store.clock_ms
-            self._to_api(self.consensus, ipc.STATUS_IS, instance_id, batch, fields)
+            self._to_api(self.consensus, ipc.STATUS_REPLY, instance_id, batch, fields)
 
     def _on_storage(self, message: list[Any]) -> None:
         kind, instance_id, batch, *rest = message
@@ -160,20 +160,22 @@ class Siblings:
             self._to_api(
                 self.storage, ipc.PAGE, instance_id, batch, store.applied, store.revision, 0, [], False, 0, b""
             )
-        elif kind == ipc.PAST:
+        elif kind == ipc.HISTORY_QUERY:
             busy: list[Any] = [ipc.BUSY_VIEWS, [], None]
-            self._to_api(self.storage, ipc.PAST_IS, instance_id, batch, store.applied, store.revision, *busy)
+            self._to_api(self.storage, ipc.HISTORY_REPLY, instance_id, batch, store.applied, store.revision, *busy)
         elif kind == ipc.STATUS:
             fields = {"applied_index": store.applied, "flushed_index": 0, "revision": store.revision}
-            self._to_api(self.storage, ipc.STATUS_IS, instance_id, batch, fields)
+            self._to_api(self.storage, ipc.STATUS_REPLY, instance_id, batch, fields)
         elif kind == ipc.DIGEST:
-            self._to_api(self.storage, ipc.DIGEST_IS, instance_id, batch, *store.digest())
+            self._to_api(self.storage, ipc.DIGEST_REPLY, instance_id, batch, *store.digest())
         elif kind == ipc.CHECKPOINT and store.checkpoint_fault:
-            self._to_api(self.storage, ipc.CHECKPOINT_IS, instance_id, batch, False, store.checkpoint_fault, 0, 0)
+            self._to_api(self.storage, ipc.CHECKPOINT_REPLY, instance_id, batch, False, store.checkpoint_fault, 0, 0)
         elif kind == ipc.CHECKPOINT:
             assert self._checkpoints is not None
             made = store.make_checkpoint(self._checkpoints / rest[0])
-            self._to_api(self.storage, ipc.CHECKPOINT_IS, instance_id, batch, True, rest[0], made.index, made.revision)
+            self._to_api(
+                self.storage, ipc.CHECKPOINT_REPLY, instance_id, batch, True, rest[0], made.index, made.revision
+            )
 
     def _to_api(self, router: zmq.Socket[bytes], *message: Any) -> None:
         frame = pack(message)

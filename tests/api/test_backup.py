@@ -17,28 +17,29 @@ import pytest
 from werkzeug.test import EnvironBuilder
 
 from tests.api.conversation import Conversation, SlowClient, turns
-from tests.api.lanes import FakeLoopService, FakeService, Lane
+from tests.api.frontends import FakeLoopService, FakeService, Frontend
 from tests.api.links import Node, failure_of, scripted, turn
 from tests.api.server import ApiServer
 from tests.api.siblings import Store
 from tests.processes import wait_until
-from vaultdb import checkpoint, limits
-from vaultdb.api import backup as backups
-from vaultdb.api.backup import Backup, Backups
+from vaultdb import limits
 from vaultdb.api.flask_app import create_app
-from vaultdb.api.http.handler import Handler
-from vaultdb.api.node import node as nodes
-from vaultdb.api.requests.cluster_requests import AdminRequest
-from vaultdb.api.requests.results import Checkpoint, Counters
-from vaultdb.checkpoint import Manifest
-from vaultdb.clock import NS_PER_S, monotonic_ns
+from vaultdb.api.gateway import backup as backups
+from vaultdb.api.gateway.backup import Backup, BackupManager
+from vaultdb.api.http.endpoints.cluster import AdminRequest
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.model import node as nodes
+from vaultdb.api.model.results import ApiCounters, CheckpointInfo
 from vaultdb.errors import Busy, IoFailed, Unavailable
+from vaultdb.runtime import checkpoint
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.wire import ipc
 
 # The tar.
 
 
-def test_a_backup_is_a_tar_that_begins_with_its_manifest(lane: Lane, tmp_path: Path) -> None:
+def test_a_backup_is_a_tar_that_begins_with_its_manifest(lane: Frontend, tmp_path: Path) -> None:
     """Promise: tar(1) alone makes of it a directory that verifies; Content-Length tells where it ends."""
     lane.request("PUT", "/key/k", body=b"v")
     reply = lane.request("POST", "/cluster/backup")
@@ -56,7 +57,7 @@ def test_a_backup_is_a_tar_that_begins_with_its_manifest(lane: Lane, tmp_path: P
 
 
 @pytest.mark.parametrize("size_bytes", [1, 511, 512, 513, backups.CHUNK_BYTES, backups.CHUNK_BYTES + 1])
-def test_files_of_every_size_are_padded_right(fake_lane: Lane, size_bytes: int) -> None:
+def test_files_of_every_size_are_padded_right(fake_lane: Frontend, size_bytes: int) -> None:
     fake_lane.store.files = {"000001.sst": b"x" * size_bytes, "CURRENT": b"y"}
     reply = fake_lane.request("POST", "/cluster/backup")
     assert int(reply.headers["content-length"]) == len(reply.body)
@@ -68,7 +69,7 @@ def test_files_of_every_size_are_padded_right(fake_lane: Lane, size_bytes: int) 
 
 def test_sizes_beyond_what_old_tars_can_say() -> None:
     """A file of 64 GiB has a header of one block like any other."""
-    huge = checkpoint.File("000001.sst", 1 << 36, "0" * 64)
+    huge = checkpoint.ManifestFile("000001.sst", 1 << 36, "0" * 64)
     manifest = Manifest(cluster="local", node=0, index=1, revision=1, clock_ms=1, files=(huge,))
     assert Backup(Path("/"), manifest, lambda: None).size_bytes % tarfile.BLOCKSIZE == 0
     header = backups._tar_header(huge.name, huge.bytes)
@@ -93,26 +94,26 @@ def test_sizes_beyond_what_old_tars_can_say() -> None:
     ],
 )
 def test_nonsense_is_refused(
-    lane: Lane, method: str, target: str, headers: dict[str, str], body: bytes, status: int, phrase: str
+    lane: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, status: int, phrase: str
 ) -> None:
     reply = lane.request(method, target, headers, body)
     assert reply.status == status
     assert phrase in reply.json["detail"]
 
 
-def test_options_names_the_method(lane: Lane) -> None:
+def test_options_names_the_method(lane: Frontend) -> None:
     reply = lane.request("OPTIONS", "/cluster/backup")
     assert (reply.status, reply.headers["allow"]) == (204, "OPTIONS, POST")
 
 
-def test_errors_before_the_stream_are_problems(fake_lane: Lane) -> None:
+def test_errors_before_the_stream_are_problems(fake_lane: Frontend) -> None:
     fake_lane.store.failure = Busy("2 backups are under way")
     reply = fake_lane.request("POST", "/cluster/backup")
     assert (reply.status, reply.json["detail"]) == (429, "2 backups are under way")
     assert "retry-after" in reply.headers
 
 
-def test_a_stale_backup_needs_no_leader(fake_lane: Lane) -> None:
+def test_a_stale_backup_needs_no_leader(fake_lane: Frontend) -> None:
     fake_lane.store.failure = Unavailable("no leader")
     assert fake_lane.request("POST", "/cluster/backup").status == 503
     assert fake_lane.request("POST", "/cluster/backup?consistency=linearizable").status == 503
@@ -122,7 +123,7 @@ def test_a_stale_backup_needs_no_leader(fake_lane: Lane) -> None:
 # The question to storage.
 
 
-async def ask(node: Node, name: str = "backup-x", *, is_stale: bool = False) -> asyncio.Task[Checkpoint]:
+async def ask(node: Node, name: str = "backup-x", *, is_stale: bool = False) -> asyncio.Task[CheckpointInfo]:
     task = asyncio.ensure_future(node.gateway.checkpoint(name, 60_000, is_stale=is_stale))
     await turn()
     return task
@@ -150,8 +151,8 @@ async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Node) ->
     await confirm(node, 7)
     number, name = node.storage.take(ipc.CHECKPOINT)
     assert name.startswith("backup-x-")
-    node.storage.say(ipc.CHECKPOINT_IS, number, True, name, 8, 6)
-    assert await task == Checkpoint(name, 8, 6)
+    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
+    assert await task == CheckpointInfo(name, 8, 6)
 
 
 @scripted
@@ -160,8 +161,8 @@ async def test_a_stale_one_asks_nobody_else(node: Node) -> None:
     task = await ask(node, is_stale=True)
     assert node.consensus.sent == []
     number, name = node.storage.take(ipc.CHECKPOINT)
-    node.storage.say(ipc.CHECKPOINT_IS, number, True, name, 8, 6)
-    assert await task == Checkpoint(name, 8, 6)
+    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
+    assert await task == CheckpointInfo(name, 8, 6)
 
 
 @scripted
@@ -173,7 +174,7 @@ async def test_an_older_state_than_was_confirmed_is_refused(node: Node) -> None:
     task = await ask(node)
     await confirm(node, 7)
     number, name = node.storage.take(ipc.CHECKPOINT)
-    node.storage.say(ipc.CHECKPOINT_IS, number, True, name, 6, 5)
+    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, name, 6, 5)
     assert isinstance(await failure_of(task), Unavailable)
 
 
@@ -182,7 +183,7 @@ async def test_a_failed_checkpoint_says_why(node: Node) -> None:
     task = await ask(node)
     await confirm(node, 7)
     number, _ = node.storage.take(ipc.CHECKPOINT)
-    node.storage.say(ipc.CHECKPOINT_IS, number, False, "the disk is full", 0, 0)
+    node.storage.say(ipc.CHECKPOINT_REPLY, number, False, "the disk is full", 0, 0)
     assert "the disk is full" in str(await failure_of(task))
 
 
@@ -196,7 +197,7 @@ async def test_a_new_storage_process_is_asked_under_another_name(node: Node) -> 
     number, second = node.storage.take(ipc.CHECKPOINT)
     assert second.startswith("backup-x-")
     assert second != first
-    node.storage.say(ipc.CHECKPOINT_IS, number, True, second, 7, 5)
+    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, second, 7, 5)
     assert (await task).name == second
 
 
@@ -211,7 +212,7 @@ async def test_without_an_answer_of_storage_it_is_unavailable(node: Node) -> Non
 
 @scripted
 async def test_a_stray_answer_is_counted(node: Node) -> None:
-    node.storage.say(ipc.CHECKPOINT_IS, 99, True, "backup-y-99", 7, 5)
+    node.storage.say(ipc.CHECKPOINT_REPLY, 99, True, "backup-y-99", 7, 5)
     assert node.counters.stray == 1
 
 
@@ -226,11 +227,11 @@ class Source:
         self.store = Store()
         self.failure: Exception | None = None
 
-    async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> Checkpoint:  # noqa: ARG002
+    async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:  # noqa: ARG002
         made = self.store.make_checkpoint(self.directory / f"{name}-1")
         if self.failure is not None:
             raise self.failure
-        return Checkpoint(f"{name}-1", made.index, made.revision)
+        return CheckpointInfo(f"{name}-1", made.index, made.revision)
 
     async def admin(self, request: AdminRequest) -> dict[str, Any]:
         assert request.operation == "members_here"
@@ -256,7 +257,7 @@ def wait_until_only(directory: Path, *names: str) -> None:
 
 def test_the_manifest_says_where_it_comes_from(source: Source) -> None:
     async def test() -> None:
-        made = await Backups(source, source.directory, 0).begin()
+        made = await BackupManager(source, source.directory, 0).begin()
         assert made.manifest.cluster_id == "ab" * 16
         assert made.manifest.created.endswith("Z")
         assert made.manifest.version
@@ -267,7 +268,7 @@ def test_the_manifest_says_where_it_comes_from(source: Source) -> None:
 
 def test_two_at_a_time_and_a_place_is_free_when_its_directory_is_gone(source: Source) -> None:
     async def test() -> None:
-        owner = Backups(source, source.directory, 0)
+        owner = BackupManager(source, source.directory, 0)
         first, second = await owner.begin(), await owner.begin()
         with pytest.raises(Busy):
             await owner.begin()
@@ -290,7 +291,7 @@ def test_leftovers_are_deleted_at_the_start_and_what_is_not_ours_stays(source: S
         source.store.make_checkpoint(source.directory / name)
 
     async def test() -> None:
-        owner = Backups(source, source.directory, 0)
+        owner = BackupManager(source, source.directory, 0)
         wait_until_only(source.directory, "peer-2", "making.backup-77-1")
         made = await owner.begin()
         source.store.make_checkpoint(source.directory / "backup-late-9")  # storage was slow: its asker had given up
@@ -308,7 +309,7 @@ def test_leftovers_are_deleted_at_the_start_and_what_is_not_ours_stays(source: S
 @pytest.mark.parametrize("fault", ["the source fails", "no manifest", "a damaged manifest"])
 def test_nothing_is_left_of_a_backup_that_could_not_begin(source: Source, fault: str) -> None:
     class Faulty(Source):
-        async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> Checkpoint:
+        async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:
             made = await super().checkpoint(name, timeout_ms, is_stale=is_stale)
             manifest = self.directory / made.name / "manifest.json"
             manifest.unlink() if fault == "no manifest" else manifest.write_text("{}")
@@ -317,7 +318,7 @@ def test_nothing_is_left_of_a_backup_that_could_not_begin(source: Source, fault:
     async def test() -> None:
         faulty = Source(source.directory) if fault == "the source fails" else Faulty(source.directory)
         faulty.failure = Unavailable("no leader") if fault == "the source fails" else None
-        owner = Backups(faulty, source.directory, 0)
+        owner = BackupManager(faulty, source.directory, 0)
         with pytest.raises(Unavailable):
             await owner.begin()
         owner.close()
@@ -334,7 +335,7 @@ def test_what_is_finished_when_nobody_waits_for_it_is_deleted_soon(source: Sourc
     """
 
     async def test() -> None:
-        owner = Backups(source, source.directory, 0)
+        owner = BackupManager(source, source.directory, 0)
         made = await owner.begin()
         source.store.make_checkpoint(source.directory / "backup-late-9")
         soon_ns = monotonic_ns() + backups.SWEEP_INTERVAL_S * NS_PER_S
@@ -351,7 +352,7 @@ def test_what_is_finished_when_nobody_waits_for_it_is_deleted_soon(source: Sourc
 
 
 def test_without_any_checkpoint_there_is_nothing_to_delete(tmp_path: Path) -> None:
-    Backups(Source(tmp_path), tmp_path / "checkpoints", 0).close()
+    BackupManager(Source(tmp_path), tmp_path / "checkpoints", 0).close()
 
 
 # The stream.
@@ -390,7 +391,7 @@ def test_a_client_that_hardly_takes_anything_is_given_up(
         for chunk in Backup(tmp_path / "made", manifest, lambda: None).chunks():
             sent_bytes += len(chunk)
             seconds = sent_bytes / rate_bytes_per_s
-    assert is_sent or backups.PATIENCE_S <= seconds < backups.PATIENCE_S + 10
+    assert is_sent or backups.SLOW_CLIENT_GRACE_S <= seconds < backups.SLOW_CLIENT_GRACE_S + 10
 
 
 def test_a_full_disk_ends_it(tmp_path: Path) -> None:
@@ -404,8 +405,8 @@ def test_a_full_disk_ends_it(tmp_path: Path) -> None:
 BACKUP = b"POST /cluster/backup HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def handler_of(service: FakeLoopService) -> Handler:
-    return Handler(cast(nodes.Node, service), create_app(service.service), Counters())
+def handler_of(service: FakeLoopService) -> HttpHandler:
+    return HttpHandler(cast(nodes.Node, service), create_app(service.service), ApiCounters())
 
 
 class Watched(FakeService):
@@ -511,7 +512,7 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
             for _ in range(8):
                 assert await asyncio.wait_for(client.take(), 20)
         await turns()
-        await handler.ended()
+        await handler.drain()
 
     asyncio.run(story())
     assert 7 <= len(read) <= 10

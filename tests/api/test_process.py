@@ -13,15 +13,15 @@ from contextlib import closing
 
 import pytest
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.api.raw_http import rest_of, statuses
 from tests.api.server import ApiServer
 from tests.api.siblings import SiblingsThread
 from tests.processes import PATIENCE_S
 from vaultdb.api import process
-from vaultdb.clock import deadline_after_ms, ms_until
 from vaultdb.config import ApiSettings, SupervisorSettings
 from vaultdb.errors import ExitCode, Unknown
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
 from vaultdb.supervisor.supervisor import STOP_ORDER
 
 pytestmark = pytest.mark.system

@@ -10,19 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.api.siblings import SiblingsThread
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import config
 from vaultdb.api import process
-from vaultdb.supervision import Supervision
+from vaultdb.runtime.supervisor_link import SupervisorLink
 
 LONG_MS = 600_000
 
 
 def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its clients have others to ask. Planted bug: listening at once, and letting them wait."""
-    monkeypatch.setattr(process, "READY_PATIENCE_MS", LONG_MS)
+    monkeypatch.setattr(process, "READY_WAIT_MS", LONG_MS)
     port = free_ports(1)
     file = tmp_path / "c.toml"
     file.write_text(
@@ -32,7 +32,7 @@ def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypat
     node = config.load(file, environment={}).node(0)
     node.runtime_dir.mkdir(parents=True)
     reader, heartbeat = os.pipe()
-    supervision = Supervision(heartbeat, os.getppid())
+    supervision = SupervisorLink(heartbeat, os.getppid())
     ended: list[int] = []
     thread = threading.Thread(target=lambda: ended.append(process.run(node, supervision)), daemon=True)
     thread.start()

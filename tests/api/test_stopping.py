@@ -13,15 +13,15 @@ import pytest
 from tests.api.raw_http import rest_of, statuses
 from tests.certificates import made_certificates
 from tests.processes import PATIENCE_S
-from vaultdb import tls_listener
-from vaultdb.api.http.connections import HttpConnections
-from vaultdb.api.listeners import Listeners
-from vaultdb.api.requests.responses import Response
-from vaultdb.api.requests.results import Counters
-from vaultdb.certificates import Certificates
-from vaultdb.clock import monotonic_ns
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server.connections import HttpConnections
+from vaultdb.api.model.results import ApiCounters
+from vaultdb.api.transport.listeners import Listeners
 from vaultdb.config import ApiSettings, SecuritySettings
-from vaultdb.tls import Trust
+from vaultdb.net import tls_listener
+from vaultdb.net.certificates import ServerCertificates
+from vaultdb.net.tls import Trust
+from vaultdb.runtime.clock import monotonic_ns
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 LONG_MS = 600_000
@@ -33,14 +33,14 @@ def connected(port: int) -> socket.socket:
 
 def answers_of(
     story: Callable[[int, Callable[[], Coroutine[Any, Any, None]]], Coroutine[Any, Any, bytes]],
-    certificates: Certificates | None = None,
+    certificates: ServerCertificates | None = None,
 ) -> bytes:
     """What the story returns. It is called with the port of a server and a function that stops it."""
 
     async def serve() -> bytes:
-        ok = Response(200, [(b"content-length", b"2")], b"ok")
+        ok = HttpResponse(200, [(b"content-length", b"2")], b"ok")
         settings = ApiSettings(connections_max=100, body_timeout_ms=LONG_MS, idle_timeout_ms=LONG_MS)
-        connections = HttpConnections(lambda _: ok, settings, Counters())
+        connections = HttpConnections(lambda _: ok, settings, ApiCounters())
         listeners = Listeners(connections, certificates, bytes)
         listener = socket.create_server(("127.0.0.1", 0))
         listener.setblocking(False)
@@ -49,12 +49,12 @@ def answers_of(
         async def stop() -> None:
             """As api/process.py does."""
             await listeners.close()
-            connections.leave()
-            await listeners.end()
+            connections.begin_shutdown()
+            await listeners.abort_handshakes()
             while connections.open:
                 connections.sweep(monotonic_ns())
                 await asyncio.sleep(0.01)
-            await connections.ended()
+            await connections.wait_closed()
 
         return await story(listener.getsockname()[1], stop)
 
@@ -99,8 +99,8 @@ def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(
     """Planted bug: a stop that waits for open connections only. With TLS 1.3, the client has sent its request before it
     could learn that nobody takes it.
     """
-    monkeypatch.setattr(tls_listener, "_FAREWELL_S", PATIENCE_S)
-    monkeypatch.setattr("vaultdb.api.http.connections.FAREWELL_MS", 1_000 * PATIENCE_S)
+    monkeypatch.setattr(tls_listener, "_SHUTDOWN_GRACE_S", PATIENCE_S)
+    monkeypatch.setattr("vaultdb.api.http.server.connections.SHUTDOWN_GRACE_MS", 1_000 * PATIENCE_S)
     files: dict[str, Any] = {**made_certificates(tmp_path)}
     security = SecuritySettings(**files)
 
@@ -117,4 +117,4 @@ def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(
             await stopping
             return answer
 
-    assert statuses(answers_of(story, Certificates(security, "node0"))) == [200]
+    assert statuses(answers_of(story, ServerCertificates(security, "node0"))) == [200]

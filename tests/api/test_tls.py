@@ -17,10 +17,10 @@ from tests.api.server import ApiServer
 from tests.certificates import made_certificates, renew, security_in
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
-from vaultdb.certificates import Certificates, seconds_left
-from vaultdb.cluster.authority import CERTIFICATE_DAYS
+from vaultdb.cluster.provisioning.authority import CERTIFICATE_DAYS
 from vaultdb.errors import BadRequest, ConfigInvalid, ExitCode, Unavailable
-from vaultdb.tls import Trust
+from vaultdb.net.certificates import ServerCertificates, seconds_left
+from vaultdb.net.tls import Trust
 
 pytestmark = pytest.mark.system
 
@@ -157,7 +157,7 @@ def test_how_long_callers_accept_a_certificate_is_known(tmp_path: Path) -> None:
     """The log warns of one that ends, and of one that another authority has signed."""
     made_certificates(tmp_path)
     files = security_in(tmp_path)
-    shown = Certificates(files, "node0")
+    shown = ServerCertificates(files, "node0")
     assert CERTIFICATE_DAYS - 1 < seconds_left(shown.context, files.ca_file) / 86_400 < CERTIFICATE_DAYS
     made_certificates(tmp_path / "other")
     with pytest.raises(ssl.SSLCertVerificationError):

@@ -6,14 +6,22 @@ from pathlib import Path
 
 import pytest
 
-from bench.results import Result
+from bench.harness.results import CampaignResult
 from bench.scorecard import __main__ as scorecard
 from bench.scorecard import page
 from bench.scorecard.page import Cells
-from bench.scorecard.rows import ROWS, Row, Run
+from bench.scorecard.rows import ROWS, CampaignRun, ScorecardRow
 
-FOUND = Result({"lost": 0, "cuts": 7}, seed=5)
-ROW = Row(4, "cuts", "0", 1, (Run("a", "--cuts 7", quick="--cuts 1"), Run("b")), "{lost} of {cuts}", lambda _: True)
+FOUND = CampaignResult({"lost": 0, "cuts": 7}, seed=5)
+ROW = ScorecardRow(
+    4,
+    "cuts",
+    "0",
+    1,
+    (CampaignRun("a", "--cuts 7", quick="--cuts 1"), CampaignRun("b")),
+    "{lost} of {cuts}",
+    lambda _: True,
+)
 
 
 def test_rows_are_brought_up_to_date_one_by_one(tmp_path: Path) -> None:
@@ -31,13 +39,17 @@ def test_rows_are_brought_up_to_date_one_by_one(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("found", "is_met", "verdict"),
-    [(FOUND, True, "met"), (FOUND, False, "missed"), (Result({"lost": 0, "cuts": 7}, ["one is lost"]), True, "missed")],
+    [
+        (FOUND, True, "met"),
+        (FOUND, False, "missed"),
+        (CampaignResult({"lost": 0, "cuts": 7}, ["one is lost"]), True, "missed"),
+    ],
 )
 def test_a_target_is_missed_by_its_figures_and_by_any_fault(
-    monkeypatch: pytest.MonkeyPatch, found: Result, verdict: str, *, is_met: bool
+    monkeypatch: pytest.MonkeyPatch, found: CampaignResult, verdict: str, *, is_met: bool
 ) -> None:
     monkeypatch.setattr(scorecard, "_result_of", lambda *_: found)
-    runner = scorecard.Runner(is_quick=False, seed=None)
+    runner = scorecard.ScorecardRunner(is_quick=False, seed=None)
     cells = runner.measure(ROW._replace(is_met=lambda _: is_met))
     assert (cells.figure, cells.verdict) == ("0 of 14", verdict), "of two runs, added up"
 
@@ -45,14 +57,14 @@ def test_a_target_is_missed_by_its_figures_and_by_any_fault(
 def test_each_harness_runs_once_and_its_peer_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
     commands = []
 
-    def result_of(command: tuple[str, ...], _minutes: int) -> Result:
+    def result_of(command: tuple[str, ...], _minutes: int) -> CampaignResult:
         commands.append(" ".join(command))
         return FOUND
 
     monkeypatch.setattr(scorecard, "_result_of", result_of)
-    runner = scorecard.Runner(is_quick=True, seed=3)
+    runner = scorecard.ScorecardRunner(is_quick=True, seed=3)
     runner.measure(ROW)
-    assert runner.measure(ROW._replace(peer="{cuts}")).peer == "14"
+    assert runner.measure(ROW._replace(etcd_figure="{cuts}")).etcd_figure == "14"
     assert commands == [
         "a --cuts 1 --seed 3",
         "b --seed 3",
@@ -63,15 +75,15 @@ def test_each_harness_runs_once_and_its_peer_beside_it(monkeypatch: pytest.Monke
 
 def test_a_figure_that_a_harness_did_not_give_is_not_zero(monkeypatch: pytest.MonkeyPatch) -> None:
     """Caught: a sum of figures said 0 for each name that it did not have."""
-    monkeypatch.setattr(scorecard, "_result_of", lambda *_: Result({"cuts": 1}, ["the disk is gone"]))
-    cells = scorecard.Runner(is_quick=False, seed=None).measure(ROW)
+    monkeypatch.setattr(scorecard, "_result_of", lambda *_: CampaignResult({"cuts": 1}, ["the disk is gone"]))
+    cells = scorecard.ScorecardRunner(is_quick=False, seed=None).measure(ROW)
     assert (cells.figure, cells.verdict) == ("broke off: the disk is gone", "missed")
 
 
 def test_a_harness_that_dies_is_no_result() -> None:
-    runner = scorecard.Runner(is_quick=False, seed=None)
+    runner = scorecard.ScorecardRunner(is_quick=False, seed=None)
     with pytest.raises(scorecard.Unmeasured, match="no result"):
-        runner.measure(ROW._replace(runs=(Run("bench.no_such_harness"),)))
+        runner.measure(ROW._replace(runs=(CampaignRun("bench.no_such_harness"),)))
 
 
 def test_every_figure_that_a_row_shows_can_be_formatted() -> None:
@@ -82,5 +94,5 @@ def test_every_figure_that_a_row_shows_can_be_formatted() -> None:
             return 1.0
 
     for row in ROWS:
-        for text in filter(None, (row.figure, row.peer)):
+        for text in filter(None, (row.figure, row.etcd_figure)):
             assert "{" not in text.format_map(Any())

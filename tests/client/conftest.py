@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.client.driven import Driven
 from tests.client.transports import AsyncNatively, Natively, carry, know_no_ports, know_ports
 from vaultdb import AsyncClient, Client

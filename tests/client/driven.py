@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from vaultdb.client.asynchronous import AsyncAt
+from vaultdb.client.asynchronous import AsyncHistoricalView
 
 
 class Driven:
@@ -30,7 +30,7 @@ class Driven:
     def _come(self, told: Any) -> Any:
         if inspect.isawaitable(told):
             return self._come(self._loop.run_until_complete(told))
-        has_parts = hasattr(told, "__anext__") or hasattr(told, "__aenter__") or isinstance(told, AsyncAt)
+        has_parts = hasattr(told, "__anext__") or hasattr(told, "__aenter__") or isinstance(told, AsyncHistoricalView)
         return Driven(told, self._loop) if has_parts else told
 
     def __iter__(self) -> Iterator[Any]:

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import hiredis
 
-from vaultdb.client.nodes import Node, Port
+from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 
 CLUSTER = "c1"
 Script = Callable[[list[bytes]], bytes]
@@ -37,15 +37,15 @@ class NativeNode(socketserver.ThreadingTCPServer):
     def port(self) -> int:
         return int(self.server_address[1])
 
-    def node(self, http_port: int = 1) -> Node:
+    def node(self, http_port: int = 1) -> NodeEndpoint:
         """As a client has it once it knows the port."""
-        node = Node("127.0.0.1", http_port, 0)
+        node = NodeEndpoint("127.0.0.1", http_port, 0)
         node.native = self.native(node)
         return node
 
-    def native(self, node: Node | None = None) -> Port:
+    def native(self, node: NodeEndpoint | None = None) -> NodePort:
         """This port as a client has it."""
-        return Port(node or Node("127.0.0.1", 1, 0), self.port, CLUSTER)
+        return NodePort(node or NodeEndpoint("127.0.0.1", 1, 0), self.port, CLUSTER)
 
     def hang_up(self) -> None:
         for connection in self.connections:

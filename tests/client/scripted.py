@@ -6,26 +6,26 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from vaultdb.client.core import Core
-from vaultdb.client.nodes import Node, Port
-from vaultdb.client.requests import Answer, Member, Members, Name, Request, Told, Watch
-from vaultdb.client.steps import Steps, run
-from vaultdb.clock import NS_PER_S
+from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.nodes import NodeEndpoint, NodePort
+from vaultdb.client._core.requests import MemberAddress, MemberList, NodeReply, RawEvent, Request, WatchRequest, WriteId
+from vaultdb.client._core.steps import Steps, run
 from vaultdb.errors import Unavailable, VaultError
+from vaultdb.runtime.clock import NS_PER_S
 
-Script = Callable[["Cluster", Node, Request, Name | None], Answer | VaultError]
+Script = Callable[["Cluster", NodeEndpoint, Request, WriteId | None], NodeReply | VaultError]
 
 
-def led_by(host: str) -> Answer:
+def led_by(host: str) -> NodeReply:
     """To who asks for the members."""
-    leader = Member(host, 11000, 13000)
-    return Answer(Members("c1", leader, [leader]), 0)
+    leader = MemberAddress(host, 11000, 13000)
+    return NodeReply(MemberList("c1", leader, [leader]), 0)
 
 
 class Stream:
     """The events of one watch, each a list that comes together. At the end the node is silent, or an error comes."""
 
-    def __init__(self, events: Sequence[Sequence[Told] | VaultError]) -> None:
+    def __init__(self, events: Sequence[Sequence[RawEvent] | VaultError]) -> None:
         self.events = list(events)
         self.is_closed = False
 
@@ -40,21 +40,21 @@ class Cluster:
 
     def __init__(self, script: Script | None = None, nodes: int = 3) -> None:
         self.now_ns = 0
-        self.asked: list[tuple[Node, Request, Name | None]] = []
-        self.watched: list[tuple[Node, Watch]] = []
+        self.asked: list[tuple[NodeEndpoint, Request, WriteId | None]] = []
+        self.watched: list[tuple[NodeEndpoint, WatchRequest]] = []
         self.streams: list[Stream] = []
         self._script = script
         addresses = [(f"node{number}", 11000) for number in range(nodes)]
-        self.core = Core(addresses, generator=random.Random(1), now_ns=lambda: self.now_ns)
+        self.core = RequestExecutor(addresses, generator=random.Random(1), now_ns=lambda: self.now_ns)
 
     def run(self, steps: Steps[Any]) -> Any:
         return run(steps, self)
 
-    def ask(self, port: Port, request: Request, name: Name | None, timeout_s: float) -> Answer:
+    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         assert timeout_s > 0
         node = port.node
-        if isinstance(request, Watch):
-            return Answer(self.listen(node, request, timeout_s), 0)
+        if isinstance(request, WatchRequest):
+            return NodeReply(self.listen(node, request, timeout_s), 0)
         self.asked.append((node, request, name))
         assert self._script is not None
         told = self._script(self, node, request, name)
@@ -69,14 +69,14 @@ class Cluster:
     def close(self) -> None:
         """There is nothing to close."""
 
-    def listen(self, node: Node, watch: Watch, timeout_s: float) -> Stream:
+    def listen(self, node: NodeEndpoint, watch: WatchRequest, timeout_s: float) -> Stream:
         self.watched.append((node, watch))
         if not self.streams:
             self.pause(timeout_s)
             raise Unavailable("no more streams")
         return self.streams.pop(0)
 
-    def take(self, stream: Stream, timeout_s: float) -> Sequence[Told]:
+    def take(self, stream: Stream, timeout_s: float) -> Sequence[RawEvent]:
         assert not stream.is_closed
         if not stream.events:
             self.pause(timeout_s)

@@ -16,14 +16,14 @@ import pytest
 
 from tests.client.test_commands import run, said
 from vaultdb import AsyncClient, Client
-from vaultdb.cli import measuring
-from vaultdb.cli.measuring import OVERLOAD, WORKLOADS, Bench, Durations, Plan
-from vaultdb.clock import NS_PER_MS
+from vaultdb.cli.data import load_generator
+from vaultdb.cli.data.load_generator import OVERLOAD, WORKLOADS, BenchRunner, BenchSettings, CallLatencies
 from vaultdb.errors import Unavailable
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 def test_percentiles_are_of_all_calls() -> None:
-    durations = Durations()
+    durations = CallLatencies()
     for ms in range(1, 1001):
         durations.add(ms * NS_PER_MS)
     for percent in (50, 90, 99, 99.9):
@@ -60,8 +60,8 @@ class Stalling(AsyncClient[bytes]):
         raise Unavailable("nobody is there")
 
 
-def plan(**options: Any) -> Plan:
-    return Plan(**{"seconds": 0.2, "calls": 1, "rate": 1_000, "keys": 1, "size": 1, "reads": 0.5, **options})
+def plan(**options: Any) -> BenchSettings:
+    return BenchSettings(**{"seconds": 0.2, "calls": 1, "rate": 1_000, "keys": 1, "size": 1, "reads": 0.5, **options})
 
 
 def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,9 +70,9 @@ def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.Monkey
 
     Planted bug: a call is counted from when it is begun.
     """
-    monkeypatch.setattr(measuring, "UNDER_WAY_MAX", 1)
-    monkeypatch.setattr(measuring, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
-    with Bench(Stalling(201), "b/", plan()) as bench:
+    monkeypatch.setattr(load_generator, "IN_FLIGHT_MAX", 1)
+    monkeypatch.setattr(load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
+    with BenchRunner(Stalling(201), "b/", plan()) as bench:
         client: Any = bench._client
 
         async def go_on_later() -> None:
@@ -89,12 +89,14 @@ def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.Monkey
 
 
 def test_what_could_not_begin_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(measuring, "_LATE_NS_MAX", 600_000 * NS_PER_MS)  # A busy machine must still begin 900 calls.
-    with Bench(Stalling(901), "b/", plan(rate=100_000)) as bench:
+    monkeypatch.setattr(
+        load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS
+    )  # A busy machine must still begin 900 calls.
+    with BenchRunner(Stalling(901), "b/", plan(rate=100_000)) as bench:
         client: Any = bench._client
 
         async def go_on_when_it_is_over() -> None:
-            while len(bench._under_way) < 900:
+            while len(bench._in_flight) < 900:
                 await asyncio.sleep(0)
             await asyncio.sleep(0.25)
             client._goes_on.set()
@@ -107,8 +109,8 @@ def test_what_could_not_begin_has_failed(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_failures_are_counted_by_their_code(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(measuring, "monotonic_ns", itertools.count(0, 10_000).__next__)
-    with Bench(Stalling(1), "b/", plan(rate=None, seconds=0.01)) as bench:
+    monkeypatch.setattr(load_generator, "monotonic_ns", itertools.count(0, 10_000).__next__)
+    with BenchRunner(Stalling(1), "b/", plan(rate=None, seconds=0.01)) as bench:
         kinds = bench.measure("mixed").kinds
     assert kinds["mixed-get"].failed.keys() == {"unavailable"}
     assert kinds["mixed-put"].answered > 0
@@ -116,7 +118,7 @@ def test_failures_are_counted_by_their_code(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_a_new_key_is_read_once_all_before_it_are_there() -> None:
     """Planted bug: a key may be chosen as soon as its own write is acknowledged."""
-    with Bench(Stalling(2), "b/", plan(keys=10)) as bench:
+    with BenchRunner(Stalling(2), "b/", plan(keys=10)) as bench:
 
         async def insert_two() -> list[int]:
             first = asyncio.ensure_future(bench._insert())
@@ -146,7 +148,7 @@ def test_the_workloads_of_ycsb(address: str, monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.system
 def test_a_cluster_is_measured_and_left_as_it_was(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
-    monkeypatch.setattr(measuring, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
+    monkeypatch.setattr(load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
     others = {"a": b"1", "vaultdb-bench": b"2", "vaultdb-bench/zz": b"3"}
     with Client(address) as client:
         client.put_many(others)

@@ -13,7 +13,7 @@ import pytest
 
 from vaultdb import AsyncClient, Client, errors
 from vaultdb.client import Event, Lease
-from vaultdb.client.requests import Revoke
+from vaultdb.client._core.requests import RevokeLease
 from vaultdb.testing import MemoryNode
 
 PATIENCE_S = 60
@@ -31,7 +31,7 @@ def run(main: Any) -> None:
 
 
 async def revoke(client: AsyncClient, lease: Lease) -> None:
-    await client._run(client._calls.core.read(Revoke(lease.id), PATIENCE_S))
+    await client._run(client._calls.core.read(RevokeLease(lease.id), PATIENCE_S))
 
 
 async def asynchronous(*_: object) -> None: ...

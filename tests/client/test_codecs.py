@@ -10,13 +10,13 @@ import pytest
 
 from vaultdb import Client
 from vaultdb.client import BYTES, JSON, MSGPACK, TEXT, Codec, Key
-from vaultdb.client.calls import Calls
+from vaultdb.client._core.calls import ClientCalls
 from vaultdb.errors import BadRequest, ConfigInvalid, PreconditionFailed, Unreadable
 
 OWN: Codec[Any] = Codec("OWN", lambda value: value.to_bytes(), bytes)
 
 
-def calls(codec: Codec[Any]) -> Calls[Any]:
+def calls(codec: Codec[Any]) -> ClientCalls[Any]:
     return Client("127.0.0.1", codec=codec)._calls
 
 

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from bench.cluster import LocalCluster
-from bench.ports import free_ports
+from bench.harness.cluster import LocalCluster
+from bench.harness.ports import free_ports
 from vaultdb import Client
-from vaultdb.cli import Setting, cli, data, values
+from vaultdb.cli import Setting, cli, output
 from vaultdb.cli.connection import EXIT_NO, EXIT_UNDECIDED
+from vaultdb.cli.data import keys
 from vaultdb.errors import Undecided
 
 pytestmark = pytest.mark.system
@@ -31,7 +32,7 @@ def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[byt
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """Standard output is one."""
-    monkeypatch.setattr(values, "is_terminal", lambda: True)
+    monkeypatch.setattr(output, "is_terminal", lambda: True)
 
 
 def run(*arguments: str, **options: Any) -> Result:
@@ -109,7 +110,7 @@ def test_numbers_below_zero_are_values(client: Client[bytes]) -> None:
 def test_who_must_type_the_value_is_told_so(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted: silence, in which a terminal waits for ever."""
     assert run("put", "k", input="piped").stderr == ""
-    monkeypatch.setattr(data, "is_asked", lambda: True)
+    monkeypatch.setattr(keys, "is_interactive", lambda: True)
     assert "Ctrl-D" in run("put", "k", input="typed").stderr
     assert client.get("k") == b"typed"
 
@@ -193,7 +194,7 @@ def test_a_range_is_deleted_by_who_means_it(client: Client[bytes], monkeypatch: 
     assert len(list(client.scan())) == 3
     assert said("del", "--prefix", "a/", "--yes") == "2\n"
 
-    monkeypatch.setattr("vaultdb.cli.data.is_asked", lambda: True)
+    monkeypatch.setattr("vaultdb.cli.data.keys.is_interactive", lambda: True)
     no = run("del", "--all", input="n\n")
     assert "Delete all keys (1)?" in no.output
     assert no.exit_code == 1

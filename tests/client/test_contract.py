@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.client.conftest import HISTORY_REVISIONS
 from tests.processes import wait_until
 from vaultdb import errors

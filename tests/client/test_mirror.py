@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.client.conftest import HISTORY_REVISIONS
 from tests.client.scripted import Cluster, Stream
 from tests.processes import wait_until
 from vaultdb import Client, errors
 from vaultdb.client import TEXT, Event
-from vaultdb.client.background import Background
-from vaultdb.client.calls import Calls
-from vaultdb.client.mirrors import Copy, Mirror
-from vaultdb.client.requests import Answer, Name, Page, Range, Request, Rows, Told
+from vaultdb.client._core.background import BackgroundRunner
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.requests import KeyRange, NodeReply, PageRows, RawEvent, Request, ScanPage, WriteId
+from vaultdb.client.mirrors import Mirror, MirrorState
 
 pytestmark = pytest.mark.system
 
@@ -45,12 +45,12 @@ def test_it_goes_on_where_history_is_gone(address: str, node: LocalCluster) -> N
     with Client(address) as client:
         client.put_many({"c/a": b"1", "c/b": b"2"})
         wait_until(lambda: node.status(0)["api"]["watches"] == 0, "the watches of other tests have ended")
-        copy = Copy(client._calls, Range("c/"), told.append)
+        copy = MirrorState(client._calls, KeyRange("c/"), told.append)
         client._run(copy.load())
         client.delete("c/b")
         for _ in range(2 * HISTORY_REVISIONS):
             client.put("c/a", b"3")
-        follower = Background(copy.follow(), client._transport, "a follower")
+        follower = BackgroundRunner(copy.follow(), client._transport, "a follower")
         wait_until(lambda: told, "it has loaded again")
         follower.stop()
         assert told[0].changes == {"c/a": b"3", "c/b": None}
@@ -93,12 +93,14 @@ def test_one_that_is_let_go_of_ends(address: str) -> None:
 def test_nothing_is_lost_between_loading_and_watching() -> None:
     """Planted: it watches from now on. Then the change at 6 is missing."""
 
-    def script(_cluster: Cluster, _node: object, request: Request, _name: Name | None) -> Answer:
-        return Answer(Rows([("a", b"1", 4)], ""), 5) if isinstance(request, Page) else Answer(None, 7)
+    def script(_cluster: Cluster, _node: object, request: Request, _name: WriteId | None) -> NodeReply:
+        return NodeReply(PageRows([("a", b"1", 4)], ""), 5) if isinstance(request, ScanPage) else NodeReply(None, 7)
 
     cluster = Cluster(script)
-    cluster.streams = [Stream([[Told(6, 5, [("b", b"2")]), Told(7, 6, [("a", None)])], errors.Forbidden("enough")])]
-    copy = Copy(Calls(cluster.core, TEXT), Range("c/"), None)
+    cluster.streams = [
+        Stream([[RawEvent(6, 5, [("b", b"2")]), RawEvent(7, 6, [("a", None)])], errors.Forbidden("enough")])
+    ]
+    copy = MirrorState(ClientCalls(cluster.core, TEXT), KeyRange("c/"), None)
     cluster.run(copy.load())
     cluster.run(copy.follow())
     assert cluster.watched[0][1].from_revision == 6

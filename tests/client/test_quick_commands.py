@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 
 pytestmark = pytest.mark.system
 
@@ -46,5 +46,5 @@ def test_the_program_describes_itself_without_its_parts(option: str) -> None:
         "vaultdb.cli", "vaultdb.cli.commit", "vaultdb.cli.completion", "vaultdb.cli.console",
         "vaultdb.cli.first_process", "vaultdb.cli.paths",
         "vaultdb.cli.options", "vaultdb.cli.program", "vaultdb.errors", "vaultdb.supervisor",
-        "vaultdb.supervisor.open_files", "vaultdb.typed",
+        "vaultdb.supervisor.open_files", "vaultdb.runtime.command_line",
     }  # fmt: skip

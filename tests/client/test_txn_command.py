@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.client.test_commands import run, said
 from vaultdb import Client
-from vaultdb.cli import transaction_json, transactions
 from vaultdb.cli.connection import EXIT_NO
+from vaultdb.cli.data import txn_json, txn_text
 from vaultdb.client import Key
 
 pytestmark = pytest.mark.system
@@ -143,8 +143,8 @@ def test_words_of_one_line_want_quotes() -> None:
 
 
 def test_both_forms_are_one() -> None:
-    lines = transactions.parsed("if value a > 1\nif exists b\nput a 'x y'\nput b -7\nelse\nincr n -5 --min 0")
-    assert lines == transaction_json.parsed(
+    lines = txn_text.parse("if value a > 1\nif exists b\nput a 'x y'\nput b -7\nelse\nincr n -5 --min 0")
+    assert lines == txn_json.parse(
         '{"compare": [{"key": "a", "number": 1, "relation": ">"}, {"key": "b", "exists": true}],'
         ' "then": [{"put": "a", "value": "x y"}, {"put": "b", "value": "-7"}],'
         ' "else": [{"increment": "n", "by": -5, "min": 0}]}'

@@ -10,8 +10,8 @@ import pytest
 from tests.processes import wait_until
 from vaultdb import Client, errors
 from vaultdb.client import BYTES, JSON, Codec, Event, Key
-from vaultdb.client.mirrors import Copy
-from vaultdb.client.requests import Range
+from vaultdb.client._core.requests import KeyRange
+from vaultdb.client.mirrors import MirrorState
 from vaultdb.testing import MemoryNode
 
 FAILURES = [ValueError("no"), KeyError(3), StopIteration(), errors.Compacted("no"), errors.Unavailable("no")]
@@ -104,7 +104,7 @@ def test_a_mirror_reloads_values_that_are_unreadable_or_cannot_be_compared() -> 
 
     with MemoryNode() as node, Client(node.address) as client:
         client.put_many({"a": b"1", "b": b"x", "c": b"2"})
-        copy = Copy(client.using(codec=Codec("arrays", bytes, Array))._calls, Range(""), None)
+        copy = MirrorState(client.using(codec=Codec("arrays", bytes, Array))._calls, KeyRange(""), None)
         client._run(copy.load())
         client.put_many({"a": b"3", "b": b"4", "c": b"y"})
         event = client._run(copy.load())

@@ -6,31 +6,30 @@ from typing import Any
 
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
-from vaultdb.client.async_connections import AsyncConnections, kind_of
-from vaultdb.client.async_connections import Connection as AsyncConnection
-from vaultdb.client.blocking_connections import BlockingConnections, Connection
-from vaultdb.client.gathering_async import AsyncGathering
-from vaultdb.client.gathering_blocking import BlockingGathering
-from vaultdb.client.nodes import Port
-from vaultdb.client.ports import NotConnected, must_be_http
-from vaultdb.client.requests import Answer, Members, Name, Request, WhoServes
+from vaultdb.client._batching.async_batcher import AsyncBatcher
+from vaultdb.client._batching.blocking_batcher import BlockingBatcher
+from vaultdb.client._core.nodes import NodePort
+from vaultdb.client._core.ports import NotConnected, must_be_http
+from vaultdb.client._core.requests import ListMembers, MemberList, NodeReply, Request, WriteId
+from vaultdb.client._transport.async_connections import AsyncConnection, AsyncConnectionPool, pool_of
+from vaultdb.client._transport.blocking_connections import BlockingConnection, BlockingConnectionPool
 
 
-class Natively(BlockingConnections):
+class Natively(BlockingConnectionPool):
     """Nothing goes another way than over native ports: a call waits for a connection where none is free."""
 
-    def ask(self, port: Port, request: Request, name: Name | None, timeout_s: float) -> Answer:
+    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         assert port.cluster or must_be_http(request)
         return super().ask(port, request, name, timeout_s)
 
-    def _take(self, port: Port) -> Connection | None:
-        return super()._take(port) or self._connect(port, PATIENCE_S)
+    def _acquire(self, port: NodePort) -> BlockingConnection | None:
+        return super()._acquire(port) or self._connect(port, PATIENCE_S)
 
 
-class AsyncNatively(AsyncConnections):
+class AsyncNatively(AsyncConnectionPool):
     """The same in an event loop."""
 
-    async def ask(self, port: Port, request: Request, name: Name | None, timeout_s: float) -> Answer:
+    async def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         assert port.cluster or must_be_http(request)
         try:
             return await super().ask(port, request, name, timeout_s)
@@ -38,21 +37,21 @@ class AsyncNatively(AsyncConnections):
             await self.line(port, request)
         return await super().ask(port, request, name, timeout_s)
 
-    async def line(self, port: Port, request: Request) -> AsyncConnection:
+    async def line(self, port: NodePort, request: Request) -> AsyncConnection:
         """A new one for calls of this kind."""
-        mine = self._loops.here()
+        mine = self._loops.get()
         line = await self._connect(port, mine.loop.time() + PATIENCE_S)
-        mine.lines.setdefault((port, kind_of(request)), []).append(line)
+        mine.native.setdefault((port, pool_of(request)), []).append(line)
         return line
 
 
 def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
     """From the first call on, and as if connections to them stood."""
     nodes = client._calls.core.nodes
-    asking = BlockingConnections(login=client._calls.core.ports._login)
-    members = asking.ask(nodes.all[0].http, WhoServes(), None, PATIENCE_S).told
-    assert isinstance(members, Members)
-    nodes.learn(members)
+    asking = BlockingConnectionPool(login=client._calls.core.ports._login)
+    members = asking.ask(nodes.all[0].http, ListMembers(), None, PATIENCE_S).result
+    assert isinstance(members, MemberList)
+    nodes.update(members)
     for node in nodes.all:
         assert node.native is not None
         node.native.opened()
@@ -60,15 +59,15 @@ def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
 
 def know_no_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
     """So everything goes over HTTP."""
-    client._calls.core._members_until_ns = 1 << 62
+    client._calls.core._next_discovery_ns = 1 << 62
 
 
 def carry(client: Client[bytes] | AsyncClient[bytes], transport: Any, *, joint_puts: bool = False) -> Any:
     """Let the client's requests go over this transport. Returns the gathering of its calls."""
-    kind: Any = AsyncGathering if isinstance(client, AsyncClient) else BlockingGathering
+    kind: Any = AsyncBatcher if isinstance(client, AsyncClient) else BlockingBatcher
     client._transport = transport
-    client._gathering = kind(client._calls.core, transport, joint_puts=joint_puts)
-    return client._gathering
+    client._batcher = kind(client._calls.core, transport, joint_puts=joint_puts)
+    return client._batcher
 
 
 def beside(client: Any) -> Client[bytes]:

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 
 pytestmark = pytest.mark.system
 

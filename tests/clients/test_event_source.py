@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.clients.conftest import HISTORY_REVISIONS
 from tests.monitor.browser import WatchedPage
 from tests.processes import wait_until

@@ -9,7 +9,7 @@ import tarfile
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.processes import PATIENCE_S
 
 pytestmark = pytest.mark.system

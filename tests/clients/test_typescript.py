@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.packaging.environments import run
 
 MODULES = Path(sys.prefix) / "typescript" / "node_modules"

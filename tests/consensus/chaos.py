@@ -20,12 +20,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from tests.consensus.cluster import PAYLOAD, Cluster, Member
-from vaultdb import logs
-from vaultdb.clock import NS_PER_MS, NS_PER_S
 from vaultdb.config import LoggingSettings
 from vaultdb.consensus.members.administration import TRANSFER
-from vaultdb.consensus.peers.format import Item, encode
+from vaultdb.consensus.peers.format import PeerItem, encode
 from vaultdb.raft.messages import NOBODY, NodeId
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
 
@@ -72,7 +72,7 @@ class ChaosMember(Member):
             other.reachable.discard(self.node.id)
         self._tell_storage(ipc.SUBSCRIBE)
 
-    def send(self, peer: NodeId, item: Item) -> None:
+    def send(self, peer: NodeId, item: PeerItem) -> None:
         if peer not in self.connected:
             return
         if self.cluster.rng.random() < self.cluster.full_queue_probability:
@@ -114,7 +114,7 @@ class ChaosMember(Member):
 
     def take_turn(self, *, is_first: bool) -> None:
         if is_first:
-            self.driver.pass_ticks(min(self.missed_ticks + 1, 10))
+            self.driver.advance_ticks(min(self.missed_ticks + 1, 10))
             self.missed_ticks = 0
         while self.connection_events:
             peer, is_connected = self.connection_events.popleft()
@@ -124,7 +124,7 @@ class ChaosMember(Member):
         for src in self.cluster.shuffled(range(NODES)):
             self._receive_from(src)
         self.storage_turn()
-        self.driver.turn(self.cluster.now_ns, 1, self.cluster.now_ns)
+        self.driver.run_once(self.cluster.now_ns, 1, self.cluster.now_ns)
 
     def _receive_from(self, src: NodeId) -> None:
         link = self.cluster.links[src, self.node.id]

@@ -11,24 +11,24 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from vaultdb.clock import NS_PER_MS, NS_PER_US
 from vaultdb.config import Config, NodeAddress, NodeConfig
-from vaultdb.consensus.driver import Drawn, Driver
-from vaultdb.consensus.interfaces import Interfaces, Received, Snapshots
+from vaultdb.consensus.driver import Driver, RandomIds
+from vaultdb.consensus.interfaces import DriverInterfaces, SnapshotReceiving, SnapshotSending
 from vaultdb.consensus.log.tail import LogTail
 from vaultdb.consensus.log.wal import WriteAheadLog
-from vaultdb.consensus.log.writer import Completion, Write
-from vaultdb.consensus.peers.addresses import Address, Addresses
-from vaultdb.consensus.peers.format import Fetch, Forward, Item, Offer, Sender, decode, encode
+from vaultdb.consensus.log.writer import Completion, LogWrite
+from vaultdb.consensus.peers.addresses import PeerAddress, PeerAddresses
+from vaultdb.consensus.peers.format import Fetch, Forward, Offer, PeerItem, Sender, decode, encode
 from vaultdb.consensus.process import first_membership, raft_config
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import Append, Heartbeat, InstallSnapshot, NodeId, TimeoutNow
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
-from vaultdb.wire.lease import Lease
-from vaultdb.wire.sockets import Packets
+from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.sockets import PacketCounts
 
 FAR_NS = 1 << 60
 PAYLOAD = pack([[1, [1, [b"k", b"v"]]]])
@@ -55,34 +55,34 @@ class Inbox:
         return True
 
 
-class NoSnapshots(Snapshots, Received):
+class NoSnapshots(SnapshotSending, SnapshotReceiving):
     """Nothing can be sent; what is received is not kept."""
 
     needed_index: int | None = None
     failure: str | None = None
 
-    def make(self, _peer: NodeId) -> bool:
+    def prepare(self, _peer: NodeId) -> bool:
         return False
 
-    def carry(self, _message: InstallSnapshot) -> bool:
+    def send(self, _message: InstallSnapshot) -> bool:
         return False
 
     def serve(self, _sender: Sender, _fetch: Fetch) -> None:
         pass
 
-    def checkpoint_is(self, _life: int, _batch: int, _made: bool, _name: str, _index: int) -> None:
+    def on_checkpoint(self, _life: int, _batch: int, _made: bool, _name: str, _index: int) -> None:
         pass
 
     def storage_subscribed(self) -> None:
         pass
 
-    def take(self, _offer: Offer, _sender: Sender, _address: Address, _me: Sender) -> None:
+    def on_offer(self, _offer: Offer, _sender: Sender, _address: PeerAddress, _me: Sender) -> None:
         pass
 
     def install(self, _first: int, _last: int) -> bool:
         return False
 
-    def keep(self, _above: int, _last_index: int) -> None:
+    def prune(self, _above: int, _last_index: int) -> None:
         pass
 
     def transfers(self) -> list[dict[str, Any]]:
@@ -109,8 +109,8 @@ class Member:
     is_up: bool = False
     reachable: set[NodeId] = field(default_factory=set)
     """Whoever is up, as this node's sockets know it."""
-    addresses: Mapping[NodeId, Addresses] = field(default_factory=dict)
-    writes: deque[Write] = field(default_factory=deque)
+    addresses: Mapping[NodeId, PeerAddresses] = field(default_factory=dict)
+    writes: deque[LogWrite] = field(default_factory=deque)
     applies: bool = True
     is_read: bool = True
     """Whether clients read here."""
@@ -120,7 +120,7 @@ class Member:
     turn_ms: int = 0
     """How long each turn seems to take."""
     disk_free_bytes: int = 1 << 40
-    link_packets: dict[NodeId, Packets] = field(default_factory=dict)
+    link_packets: dict[NodeId, PacketCounts] = field(default_factory=dict)
     """As the kernel would count them; none: it does not."""
     recent_starts: int = 0
     syncs: bool = True
@@ -130,10 +130,10 @@ class Member:
     boot_offset_ns: int = 0
     """What the machine was suspended for."""
     wall_offset_ms: int = 0
-    unsent: dict[NodeId, list[Item]] = field(default_factory=dict)
+    unsent: dict[NodeId, list[PeerItem]] = field(default_factory=dict)
     shared: bytearray = field(default_factory=lambda: bytearray(4096))
     """Memory that the api sees too; all lives of the process have the same."""
-    lease: Lease = field(init=False)
+    lease: SharedLeaderLease = field(init=False)
     compared: int = 0
     """Messages that left while the api saw a lease."""
 
@@ -142,7 +142,7 @@ class Member:
         self.tail = self.log.tail()
         rng = random.Random(self.cluster.rng.random())
         self.raft = RaftNode(raft_config(self.node), self.log.restored, self.log, rng)
-        self.lease = Lease(self.shared)
+        self.lease = SharedLeaderLease(self.shared)
         self.writes.clear()
         self.sync_began_ns: int | None = None
         self.addresses = {}
@@ -153,7 +153,7 @@ class Member:
             self.node,
             self.raft,
             self.log,
-            Interfaces(
+            DriverInterfaces(
                 self,
                 self,
                 Inbox(self.answers),
@@ -161,12 +161,12 @@ class Member:
                 self.snapshots(),
                 self.received(),
                 self,
-                is_read=lambda: self.is_read,
+                has_recent_reads=lambda: self.is_read,
                 lease=self.lease,
                 recent_starts=lambda: self.recent_starts,
                 clock=lambda: self.turn_ms and self.cluster.now_ns + self.turn_ms * NS_PER_MS,
             ),
-            Drawn(
+            RandomIds(
                 instance_id=self.cluster.rng.getrandbits(62),
                 first_number=self.cluster.rng.getrandbits(62),
                 new_cluster_id=f"{self.cluster.rng.getrandbits(128):032x}",
@@ -181,10 +181,10 @@ class Member:
     def free_bytes(self) -> int:
         return self.disk_free_bytes
 
-    def snapshots(self) -> Snapshots:
+    def snapshots(self) -> SnapshotSending:
         return NoSnapshots()
 
-    def received(self) -> Received:
+    def received(self) -> SnapshotReceiving:
         return NoSnapshots()
 
     def kill(self) -> None:
@@ -209,28 +209,28 @@ class Member:
     def connected(self) -> set[NodeId]:
         return {peer for peer in self.reachable if self.leads_to(peer)}
 
-    def set_members(self, addresses: Mapping[NodeId, Addresses], sender: Sender) -> None:
+    def set_members(self, addresses: Mapping[NodeId, PeerAddresses], sender: Sender) -> None:
         before, self.addresses, self.sender = self.connected, addresses, sender
         self.new_connections += self.connected - before
 
-    def reached_at(self, peer: NodeId) -> Addresses:
+    def reached_at(self, peer: NodeId) -> PeerAddresses:
         return self.leads_to(peer) if peer in self.reachable else ()
 
-    def leads_to(self, peer: NodeId) -> Addresses:
+    def leads_to(self, peer: NodeId) -> PeerAddresses:
         """Those of the peer's addresses at which it listens; nobody listens at others."""
         if peer not in self.addresses or peer >= len(self.cluster.members):
             return ()
         me = self.cluster.members[peer].node.me
-        return tuple(found for found in self.addresses[peer] if found == Address(me.host, me.peer_port))
+        return tuple(found for found in self.addresses[peer] if found == PeerAddress(me.host, me.peer_port))
 
     def shown_index(self) -> int | None:
         """The index at which the api may answer reads by the lease in shared memory; None: it sees no lease."""
         return self.lease.index((self.cluster.now_ns + self.boot_offset_ns) // NS_PER_US)
 
-    def packets(self, peer: NodeId) -> Packets | None:
+    def packets(self, peer: NodeId) -> PacketCounts | None:
         return self.link_packets.get(peer)
 
-    def send(self, peer: NodeId, item: Item) -> None:
+    def send(self, peer: NodeId, item: PeerItem) -> None:
         shown = self.shown_index()
         if shown is not None:
             assert not isinstance(item, TimeoutNow), "another node may lead, and the api still sees a lease"
@@ -242,11 +242,11 @@ class Member:
         elif self.leads_to(peer):
             self.cluster.network.append((self.node.id, peer, encode(self.sender, peer, [item])))
 
-    def flush(self) -> dict[NodeId, list[Item]]:
+    def flush(self) -> dict[NodeId, list[PeerItem]]:
         unsent, self.unsent = self.unsent, {}
         return unsent
 
-    def submit(self, write: Write) -> None:
+    def submit(self, write: LogWrite) -> None:
         self.writes.append(write)
 
     def finish_turn(self) -> list[Completion]:
@@ -293,7 +293,7 @@ class Member:
         if self.is_up:
             self.tell_connections()
             now_ns = self.cluster.now_ns
-            self.driver.turn(now_ns, now_ns // NS_PER_MS + self.wall_offset_ms, now_ns + self.boot_offset_ns)
+            self.driver.run_once(now_ns, now_ns // NS_PER_MS + self.wall_offset_ms, now_ns + self.boot_offset_ns)
             if self.applies and self.entries:
                 applied = max(self.entries)
                 flushed = applied if self.flushed is None else self.flushed
@@ -367,7 +367,7 @@ class Cluster:
         self.now_ns += ms * NS_PER_MS
         for member in self.members:
             if member.is_up:
-                member.driver.pass_ticks(ms // 10)
+                member.driver.advance_ticks(ms // 10)
                 member.turn()
         for _ in range(6):
             packets, self.network = self.network, []

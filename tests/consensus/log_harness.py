@@ -33,7 +33,7 @@ class Image(NamedTuple):
 
 
 def open_log(directory: Path, first_membership: Membership = VOTERS, log_id: int = LOG_ID) -> WriteAheadLog:
-    return WriteAheadLog(directory, "test", 3, first_membership, draw=lambda: log_id)
+    return WriteAheadLog(directory, "test", 3, first_membership, new_log_id=lambda: log_id)
 
 
 def image_of(log: WriteAheadLog) -> Image:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from tests.consensus.cluster import Cluster, Member
 from vaultdb import versions
-from vaultdb.consensus.peers.format import Item, Notice, Spoken, decode
+from vaultdb.consensus.peers.format import Notice, PeerItem, VersionAnnouncement, decode
 from vaultdb.errors import BadRequest, Fatal
 from vaultdb.raft.messages import NodeId
 from vaultdb.versions import FIRST, Versions
@@ -64,12 +64,12 @@ class Node(Member):
         with self.runs():
             super().sync()
 
-    def send(self, peer: NodeId, item: Item) -> None:
-        if type(item) is Spoken and not self.program.introduces_itself:
+    def send(self, peer: NodeId, item: PeerItem) -> None:
+        if type(item) is VersionAnnouncement and not self.program.introduces_itself:
             return
         before = len(self.cluster.network)
         super().send(peer, item)
-        if type(item) not in (Spoken, Notice):
+        if type(item) not in (VersionAnnouncement, Notice):
             self.sent += [unpack(frame)[0] for _, _, frame in self.cluster.network[before:]]
 
     def receive(self, frame: bytes) -> None:
@@ -80,7 +80,7 @@ class Node(Member):
                     self.driver.on_frame(decoded, self.cluster.now_ns)
                 elif type(decoded.items[0]) is Notice:
                     self.driver._admission.on_notice(decoded.items[0])
-                elif type(decoded.items[0]) is not Spoken:
+                elif type(decoded.items[0]) is not VersionAnnouncement:
                     self.driver.on_frame(decoded, self.cluster.now_ns)
             except BadRequest:
                 pass

@@ -12,23 +12,24 @@ from typing import Any, cast
 
 import zmq
 
-from bench.ports import free_ports
-from vaultdb import checkpoint, limits
-from vaultdb.checkpoint import Manifest
-from vaultdb.clock import deadline_after_ms, monotonic_ns, ms_until
+from bench.harness.ports import free_ports
+from vaultdb import limits
 from vaultdb.config import Config, NodeAddress
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.bus import PeerBus
-from vaultdb.consensus.peers.format import Fetch, Item, Offer, Sender
-from vaultdb.consensus.peers.keys import keys_of
-from vaultdb.consensus.peers.names import PeerNames
+from vaultdb.consensus.peers.format import Fetch, Offer, PeerItem, Sender
+from vaultdb.consensus.peers.keys import load_peer_keys
+from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.consensus.snapshots.receiver import SnapshotReceiver
 from vaultdb.consensus.snapshots.sender import SnapshotSender
 from vaultdb.raft.messages import InstallSnapshot, NodeId
 from vaultdb.raft.state import Role
+from vaultdb.runtime import checkpoint
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
-from vaultdb.wire.sockets import Context, Waiter
+from vaultdb.wire.sockets import Context, SocketPoller
 
 SENDER, RECEIVER = 0, 1
 PATIENCE_MS = 120_000
@@ -58,14 +59,14 @@ class Node:
         self.config = config
         self.node = config.node(me)
         self.context: Context = zmq.Context()
-        self.waiter = Waiter()
-        self.peer_names = PeerNames(lambda _host: ["127.0.0.1"])
-        self.keys = keys_of(self.node)
+        self.waiter = SocketPoller()
+        self.peer_names = PeerResolver(lambda _host: ["127.0.0.1"])
+        self.keys = load_peer_keys(self.node)
         self.bus = PeerBus(self.context, self.node, self.waiter, self.peer_names, self.keys)
         self.sender = introduction(me, random.getrandbits(60))
         self.to_storage: list[list[Any]] = []
         peer = self.node.peers[0]
-        self.bus.set_members({peer.id: (Address(PEER_HOST, peer.peer_port),)}, self.sender)
+        self.bus.set_members({peer.id: (PeerAddress(PEER_HOST, peer.peer_port),)}, self.sender)
 
     def tell_storage(self, message: bytes) -> bool:
         self.to_storage.append(unpack(message))
@@ -79,7 +80,7 @@ class Node:
                 self.take(frame.sender, item)
         self.bus.flush()
 
-    def take(self, sender: Sender, item: Item) -> None:
+    def take(self, sender: Sender, item: PeerItem) -> None:
         raise NotImplementedError
 
     def close(self) -> None:
@@ -111,7 +112,7 @@ class SendingNode(Node):
             self.sender.instance_id,
             now=lambda: self.now_ns,
         )
-        self.snapshots.reports_to(self)
+        self.snapshots.set_listener(self)
 
     def snapshot_made(self, peer: NodeId, index: int) -> None:
         self.made.append((peer, index))
@@ -119,7 +120,7 @@ class SendingNode(Node):
     def snapshot_failed(self, peer: NodeId) -> None:
         self.failed.append(peer)
 
-    def take(self, sender: Sender, item: Item) -> None:
+    def take(self, sender: Sender, item: PeerItem) -> None:
         if isinstance(item, Fetch):
             self.fetches.append(item)
             if self.before_piece(item):
@@ -137,13 +138,13 @@ class SendingNode(Node):
         for file, data in files.items():
             (path / file).write_bytes(data)
         checkpoint.seal(path, Manifest(cluster="local", node=SENDER, index=index, revision=index, clock_ms=1))
-        self.snapshots.checkpoint_is(instance_id, batch, True, name, index)
+        self.snapshots.on_checkpoint(instance_id, batch, True, name, index)
         return path
 
     def offer(self, *, term: int = TERM) -> None:
         """To the receiver, what was made for it last."""
         peer, index = self.made[-1]
-        assert self.snapshots.carry(InstallSnapshot(SENDER, peer, term, index, 1, b"{}"))
+        assert self.snapshots.send(InstallSnapshot(SENDER, peer, term, index, 1, b"{}"))
 
     def close(self) -> None:
         self.snapshots.close()
@@ -157,20 +158,20 @@ class ReceivingNode(Node):
         self.received = SnapshotReceiver(
             self.node.received_dir, "local", self.context, reserve_bytes, self.tell_storage, self.peer_names, self.keys
         )
-        self.received.reports_to(self)
+        self.received.set_listener(self)
 
     def snapshot_received(self, sender: Sender, message: InstallSnapshot) -> None:
         assert sender.src == SENDER
         self.messages.append(message)
 
-    def take(self, sender: Sender, item: Item) -> None:
+    def take(self, sender: Sender, item: PeerItem) -> None:
         if isinstance(item, Offer):
             peer = self.node.peers[0]
-            self.received.take(item, sender, Address(PEER_HOST, peer.peer_port), self.sender)
+            self.received.on_offer(item, sender, PeerAddress(PEER_HOST, peer.peer_port), self.sender)
 
     def turn(self) -> None:
         super().turn()
-        self.received.hear()
+        self.received.collect_results()
 
     @property
     def fetching(self) -> bool:
@@ -191,5 +192,5 @@ def until(condition: Callable[[], object], *nodes: Node) -> None:
     while not condition():
         for node in nodes:
             node.turn()
-            node.bus.attend(node.waiter.wait(2))
+            node.bus.authenticate(node.waiter.wait(2))
         assert ms_until(deadline_ns) > 0, f"it did not come true within {PATIENCE_MS} ms"

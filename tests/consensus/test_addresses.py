@@ -6,21 +6,21 @@ from pathlib import Path
 
 from tests.consensus.cluster import address, config
 from vaultdb.config import Config
-from vaultdb.consensus.peers.addresses import STRANGERS_MAX, Address, AddressBook
-from vaultdb.consensus.peers.roster import UNFORMED, Member, Roster
+from vaultdb.consensus.peers.addresses import NON_MEMBERS_MAX, AddressBook, PeerAddress
+from vaultdb.consensus.peers.roster import UNFORMED, Roster, RosterMember
 from vaultdb.raft.membership import NOBODY_YET, Membership
 
-ELSEWHERE = Address("elsewhere", 9)
-FOUR = Member("node4", "roster", 1, 2, 3)
-ROSTER = Roster("ab", 5, {1: Member("node1", "roster", 1, 2, 3), 4: FOUR}, ())
+ELSEWHERE = PeerAddress("elsewhere", 9)
+FOUR = RosterMember("node4", "roster", 1, 2, 3)
+ROSTER = Roster("ab", 5, {1: RosterMember("node1", "roster", 1, 2, 3), 4: FOUR}, ())
 
 
 def test_the_own_configuration_is_tried_before_the_roster(tmp_path: Path) -> None:
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2), learners=(4,)), ROSTER, ())
-    both = (Address("127.0.0.1", 2001), Address("roster", 2))
-    assert book.all == {1: both, 2: (Address("127.0.0.1", 2002),), 4: (Address("roster", 2),)}
-    assert book.disputed == [1]
+    both = (PeerAddress("127.0.0.1", 2001), PeerAddress("roster", 2))
+    assert book.all == {1: both, 2: (PeerAddress("127.0.0.1", 2002),), 4: (PeerAddress("roster", 2),)}
+    assert book.ambiguous == [1]
 
 
 def test_a_node_that_waits_to_be_told_is_connected_to_those_it_was_started_with(tmp_path: Path) -> None:
@@ -34,7 +34,10 @@ def test_a_node_that_joined_was_told_addresses_once_and_tries_the_roster_before_
     whole = Config(nodes=(address(0), address(1), address(4)), data_dir=str(tmp_path))
     book = AddressBook(whole.node(4, joins=True))
     book.membership_changed(Membership((0, 1), learners=(4,)), ROSTER, ())
-    assert book.all == {0: (Address("127.0.0.1", 2000),), 1: (Address("roster", 2), Address("127.0.0.1", 2001))}
+    assert book.all == {
+        0: (PeerAddress("127.0.0.1", 2000),),
+        1: (PeerAddress("roster", 2), PeerAddress("127.0.0.1", 2001)),
+    }
 
 
 def test_a_leader_that_this_log_does_not_know_yet_is_answered_where_it_says_it_listens(tmp_path: Path) -> None:
@@ -42,11 +45,11 @@ def test_a_leader_that_this_log_does_not_know_yet_is_answered_where_it_says_it_l
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     book.is_changed = False
-    book.said_hello(4, ELSEWHERE)
+    book.on_hello(4, ELSEWHERE)
     assert book.is_changed
     assert book.all[4] == (ELSEWHERE,)
     book.membership_changed(Membership((0, 1, 2), learners=(4,)), ROSTER, {4})
-    assert book.all[4] == (Address("roster", 2),)
+    assert book.all[4] == (PeerAddress("roster", 2),)
 
 
 def test_a_member_is_looked_for_where_it_says_it_listens_too(tmp_path: Path) -> None:
@@ -54,14 +57,14 @@ def test_a_member_is_looked_for_where_it_says_it_listens_too(tmp_path: Path) -> 
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     book.is_changed = False
-    book.said_hello(1, Address("127.0.0.1", 2001))
-    book.said_hello(2, ELSEWHERE, is_member=False)
+    book.on_hello(1, PeerAddress("127.0.0.1", 2001))
+    book.on_hello(2, ELSEWHERE, is_member=False)
     assert not book.is_changed
-    book.said_hello(1, ELSEWHERE)
+    book.on_hello(1, ELSEWHERE)
     assert book.is_changed
     book.membership_changed(Membership((0, 1, 2), learners=(4,)), ROSTER, ())
-    assert book.all[1] == (Address("127.0.0.1", 2001), ELSEWHERE, Address("roster", 2))
-    assert book.all[2] == (Address("127.0.0.1", 2002),)
+    assert book.all[1] == (PeerAddress("127.0.0.1", 2001), ELSEWHERE, PeerAddress("roster", 2))
+    assert book.all[2] == (PeerAddress("127.0.0.1", 2002),)
 
 
 def test_a_node_that_was_rebuilt_reads_its_configuration_file_too(tmp_path: Path) -> None:
@@ -71,14 +74,14 @@ def test_a_node_that_was_rebuilt_reads_its_configuration_file_too(tmp_path: Path
     node.identity_path.write_text("{}")
     book = AddressBook(node)
     book.membership_changed(Membership((0, 1, 2)), ROSTER, ())
-    assert book.all[1][0] == Address("127.0.0.1", 2001)
+    assert book.all[1][0] == PeerAddress("127.0.0.1", 2001)
 
 
 def test_a_wrong_address_is_named_with_the_file_that_has_it(tmp_path: Path) -> None:
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     listed = book.all[1]
-    book.said_hello(1, ELSEWHERE)
+    book.on_hello(1, ELSEWHERE)
     assert book.faults({1: (ELSEWHERE,)}) == {
         1: "the configuration file of node0 has node1 at 127.0.0.1:2001; it is reached at elsewhere:9"
     }
@@ -93,7 +96,7 @@ def test_others_are_told_where_a_member_says_it_listens_if_that_is_true(tmp_path
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     listed = book.all[1]
-    book.said_hello(1, ELSEWHERE)
+    book.on_hello(1, ELSEWHERE)
     assert book.published(1, (*listed, ELSEWHERE)) == ELSEWHERE
     assert book.published(1, listed) == listed[0]
     assert book.published(1, ()) is None
@@ -111,16 +114,16 @@ def test_a_removed_node_stays_connected_while_it_lives_and_no_longer(tmp_path: P
 
 def test_strangers_are_bounded(tmp_path: Path) -> None:
     book = AddressBook(config(1, tmp_path).node(0))
-    for n in range(1, STRANGERS_MAX + 4):
-        book.said_hello(n, Address("h", n))
-    assert list(book.all) == list(range(4, STRANGERS_MAX + 4))
+    for n in range(1, NON_MEMBERS_MAX + 4):
+        book.on_hello(n, PeerAddress("h", n))
+    assert list(book.all) == list(range(4, NON_MEMBERS_MAX + 4))
 
 
 def test_a_stranger_is_believed_only_where_it_says_a_host(tmp_path: Path) -> None:
     """What it says becomes an endpoint of ZeroMQ, which takes a good deal."""
     book = AddressBook(config(1, tmp_path).node(0))
     for host in ("", "*", "[::1]", "h:1", "fe80::1%eth0", "h\n"):
-        book.said_hello(4, Address(host, 9))
+        book.on_hello(4, PeerAddress(host, 9))
     assert book.all == {}
-    book.said_hello(4, Address("2001:db8::4", 9))
+    book.on_hello(4, PeerAddress("2001:db8::4", 9))
     assert book.all[4][0].endpoint == "tcp://[2001:db8::4]:9"

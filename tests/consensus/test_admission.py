@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from vaultdb import versions
-from vaultdb.clock import NS_PER_S
-from vaultdb.consensus.members.admission import Admission, Reason, Standing
+from vaultdb.consensus.members.admission import Admission, ExclusionReason, Trust
 from vaultdb.consensus.members.durable_positions import PositionTable
-from vaultdb.consensus.members.upgrade import introduction
-from vaultdb.consensus.peers.format import Admin, Floor, Forward, Hello, Item, Notice, Sender
-from vaultdb.consensus.peers.roster import UNFORMED, Member, Roster, log_id_text
+from vaultdb.consensus.members.upgrade import version_announcement
+from vaultdb.consensus.peers.format import Admin, Floor, Forward, Hello, Notice, PeerItem, Sender
+from vaultdb.consensus.peers.roster import UNFORMED, Roster, RosterMember, log_id_text
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.messages import (
     Append,
@@ -22,6 +21,7 @@ from vaultdb.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from vaultdb.runtime.clock import NS_PER_S
 
 CLUSTER = "ab" * 16
 MEMBERS = Membership((0, 1, 2), learners=(3,))
@@ -38,7 +38,7 @@ def sender(
 
 def roster(*, retired: tuple[int, ...] = (), unbound: tuple[int, ...] = ()) -> Roster:
     members = {
-        n: Member(f"node{n}", "h", 10 + n, 20 + n, 30 + n, "" if n in unbound else log_id_text(100 + n))
+        n: RosterMember(f"node{n}", "h", 10 + n, 20 + n, 30 + n, "" if n in unbound else log_id_text(100 + n))
         for n in MEMBERS.nodes
     }
     return Roster(CLUSTER, 5, members, tuple(map(log_id_text, retired)))
@@ -53,7 +53,7 @@ def admission(
     return made
 
 
-ASSERTIONS: list[Item] = [
+ASSERTIONS: list[PeerItem] = [
     AppendResponse(1, 0, 5, True, 50, 0, 0),
     VoteResponse(1, 0, 5, True, False),
     HeartbeatResponse(1, 0, 5, 1, 0),
@@ -61,28 +61,28 @@ ASSERTIONS: list[Item] = [
     Forward(5, []),
     Floor(5, 1),
     Admin(1, "change", [], False),
-    Notice(LIFE, 41, Reason.WIPED, ""),
+    Notice(LIFE, 41, ExclusionReason.WIPED, ""),
 ]
-REQUESTS: list[Item] = [
+REQUESTS: list[PeerItem] = [
     VoteRequest(1, 0, 5, 50, 5, False, False),
     Append(1, 0, 5, 0, 0, 0, []),
     Heartbeat(1, 0, 5, 0, 0, 0),
 ]
 
 
-def heard(made: Admission, who: Sender, items: list[Item]) -> list[type[Item]]:
-    standing = made.standing(who)
-    return [type(item) for item in items if made.counts(standing, item)]
+def heard(made: Admission, who: Sender, items: list[PeerItem]) -> list[type[PeerItem]]:
+    standing = made.trust_of(who)
+    return [type(item) for item in items if made.accepts(standing, item)]
 
 
-def types(items: list[Item]) -> list[type[Item]]:
+def types(items: list[PeerItem]) -> list[type[PeerItem]]:
     return [type(item) for item in items]
 
 
 def test_a_member_with_the_disk_that_it_is_known_by_is_heard_in_everything() -> None:
     made = admission()
     assert heard(made, sender(1), ASSERTIONS + REQUESTS) == types(ASSERTIONS + REQUESTS)
-    assert made.objection(sender(1), 0, is_committed=True) is None
+    assert made.notice_for(sender(1), 0, is_committed=True) is None
 
 
 def test_a_member_with_another_disk_may_ask_and_lead_but_asserts_nothing() -> None:
@@ -95,15 +95,15 @@ def test_a_member_with_another_disk_may_ask_and_lead_but_asserts_nothing() -> No
     assert heard(made, wiped, ASSERTIONS) == []
     assert heard(made, wiped, REQUESTS) == types(REQUESTS)
     assert made.dropped_total == len(ASSERTIONS)
-    notice = made.objection(wiped, 0, is_committed=True)
+    notice = made.notice_for(wiped, 0, is_committed=True)
     assert notice is not None
-    assert (notice.instance_id, notice.index, notice.reason) == (LIFE, INDEX, Reason.WIPED)
+    assert (notice.instance_id, notice.index, notice.reason) == (LIFE, INDEX, ExclusionReason.WIPED)
 
 
 def test_nothing_of_an_old_copy_counts_not_even_its_candidacy() -> None:
     """It may have forgotten a vote, and would count itself for the same term again."""
     durable_positions = PositionTable()
-    durable_positions.note(101, LIFE, 5, 60)
+    durable_positions.record(101, LIFE, 5, 60)
     made = admission(durable_positions=durable_positions)
     old = sender(1, instance_id=LIFE + 1)
     assert heard(made, old, [*ASSERTIONS, *REQUESTS]) == []
@@ -115,9 +115,9 @@ def test_a_removed_disk_is_not_heard_but_answered() -> None:
     made = admission(roster(retired=(104,)))
     removed = sender(4)
     assert heard(made, removed, ASSERTIONS + REQUESTS) == []
-    notice = made.objection(removed, 0, is_committed=True)
+    notice = made.notice_for(removed, 0, is_committed=True)
     assert notice is not None
-    assert "not a member of the cluster any more" in notice.sentence
+    assert "not a member of the cluster any more" in notice.message
 
 
 def test_a_node_that_came_later_than_this_log_may_ask_and_lead() -> None:
@@ -125,22 +125,22 @@ def test_a_node_that_came_later_than_this_log_may_ask_and_lead() -> None:
     made = admission()
     newer = sender(5)
     assert heard(made, newer, ASSERTIONS + REQUESTS) == types(REQUESTS)
-    assert made.objection(newer, 0, is_committed=True) is None
+    assert made.notice_for(newer, 0, is_committed=True) is None
 
 
 def test_another_clusters_frames_mean_nothing_and_are_not_answered() -> None:
     made = admission()
     foreign = sender(1, cluster="cd" * 16)
     assert heard(made, foreign, [*ASSERTIONS, *REQUESTS, Hello("h", 1)]) == []
-    assert made.objection(foreign, 0, is_committed=True) is None
+    assert made.notice_for(foreign, 0, is_committed=True) is None
     assert made.foreign(1) == [{"id": 1, "cluster_id": "cd" * 16}]
     assert made.foreign(60 * NS_PER_S) == [], "it is gone, or is one of us now"
 
 
 def test_who_has_not_been_told_the_clusters_id_yet_is_judged_by_its_disk() -> None:
     made = admission()
-    assert made.standing(sender(1, cluster="")) is Standing.MEMBER
-    assert made.standing(sender(1, cluster="", disk=999)) is Standing.OUTCAST
+    assert made.trust_of(sender(1, cluster="")) is Trust.MEMBER
+    assert made.trust_of(sender(1, cluster="", disk=999)) is Trust.IGNORED
 
 
 @pytest.mark.parametrize("known", [UNFORMED, roster()])
@@ -152,31 +152,31 @@ def test_a_stranger_without_a_cluster_may_not_even_ask(known: Roster) -> None:
 @pytest.mark.parametrize("membership", [NOBODY_YET, MEMBERS])
 def test_before_the_cluster_is_formed_everybody_who_could_belong_is_heard(membership: Membership) -> None:
     made = admission(UNFORMED, membership)
-    assert made.standing(sender(1)) is Standing.MEMBER
+    assert made.trust_of(sender(1)) is Trust.MEMBER
 
 
 def test_a_member_that_is_not_bound_yet_is_heard_and_remembered_for_the_binding() -> None:
     made = admission(roster(unbound=(1,)))
-    assert made.standing(sender(1, disk=999)) is Standing.MEMBER
-    assert made.heard == {0: log_id_text(100), 1: log_id_text(999)}
+    assert made.trust_of(sender(1, disk=999)) is Trust.MEMBER
+    assert made.log_ids == {0: log_id_text(100), 1: log_id_text(999)}
 
 
 def test_a_membership_changes_the_judgement_of_the_same_sender() -> None:
     """Planted bug: keeping what was judged by the membership before."""
     made = admission(roster(unbound=(1,)))
-    assert made.standing(sender(1, disk=999)) is Standing.MEMBER
+    assert made.trust_of(sender(1, disk=999)) is Trust.MEMBER
     made.membership_changed(MEMBERS, INDEX + 1, roster())
-    assert made.standing(sender(1, disk=999)) is Standing.ASKER
+    assert made.trust_of(sender(1, disk=999)) is Trust.REQUESTS_ONLY
 
 
 def test_notices_are_sent_once_a_second_and_not_for_what_may_be_taken_back() -> None:
     made = admission()
     wiped = sender(1, disk=999)
-    made.standing(wiped)
-    assert made.objection(wiped, 0, is_committed=False) is None
-    assert made.objection(wiped, NS_PER_S, is_committed=True) is not None
-    assert made.objection(wiped, 2 * NS_PER_S - 1, is_committed=True) is None
-    assert made.objection(wiped, 2 * NS_PER_S, is_committed=True) is not None
+    made.trust_of(wiped)
+    assert made.notice_for(wiped, 0, is_committed=False) is None
+    assert made.notice_for(wiped, NS_PER_S, is_committed=True) is not None
+    assert made.notice_for(wiped, 2 * NS_PER_S - 1, is_committed=True) is None
+    assert made.notice_for(wiped, 2 * NS_PER_S, is_committed=True) is not None
 
 
 # What a node does that is told so.
@@ -188,22 +188,22 @@ def test_who_is_taken_for_too_old_hears_it_at_once_and_says_again_what_it_unders
     """
     made = admission()
     in_use = roster()._replace(versions=versions.NEWEST)
-    made.membership_changed(MEMBERS, INDEX, in_use, decided=in_use)
-    made.said(sender(1), introduction(versions.NEWEST))
-    assert made.standing(sender(1)) is Standing.MEMBER
-    assert made.standing(sender(1, instance_id=LIFE - 1)) is Standing.OUTCAST
-    assert made.standing(sender(1)) is Standing.OUTCAST
-    notice = made.objection(sender(1), 0, is_committed=False)
+    made.membership_changed(MEMBERS, INDEX, in_use, committed_roster=in_use)
+    made.on_versions(sender(1), version_announcement(versions.NEWEST))
+    assert made.trust_of(sender(1)) is Trust.MEMBER
+    assert made.trust_of(sender(1, instance_id=LIFE - 1)) is Trust.IGNORED
+    assert made.trust_of(sender(1)) is Trust.IGNORED
+    notice = made.notice_for(sender(1), 0, is_committed=False)
     assert notice is not None
-    assert notice.reason == Reason.TOO_OLD
-    others = [notice, notice._replace(reason=Reason.WIPED)]
-    assert [made.counts(Standing.OUTCAST, one) for one in others] == [True, False], "it may think the same of this node"
-    made.said(sender(1), introduction(versions.NEWEST))
-    assert made.standing(sender(1)) is Standing.MEMBER
+    assert notice.reason == ExclusionReason.TOO_OLD
+    others = [notice, notice._replace(reason=ExclusionReason.WIPED)]
+    assert [made.accepts(Trust.IGNORED, one) for one in others] == [True, False], "it may think the same of this node"
+    made.on_versions(sender(1), version_announcement(versions.NEWEST))
+    assert made.trust_of(sender(1)) is Trust.MEMBER
 
 
 def told(
-    made: Admission, *, reason: Reason = Reason.WIPED, index: int = INDEX + 5, instance_id: int = LIFE
+    made: Admission, *, reason: ExclusionReason = ExclusionReason.WIPED, index: int = INDEX + 5, instance_id: int = LIFE
 ) -> Admission:
     made.on_notice(Notice(instance_id, index, reason, "the sentence"))
     return made
@@ -213,7 +213,7 @@ def test_a_node_that_is_not_listened_to_neither_stands_nor_votes_but_follows() -
     made = told(admission())
     assert made.is_silenced
     assert made.notice == "the sentence"
-    both: list[Item] = [*REQUESTS, TimeoutNow(1, 0, 5, 50)]
+    both: list[PeerItem] = [*REQUESTS, TimeoutNow(1, 0, 5, 50)]
     assert heard(made, sender(1), both) == [Append, Heartbeat]
 
 
@@ -221,7 +221,7 @@ def test_a_notice_to_a_predecessor_or_of_an_older_membership_says_nothing() -> N
     """A follower that lags has not heard that this disk was admitted. Planted bug: believing any notice."""
     assert not told(admission(), instance_id=LIFE - 1).is_silenced
     assert not told(admission(), index=INDEX).is_silenced
-    assert told(admission(), index=INDEX, reason=Reason.OLD_COPY).is_silenced
+    assert told(admission(), index=INDEX, reason=ExclusionReason.OLD_COPY).is_silenced
 
 
 def test_a_later_membership_that_knows_the_disk_well_ends_it() -> None:
@@ -234,7 +234,7 @@ def test_a_later_membership_that_knows_the_disk_well_ends_it() -> None:
 
 
 def test_an_old_copy_stays_one_while_the_process_lives() -> None:
-    made = told(admission(), reason=Reason.OLD_COPY)
+    made = told(admission(), reason=ExclusionReason.OLD_COPY)
     made.membership_changed(MEMBERS, INDEX + 6, roster())
     told(made, index=INDEX + 9)
     made.membership_changed(MEMBERS, INDEX + 10, roster())
@@ -251,7 +251,7 @@ def test_a_node_that_its_own_log_removes_goes_on_until_that_is_said_to_be_commit
     assert not made.is_silenced
     made.membership_changed(Membership((1, 2)), INDEX + 1, roster(), roster())  # the details follow later
     assert not made.is_silenced
-    told(made, index=INDEX + 1, reason=Reason.REMOVED)
+    told(made, index=INDEX + 1, reason=ExclusionReason.REMOVED)
     assert made.is_silenced
 
 
@@ -268,9 +268,9 @@ def test_an_old_copy_is_unmasked_by_a_promise_that_is_heard_of_later() -> None:
     table = PositionTable()
     made = admission(durable_positions=table)
     old = sender(1)
-    assert made.standing(old) is Standing.MEMBER
-    table.note(old.log_id, old.instance_id + 1, old.start_term + 1, 1)
-    assert made.standing(old) is Standing.OUTCAST
+    assert made.trust_of(old) is Trust.MEMBER
+    table.record(old.log_id, old.instance_id + 1, old.start_term + 1, 1)
+    assert made.trust_of(old) is Trust.IGNORED
 
 
 def test_a_removal_that_was_taken_back_silences_nobody() -> None:
@@ -279,7 +279,7 @@ def test_a_removal_that_was_taken_back_silences_nobody() -> None:
     made.membership_changed(Membership((1, 2)), INDEX + 1, without_me, roster())
     made.membership_changed(MEMBERS, INDEX, roster())
     assert not made.is_silenced
-    told(made, index=INDEX, reason=Reason.REMOVED)
+    told(made, index=INDEX, reason=ExclusionReason.REMOVED)
     assert not made.is_silenced
 
 
@@ -295,7 +295,7 @@ def test_a_node_finds_in_its_own_log_that_its_disk_is_another_one() -> None:
 def test_invented_senders_take_no_memory() -> None:
     made = admission()
     for src in range(10_000):
-        made.standing(sender(src))
-        made.objection(sender(src), src, is_committed=True)
-    assert len(made.heard) < 1_000
-    assert made.standing(sender(1)) is Standing.MEMBER
+        made.trust_of(sender(src))
+        made.notice_for(sender(src), src, is_committed=True)
+    assert len(made.log_ids) < 1_000
+    assert made.trust_of(sender(1)) is Trust.MEMBER

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.consensus.cluster import Cluster, Member
-from vaultdb.clock import NS_PER_MS, NS_PER_S
-from vaultdb.consensus.requests.reads import ReadQuestions
+from vaultdb.consensus.requests.reads import PendingReads
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
 
 
@@ -161,13 +161,13 @@ def test_no_answer_is_older_than_it_says(tmp_path: Path, seed: int) -> None:
 
 
 def test_questions_nobody_waits_for_are_not_asked_while_another_is_open() -> None:
-    questions = ReadQuestions(wait_ms=100, retry_ms=30, first_context=1)
+    questions = PendingReads(wait_ms=100, retry_ms=30, first_context=1)
     questions.refresh()
     assert questions.wants_context
-    context = questions.ask(0, 7)
+    context = questions.open_context(0, 7)
     questions.refresh()
     assert not questions.wants_context
-    assert questions.asked_at(context) == 7
+    assert questions.opened_at(context) == 7
     assert questions.confirmed(context) == []
     questions.refresh()
     assert questions.wants_context

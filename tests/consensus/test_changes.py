@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from vaultdb.consensus.members import changes
-from vaultdb.consensus.peers.roster import UNFORMED, Member, Roster
+from vaultdb.consensus.peers.roster import UNFORMED, Roster, RosterMember
 from vaultdb.errors import BadRequest, ChangeRefused, NotFound, VaultError
 from vaultdb.raft.membership import Change, ChangeKind, Membership
 
@@ -15,7 +15,7 @@ A = f"{1:016x}"
 ROSTER = Roster(
     "ab",
     4,
-    {n: Member(f"node{n}", "h", 10 + n, 20 + n, 30 + n, A if n != 3 else "") for n in range(4)},
+    {n: RosterMember(f"node{n}", "h", 10 + n, 20 + n, 30 + n, A if n != 3 else "") for n in range(4)},
     (),
 )
 MEMBERSHIP = Membership((0, 1), learners=(2, 3))
@@ -23,7 +23,7 @@ ADDRESS = {"name": "node9", "host": "h", "http_port": 19, "peer_port": 29, "nati
 ADD = {"change": "add", **ADDRESS}
 
 
-def plan(*argument: Any) -> changes.Planned:
+def plan(*argument: Any) -> changes.PlannedChange:
     return changes.plan(list(argument), MEMBERSHIP, ROSTER)
 
 
@@ -33,7 +33,7 @@ def test_a_node_of_the_leaders_configuration_is_added_as_it_stands_there() -> No
     Planted bug: not looking at the configuration.
     """
     node = 7
-    listed = {node: Member("other", "h7", 20_071, 20_072, 20_073)}
+    listed = {node: RosterMember("other", "h7", 20_071, 20_072, 20_073)}
     with pytest.raises(ChangeRefused, match=f"the leader's configuration has node {node} as 'other'"):
         changes.plan([{**ADD, "id": node}], MEMBERSHIP, ROSTER, listed)
     as_listed = {name: value for name, value in listed[node]._asdict().items() if name not in ("log_id", "keys")}
@@ -44,7 +44,7 @@ def test_a_node_of_the_leaders_configuration_is_added_as_it_stands_there() -> No
 def test_a_new_node_becomes_a_learner_under_an_id_that_was_never_used() -> None:
     planned = plan(ADD)
     assert planned.changes == [Change(ChangeKind.LEARNER, 4)]
-    assert planned.roster.members[4] == Member("node9", "h", 19, 29, 39, "")
+    assert planned.roster.members[4] == RosterMember("node9", "h", 19, 29, 39, "")
     assert planned.roster.next_id == 5
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.cluster import Cluster, Member
-from vaultdb.clock import NS_PER_MS
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 @pytest.fixture

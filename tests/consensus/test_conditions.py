@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from vaultdb import logs
-from vaultdb.clock import NS_PER_MS, NS_PER_S
 from vaultdb.config import LoggingSettings
-from vaultdb.consensus.conditions import SUBJECTS_MAX, Condition
+from vaultdb.consensus.conditions import SUBJECTS_MAX, LoggedCondition
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 
 @pytest.fixture(autouse=True)
@@ -19,13 +19,13 @@ def _all_levels(_quiet_logs: None) -> None:
 
 
 def test_one_line_when_it_begins_and_one_with_its_duration_when_it_ends() -> None:
-    condition = Condition("it rains", "it is dry", level="error")
+    condition = LoggedCondition("it rains", "it is dry", level="error")
     with capture_logs() as lines:
         for second in range(5):
-            condition.tell(True, second * NS_PER_S, "here", place="here", drops=second)
-        condition.tell(True, 5 * NS_PER_S, "there", place="there")
+            condition.report(True, second * NS_PER_S, "here", place="here", drops=second)
+        condition.report(True, 5 * NS_PER_S, "there", place="there")
         for second in range(6, 9):
-            condition.tell(False, second * NS_PER_S, "here", drops=0)
+            condition.report(False, second * NS_PER_S, "here", drops=0)
     assert lines == [
         line("it rains", "error", place="here", drops=0),
         line("it rains", "error", place="there"),
@@ -34,31 +34,31 @@ def test_one_line_when_it_begins_and_one_with_its_duration_when_it_ends() -> Non
 
 
 def test_what_is_soon_over_is_worth_no_line_and_what_lasts_is_counted_from_its_beginning() -> None:
-    condition = Condition("it rains", "it is dry", patience_ms=2_000)
+    condition = LoggedCondition("it rains", "it is dry", grace_ms=2_000)
     with capture_logs() as lines:
         for now_ms, is_so in [(0, True), (1_900, True), (1_950, False), (3_000, True), (4_999, True), (5_000, True)]:
-            condition.tell(is_so, now_ms * NS_PER_MS)
-        condition.tell(False, 6_500 * NS_PER_MS)
+            condition.report(is_so, now_ms * NS_PER_MS)
+        condition.report(False, 6_500 * NS_PER_MS)
     assert lines == [line("it rains", "warning"), line("it is dry", "info", lasted_s=3.5)]
 
 
 def test_what_is_not_heard_of_any_more_is_over() -> None:
-    condition = Condition("it rains", "it is dry")
+    condition = LoggedCondition("it rains", "it is dry")
     with capture_logs() as lines:
-        condition.tell(True, 0, 1)
-        condition.tell(True, 0, 2)
-        condition.tell(True, 8 * NS_PER_S, 2)
-        condition.lapse(10 * NS_PER_S, 10 * NS_PER_S)
+        condition.report(True, 0, 1)
+        condition.report(True, 0, 2)
+        condition.report(True, 8 * NS_PER_S, 2)
+        condition.expire(10 * NS_PER_S, 10 * NS_PER_S)
         assert [entry["event"] for entry in lines] == ["it rains", "it rains", "it is dry"]
-        condition.keep({1}, 11 * NS_PER_S)
+        condition.retain({1}, 11 * NS_PER_S)
     assert lines[-1]["lasted_s"] == 11.0
 
 
 def test_invented_subjects_take_no_memory() -> None:
-    condition = Condition("it rains", "it is dry")
+    condition = LoggedCondition("it rains", "it is dry")
     with capture_logs() as lines:
         for subject in range(SUBJECTS_MAX + 9):
-            condition.tell(True, 0, subject)
+            condition.report(True, 0, subject)
     assert len(lines) == SUBJECTS_MAX
 
 

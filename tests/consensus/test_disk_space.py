@@ -10,11 +10,11 @@ import pytest
 
 from tests.consensus.cluster import Cluster, Member
 from vaultdb import limits
-from vaultdb.checkpoint import Manifest
-from vaultdb.consensus.disk_space import DiskSpace
-from vaultdb.consensus.peers.format import Forward, Item, Offer, Space
+from vaultdb.consensus.disk_space import DiskSpaceMonitor
+from vaultdb.consensus.peers.format import Forward, Offer, PeerItem, SpaceReport
 from vaultdb.raft.messages import Append, Entry, EntryKind, InstallSnapshot, NodeId
 from vaultdb.raft.state import Role
+from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.wire import ipc
 
 RESERVE = 64 * limits.MIB
@@ -39,16 +39,16 @@ class Forwards:
         self.total = 0
         send = Member.send
 
-        def counted(member: Member, peer: NodeId, item: Item) -> None:
+        def counted(member: Member, peer: NodeId, item: PeerItem) -> None:
             self.total += isinstance(item, Forward)
             send(member, peer, item)
 
         monkeypatch.setattr(Member, "send", counted)
 
 
-def disk_space_of(member: Member, free_bytes: int) -> DiskSpace:
+def disk_space_of(member: Member, free_bytes: int) -> DiskSpaceMonitor:
     member.disk_free_bytes = free_bytes
-    return DiskSpace(member.node.id, member, member, RESERVE)
+    return DiskSpaceMonitor(member.node.id, member, member, RESERVE)
 
 
 def append(term: int, *entries: tuple[int, EntryKind]) -> Append:
@@ -57,7 +57,7 @@ def append(term: int, *entries: tuple[int, EntryKind]) -> Append:
     return Append(1, 0, term, 0, 0, 0, listed)
 
 
-def kinds(item: Item | None) -> list[tuple[int, int]]:
+def kinds(item: PeerItem | None) -> list[tuple[int, int]]:
     assert isinstance(item, Append)
     return [(entry.term, entry.kind) for entry in item.entries]
 
@@ -384,13 +384,13 @@ def test_what_is_taken_while_nobody_writes_leaves_as_much_to_the_others(cluster:
     space = disk_space_of(member, RESERVE // 16 + 3_000)
     entries = [Entry(3, index, EntryKind.COMMAND, bytes(600)) for index in (1, 2)]
     lot = Append(1, 0, 3, 0, 0, 0, entries)
-    assert space.what_fits(lot, voters) is None
-    space.on_space(1, Space(has_space=False))
-    assert space.what_fits(lot, voters) == lot._replace(entries=entries[:1])
-    assert space.what_fits(lot, voters) is None
+    assert space.trim_to_fit(lot, voters) is None
+    space.on_space(1, SpaceReport(has_space=False))
+    assert space.trim_to_fit(lot, voters) == lot._replace(entries=entries[:1])
+    assert space.trim_to_fit(lot, voters) is None
     lowest = disk_space_of(member, RESERVE // 16)
-    lowest.on_space(1, Space(has_space=False))
-    assert lowest.what_fits(lot, voters) is None
+    lowest.on_space(1, SpaceReport(has_space=False))
+    assert lowest.trim_to_fit(lot, voters) is None
 
 
 def test_what_a_full_disk_takes(cluster: Cluster) -> None:
@@ -398,14 +398,14 @@ def test_what_a_full_disk_takes(cluster: Cluster) -> None:
     command, noop = EntryKind.COMMAND, EntryKind.NOOP
     mixed = append(3, (2, command), (3, noop), (3, command))
     member = cluster.members[0]
-    assert disk_space_of(member, RESERVE // 2).what_fits(mixed) == mixed
+    assert disk_space_of(member, RESERVE // 2).trim_to_fit(mixed) == mixed
     low = disk_space_of(member, RESERVE // 2 - 1)
-    assert kinds(low.what_fits(mixed)) == [(2, command), (3, noop)]
-    assert low.what_fits(append(3, (3, command))) is None
-    assert low.what_fits(append(3)) == append(3)
+    assert kinds(low.trim_to_fit(mixed)) == [(2, command), (3, noop)]
+    assert low.trim_to_fit(append(3, (3, command))) is None
+    assert low.trim_to_fit(append(3)) == append(3)
     lowest = disk_space_of(member, RESERVE // 4 - 1)
-    assert lowest.what_fits(mixed) is None
-    assert kinds(lowest.what_fits(append(3, (3, noop), (3, command)))) == [(3, noop)]
+    assert lowest.trim_to_fit(mixed) is None
+    assert kinds(lowest.trim_to_fit(append(3, (3, noop), (3, command)))) == [(3, noop)]
 
 
 def test_a_state_that_is_here_already_is_installed(cluster: Cluster) -> None:
@@ -413,8 +413,8 @@ def test_a_state_that_is_here_already_is_installed(cluster: Cluster) -> None:
     low = disk_space_of(cluster.members[0], 0)
     done = InstallSnapshot(1, 0, 3, 1000, 3, b"")
     manifest = Manifest(cluster="local", node=1, index=1000, revision=1, clock_ms=1).document()
-    assert low.what_fits(done) == done
-    assert low.what_fits(Offer(*done, "a-1", manifest)) is None
+    assert low.trim_to_fit(done) == done
+    assert low.trim_to_fit(Offer(*done, "a-1", manifest)) is None
 
 
 def test_the_status_tells_of_it(cluster: Cluster) -> None:

@@ -10,16 +10,16 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.consensus.cluster import Cluster, Member, config
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.disk_speed import DiskSpeed
+from vaultdb.consensus.disk_speed import DiskSpeedMonitor
 from vaultdb.consensus.handover import PAUSE_NS
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 class Disk:
-    """A DiskSpeed in a loop that turns ten times a second."""
+    """A DiskSpeedMonitor in a loop that turns ten times a second."""
 
     def __init__(self) -> None:
-        self.speed = DiskSpeed("node1")
+        self.speed = DiskSpeedMonitor("node1")
         self.now_ms = 1_000
 
     def run(self, ms: int, sync_ms: float | None = None, busy_ms: float = 0) -> int:
@@ -29,7 +29,7 @@ class Disk:
             self.now_ms += 100
             if sync_ms is not None:
                 self.speed.synced(int(sync_ms * NS_PER_MS))
-            self.speed.turn(self.now_ms * NS_PER_MS, 5_000_000 + self.now_ms, busy_ms)
+            self.speed.update(self.now_ms * NS_PER_MS, 5_000_000 + self.now_ms, busy_ms)
             wanted += self.speed.wants_sync
         return wanted
 
@@ -37,17 +37,17 @@ class Disk:
 def test_a_slow_disk_is_named_with_the_time_at_which_it_began() -> None:
     disk = Disk()
     disk.run(2_000, 3)
-    assert disk.speed.figures() == {"typical_ms": 3, "since_ms": None}
+    assert disk.speed.stats() == {"typical_ms": 3, "since_ms": None}
     began_ms = disk.now_ms
     disk.run(3_000, 300)
     since_ms = disk.speed.since_ms
     assert since_ms is not None
     assert 0 < since_ms - 5_000_000 - began_ms <= 500
-    assert disk.speed.sentence == "the disk of node1 takes 300 ms a sync"
+    assert disk.speed.description == "the disk of node1 takes 300 ms a sync"
     disk.run(1_500, 2)
-    assert disk.speed.figures() == {"typical_ms": 300, "since_ms": since_ms}
+    assert disk.speed.stats() == {"typical_ms": 300, "since_ms": since_ms}
     disk.run(1_500, 2)
-    assert disk.speed.figures() == {"typical_ms": 2, "since_ms": None}
+    assert disk.speed.stats() == {"typical_ms": 2, "since_ms": None}
 
 
 @pytest.mark.parametrize("times_ms", [(3, 3, 3, 900), (99, 99, 99, 99), (300, 300, 3, 3, 3)])
@@ -73,7 +73,7 @@ def test_a_write_that_does_not_end_makes_the_disk_slow_at_once() -> None:
     disk.run(1_000, 1)
     disk.run(100, busy_ms=1_200)
     assert disk.speed.is_slow
-    assert disk.speed.sentence == "the disk of node1 takes 1200 ms a sync"
+    assert disk.speed.description == "the disk of node1 takes 1200 ms a sync"
 
 
 def test_an_idle_log_is_written_until_the_disk_is_known_to_be_quick() -> None:

@@ -12,10 +12,18 @@ import pytest
 from tests.consensus.chaos import Run
 from tests.consensus.cluster import PAYLOAD, Cluster, Member
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.peers.format import REFUSED_BUSY, REFUSED_LEADER, Forward, ForwardAnswer, Frame, Item, decode
+from vaultdb.consensus.peers.format import (
+    REFUSED_BUSY,
+    REFUSED_LEADER,
+    Forward,
+    ForwardAnswer,
+    PeerFrame,
+    PeerItem,
+    decode,
+)
 from vaultdb.errors import BadRequest, CorruptData
 from vaultdb.raft.state import Role
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
@@ -128,7 +136,7 @@ def test_what_a_snapshot_may_have_brought_is_not_sent_again(cluster: Cluster) ->
     follower = cluster.follower()
     follower.propose(1)
     follower.turn()
-    placement = follower.driver._placement
+    placement = follower.driver._router
     assert len(placement) == 1
     placement.replaced(leader.raft.last_index + 1, leader.raft.term)
     assert len(placement) == 0
@@ -162,7 +170,7 @@ def wake_after_election(cluster: Cluster) -> tuple[Member, Member, list[tuple[in
     for _ in range(400):
         cluster.now_ns += 10 * NS_PER_MS
         for member in survivors:
-            member.driver.pass_ticks(1)
+            member.driver.advance_ticks(1)
             member.turn()
         packets, cluster.network = cluster.network, []
         waiting += [packet for packet in packets if packet[1] == old.node.id]
@@ -508,8 +516,8 @@ def deliver(member: Member, _src: int, frame: bytes) -> None:
     member.receive(frame)
 
 
-def say(member: Member, src: Member, *items: Item) -> None:
-    member.driver.on_frame(Frame(src.sender, member.node.id, list(items)), member.cluster.now_ns)
+def say(member: Member, src: Member, *items: PeerItem) -> None:
+    member.driver.on_frame(PeerFrame(src.sender, member.node.id, list(items)), member.cluster.now_ns)
 
 
 def test_a_quiet_node_applies_in_steps_and_nobody_who_waits_is_kept_waiting(cluster: Cluster) -> None:

@@ -19,7 +19,7 @@ def sender(instance_id: int, term: int, index: int, log_id: int = DISK) -> Sende
 
 def table() -> PositionTable:
     durable_positions = PositionTable()
-    durable_positions.note(DISK, FIRST, 3, 100)
+    durable_positions.record(DISK, FIRST, 3, 100)
     return durable_positions
 
 
@@ -38,7 +38,7 @@ def test_a_log_that_a_later_term_shortened_is_no_old_copy() -> None:
 def test_the_process_that_asserted_it_started_from_less_and_that_is_right() -> None:
     """Planted bug: comparing what a running process started from with what it has asserted since."""
     durable_positions = table()
-    durable_positions.note(DISK, FIRST, 3, 50)
+    durable_positions.record(DISK, FIRST, 3, 50)
     assert not durable_positions.is_ahead_of(sender(FIRST, 0, 0))
 
 
@@ -73,7 +73,7 @@ def test_only_news_are_worth_a_note_and_former_members_are_forgotten() -> None:
     durable_positions = table()
     assert durable_positions.is_changed
     durable_positions.notes()
-    durable_positions.note(DISK, FIRST, 3, 100)
+    durable_positions.record(DISK, FIRST, 3, 100)
     assert not durable_positions.is_changed
     durable_positions.keep({OTHER_DISK})
     assert durable_positions.is_changed

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from tests.consensus.cluster import Cluster, Member
 from vaultdb.consensus import dispatcher
 from vaultdb.consensus.fitness import STARTS_MANY
-from vaultdb.wire.sockets import Packets
+from vaultdb.wire.sockets import PacketCounts
 
 
 @pytest.fixture
@@ -28,9 +28,9 @@ def run(cluster: Cluster, seconds: int, lossy: Collection[int] = ()) -> None:
     for _ in range(seconds):
         for member in cluster.members:
             for peer in range(len(cluster.members)):
-                sent, resent, _ = member.link_packets.get(peer, Packets(0, 0))
+                sent, resent, _ = member.link_packets.get(peer, PacketCounts(0, 0))
                 is_lossy = peer in lossy or member.node.id in lossy
-                member.link_packets[peer] = Packets(sent + 20, resent + 4 * is_lossy)
+                member.link_packets[peer] = PacketCounts(sent + 20, resent + 4 * is_lossy)
         for _ in range(10):
             if (leader := cluster.leader()) is not None:
                 leader.propose(cluster.now_ns)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from vaultdb.consensus.members.founding import Founding
-from vaultdb.consensus.peers.format import Frame, Hello, Item, Sender, Spoken
+from vaultdb.consensus.members.founding import FoundingDecision
+from vaultdb.consensus.peers.format import Hello, PeerFrame, PeerItem, Sender, VersionAnnouncement
 from vaultdb.errors import WrongRelease
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.messages import Heartbeat, VoteRequest
@@ -16,22 +16,22 @@ THERE = "ab" * 16
 """The id of a cluster that is there."""
 
 
-def founding(nodes: int) -> Founding:
+def founding(nodes: int) -> FoundingDecision:
     """Of node 0, whose configuration lists `nodes` of them, at time 0."""
-    return Founding(0, {node: f"node{node}" for node in range(nodes)}, 0, PATIENCE_NS)
+    return FoundingDecision(0, {node: f"node{node}" for node in range(nodes)}, 0, PATIENCE_NS)
 
 
-def frame(src: int, item: Item = HELLO, cluster_id: str = "", entries: int = 0) -> Frame:
+def frame(src: int, item: PeerItem = HELLO, cluster_id: str = "", entries: int = 0) -> PeerFrame:
     """`entries`: in the log of the sender when it started."""
-    return Frame(Sender("local", cluster_id, src, 7, 7, min(1, entries), entries), 0, [item])
+    return PeerFrame(Sender("local", cluster_id, src, 7, 7, min(1, entries), entries), 0, [item])
 
 
 def test_all_answer_and_none_has_a_cluster() -> None:
     """They found it at once. Planted bug: everybody waits for the patience to end."""
     three = founding(3)
-    three.heard(frame(1), 1)
+    three.on_frame(frame(1), 1)
     assert three.decide(1) is None
-    three.heard(frame(2), 2)
+    three.on_frame(frame(2), 2)
     assert three.decide(2) == Membership((0, 1, 2))
 
 
@@ -40,9 +40,9 @@ def test_a_majority_does_not_wait_for_ever(others: list[int]) -> None:
     """And fewer do. Planted bug: two of five found a cluster, and the other three another one."""
     five = founding(5)
     for node in others:
-        five.heard(frame(node), 1)
+        five.on_frame(frame(node), 1)
     assert five.decide(PATIENCE_NS) is None
-    assert ("waits a while for node3, node4" in five.sentence) == (len(others) == 2)
+    assert ("waits a while for node3, node4" in five.description) == (len(others) == 2)
     decided = five.decide(1 + PATIENCE_NS)
     assert decided == (Membership((0, 1, 2, 3, 4)) if len(others) == 2 else None)
 
@@ -50,8 +50,8 @@ def test_a_majority_does_not_wait_for_ever(others: list[int]) -> None:
 def test_a_node_that_was_just_heard_begins_the_patience_anew() -> None:
     """Those that boot slowly may know of a cluster."""
     five = founding(5)
-    five.heard(frame(1), 0)
-    five.heard(frame(2), PATIENCE_NS - 1)
+    five.on_frame(frame(1), 0)
+    five.on_frame(frame(2), PATIENCE_NS - 1)
     assert five.decide(PATIENCE_NS) is None
     assert five.decide(2 * PATIENCE_NS) is not None
 
@@ -60,9 +60,9 @@ def test_a_founder_is_followed_at_once() -> None:
     """It asks for a vote: there is nothing to wait for. But it must be founded by a majority."""
     five = founding(5)
     stands = VoteRequest(1, 0, 1, 0, 0, False, True)
-    five.heard(frame(1, stands), 1)
+    five.on_frame(frame(1, stands), 1)
     assert five.decide(1) is None
-    five.heard(frame(2), 1)
+    five.on_frame(frame(2), 1)
     assert five.decide(1) == Membership((0, 1, 2, 3, 4))
 
 
@@ -70,44 +70,44 @@ def test_a_founder_is_followed_at_once() -> None:
 def test_nothing_is_founded_beside_a_cluster(src: int) -> None:
     """Whoever tells of it, a node that joined later included. Planted bug: the node founds one after its patience."""
     three = founding(3)
-    three.heard(frame(src, cluster_id=THERE), 1)
-    three.heard(frame(2), 1)
+    three.on_frame(frame(src, cluster_id=THERE), 1)
+    three.on_frame(frame(2), 1)
     assert three.decide(100 * PATIENCE_NS) is None
     assert three.cluster_id == THERE
-    assert "`vaultdb add node0`" in three.sentence
+    assert "`vaultdb add node0`" in three.description
 
 
 def test_nothing_is_founded_beside_a_node_that_has_entries() -> None:
     """It was stopped before it had noted that its cluster's id was committed, so it cannot name that yet."""
     three = founding(3)
-    three.heard(frame(1, entries=2), 1)
-    three.heard(frame(2), 1)
+    three.on_frame(frame(1, entries=2), 1)
+    three.on_frame(frame(2), 1)
     assert three.decide(100 * PATIENCE_NS) is None
-    assert "(id unknown)" in three.sentence
-    three.heard(frame(1, Heartbeat(1, 0, 3, 0, 0, 0), entries=2), 2)
+    assert "(id unknown)" in three.description
+    three.on_frame(frame(1, Heartbeat(1, 0, 3, 0, 0, 0), entries=2), 2)
     assert three.decide(2) == NOBODY_YET
 
 
 def test_a_member_begins_with_what_its_leader_sends() -> None:
     three = founding(3)
-    three.heard(frame(1, cluster_id=THERE), 1)
-    three.heard(frame(1, Heartbeat(1, 0, 3, 0, 0, 0), THERE), 2)
+    three.on_frame(frame(1, cluster_id=THERE), 1)
+    three.on_frame(frame(1, Heartbeat(1, 0, 3, 0, 0, 0), THERE), 2)
     assert three.decide(2) == NOBODY_YET
 
 
 def test_a_cluster_that_was_given_up_holds_nobody_back() -> None:
     """The data of the last node that told of it was removed, and now it is as empty as the others."""
     three = founding(3)
-    three.heard(frame(1, cluster_id=THERE), 1)
-    three.heard(frame(2), 1)
-    three.heard(frame(1), 2)
+    three.on_frame(frame(1, cluster_id=THERE), 1)
+    three.on_frame(frame(2), 1)
+    three.on_frame(frame(1), 2)
     assert three.decide(2) == Membership((0, 1, 2))
 
 
 def test_strangers_without_a_cluster_are_not_counted() -> None:
     three = founding(3)
     for stranger in (7, 8):
-        three.heard(frame(stranger), 1)
+        three.on_frame(frame(stranger), 1)
     assert three.decide(100 * PATIENCE_NS) is None
     assert three.silent == ["node1", "node2"]
 
@@ -115,27 +115,27 @@ def test_strangers_without_a_cluster_are_not_counted() -> None:
 def test_a_program_that_lacks_the_formats_of_the_cluster_ends() -> None:
     """Planted bug: it waits for ever to be added, for it drops whatever else is said to it."""
     with pytest.raises(WrongRelease, match="peers 9"):
-        founding(3).heard(frame(1, Spoken("9.0", [("peers", 9, 9)]), THERE), 1)
+        founding(3).on_frame(frame(1, VersionAnnouncement("9.0", [("peers", 9, 9)]), THERE), 1)
 
 
 def test_a_node_without_data_beside_others_without_data_is_told_of_the_way_without_a_majority() -> None:
     """To be added takes a quorum; perhaps the cluster has lost it. Planted bug: saying so of one wiped disk."""
     five = founding(5)
-    five.heard(frame(1, cluster_id=THERE), 1)
-    five.heard(frame(2), 1)
-    assert "recover" not in five.sentence
-    five.heard(frame(3), 1)
-    assert "if a majority of its members has lost its data, `vaultdb recover`" in five.sentence
+    five.on_frame(frame(1, cluster_id=THERE), 1)
+    five.on_frame(frame(2), 1)
+    assert "recover" not in five.description
+    five.on_frame(frame(3), 1)
+    assert "if a majority of its members has lost its data, `vaultdb recover`" in five.description
 
 
 def test_a_node_that_rejects_the_key_may_have_a_cluster() -> None:
     """Two new nodes must not found a second cluster because the only member does not know their keys yet."""
     three = founding(3)
-    three.heard(frame(1), 1)
+    three.on_frame(frame(1), 1)
     three.rejected_by = {2}
     assert three.decide(1 + PATIENCE_NS) is None
     assert three.cluster_id is not None
-    assert "its key is unknown to node2; `vaultdb add node0`" in three.sentence
+    assert "its key is unknown to node2; `vaultdb add node0`" in three.description
     three.rejected_by = set()
-    three.heard(frame(2), 2)
+    three.on_frame(frame(2), 2)
     assert three.decide(2) == Membership((0, 1, 2))

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.cluster import Cluster, Member
-from vaultdb.clock import NS_PER_MS
 from vaultdb.consensus.requests.group_commit import WAIT_NS_MAX
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire.codec import pack
 
 ONE = pack([[1, [1, [b"k", b"v"]]]])

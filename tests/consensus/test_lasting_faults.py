@@ -17,10 +17,10 @@ from structlog.testing import capture_logs
 
 from tests.consensus.cluster import Cluster, Member, config
 from tests.consensus.test_membership import asked, formed, lives, roster_of
-from vaultdb import logs
 from vaultdb.config import Config, LoggingSettings
 from vaultdb.consensus.members.administration import CHANGE, TRANSFER
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime import logs
 
 LEADER, MISPLACED = 0, 2
 

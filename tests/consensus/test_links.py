@@ -8,10 +8,10 @@ from typing import cast
 
 import pytest
 
-from vaultdb.clock import NS_PER_S
 from vaultdb.consensus.interfaces import Peers
-from vaultdb.consensus.peers.links import Links
-from vaultdb.wire.sockets import Packets, packets_in, packets_of
+from vaultdb.consensus.peers.links import LinkMonitor
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.wire.sockets import PacketCounts, packet_counts, parse_tcp_info
 
 
 @pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
@@ -20,9 +20,9 @@ def test_the_kernel_tells_of_a_connection(family: socket.AddressFamily, host: st
         socket.create_server((host, 0), family=family) as server,
         socket.create_connection(server.getsockname()[:2]) as connection,
     ):
-        before = packets_of(connection.fileno())
+        before = packet_counts(connection.fileno())
         connection.sendall(b"hello")
-        after = packets_of(connection.fileno())
+        after = packet_counts(connection.fileno())
         assert before is not None
         assert after is not None
         assert (after.sent - before.sent, after.resent) == (1, 0)
@@ -34,9 +34,9 @@ def test_what_arrived_late_was_not_lost() -> None:
     info = bytearray(240)
     for at, count in ((68, 500), (100, 9), (156, 300), (216, 7)):
         info[at : at + 4] = count.to_bytes(4, sys.byteorder)
-    assert packets_in(bytes(info)) == (300, 2, 500)
-    assert packets_in(bytes(info[:160])) == (300, 9, 500), "an old kernel does not tell"
-    assert packets_in(b"") is None
+    assert parse_tcp_info(bytes(info)) == (300, 2, 500)
+    assert parse_tcp_info(bytes(info[:160])) == (300, 9, 500), "an old kernel does not tell"
+    assert parse_tcp_info(b"") is None
 
 
 class Story:
@@ -44,11 +44,11 @@ class Story:
 
     def __init__(self) -> None:
         self.connected = {3}
-        self.seen = Packets(0, 0, 500)
-        self.links = Links("node1", cast(Peers, self), slow_ms=100)
+        self.seen = PacketCounts(0, 0, 500)
+        self.links = LinkMonitor("node1", cast(Peers, self), slow_ms=100)
         self.now_s = 0
 
-    def packets(self, peer: int) -> Packets:
+    def packets(self, peer: int) -> PacketCounts:
         assert peer == 3
         return self.seen
 
@@ -58,9 +58,9 @@ class Story:
             for second in range(5):
                 self.now_s += 1
                 before, lost_now = self.seen, 0 if second else lost
-                self.seen = Packets(before.sent + sent // 5, before.resent + lost_now, int(1000 * round_trip_ms))
-                self.links.look(self.now_s * NS_PER_S)
-        bad_ms = self.links.figures(3, self.now_s * NS_PER_S)["bad_ms"]
+                self.seen = PacketCounts(before.sent + sent // 5, before.resent + lost_now, int(1000 * round_trip_ms))
+                self.links.update(self.now_s * NS_PER_S)
+        bad_ms = self.links.stats(3, self.now_s * NS_PER_S)["bad_ms"]
         return None if bad_ms is None else self.now_s - bad_ms // 1000
 
 
@@ -68,7 +68,7 @@ def test_a_link_that_loses_packets_is_bad_until_it_has_been_well_for_long() -> N
     story = Story()
     assert story.look(10) is None
     assert story.look(1, lost=10) == 51
-    assert story.links.figures(3, 0)["lost_percent"] == 20
+    assert story.links.stats(3, 0)["lost_percent"] == 20
     assert story.links.lossy == {3}
     assert story.look(4) == 51
     assert story.look(3) is None
@@ -111,9 +111,9 @@ def test_a_link_that_loses_a_few_packets_again_and_again_is_bad() -> None:
 def test_a_new_connection_counts_from_its_beginning() -> None:
     story = Story()
     story.look(5)
-    story.seen = Packets(0, 0, 500)
+    story.seen = PacketCounts(0, 0, 500)
     story.look(1, lost=10)
     assert story.links.lossy == {3}
     story.connected = set()
-    story.links.look(story.now_s * NS_PER_S)
-    assert story.links.figures(3, 0) == {"round_trip_ms": None, "lost_percent": None, "bad_ms": None}
+    story.links.update(story.now_s * NS_PER_S)
+    assert story.links.stats(3, 0) == {"round_trip_ms": None, "lost_percent": None, "bad_ms": None}

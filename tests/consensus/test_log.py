@@ -395,13 +395,13 @@ def test_opening_a_log_beats_at_every_record_and_piece(tmp_path: Path, monkeypat
     """Its process is killed when it falls silent. Caught: not a beat before the whole log was read, so that one of a
     GiB of small writes kept its node from ever starting.
     """
-    monkeypatch.setattr(log_files, "_PIECE_BYTES", 1_000)
+    monkeypatch.setattr(log_files, "_CHUNK_BYTES", 1_000)
     harness = Harness(tmp_path / "log", segment_bytes=64 * limits.KIB)
     for index in range(1, 101):
         harness.append(entry(index))
     harness.close()
     beats: list[int] = []
-    WriteAheadLog(harness.directory, "test", 3, VOTERS, beat=lambda: beats.append(1)).close()
+    WriteAheadLog(harness.directory, "test", 3, VOTERS, heartbeat=lambda: beats.append(1)).close()
     assert len(beats) >= 100 + harness.files[0].stat().st_size // 1_000
 
 

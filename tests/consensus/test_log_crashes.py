@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.log_harness import VOTERS, Harness, Image, change, entry, image_of, open_log
-from vaultdb import failpoints
 from vaultdb.consensus.log import files as log_files
 from vaultdb.consensus.log.files import segment_path
 from vaultdb.consensus.log.format import SegmentHeader
@@ -18,6 +17,7 @@ from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.new_log import begin_log
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.state import HardState, Snapshot
+from vaultdb.runtime import failpoints
 
 GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 

@@ -147,8 +147,8 @@ def test_the_scrub_goes_over_all_closed_segments(harness: Harness) -> None:
     scrub = LogScrub(harness.directory, 1 << 30)
     scrub_until(scrub, "pass")
     scrub.check()
-    assert scrub.figures()["bytes_total"] == sum(path.stat().st_size for path in harness.files[:-1])
-    assert scrub.figures()["finished_ms"] > 0
+    assert scrub.stats()["bytes_total"] == sum(path.stat().st_size for path in harness.files[:-1])
+    assert scrub.stats()["finished_ms"] > 0
     scrub.close()
 
 

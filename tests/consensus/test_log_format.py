@@ -16,7 +16,7 @@ import pytest
 from vaultdb import limits
 from vaultdb.consensus.log import crc_ranges
 from vaultdb.consensus.log import format as fmt
-from vaultdb.consensus.log.crc_ranges import RangeSums
+from vaultdb.consensus.log.crc_ranges import RangeChecksums
 from vaultdb.errors import WrongRelease
 from vaultdb.raft.membership import Membership, encode
 from vaultdb.raft.messages import Entry, EntryKind
@@ -126,7 +126,7 @@ def test_a_value_full_of_what_looks_like_records_is_searched_in_linear_time(
 def test_a_range_is_summed_up_like_its_bytes() -> None:
     rng = random.Random(5)
     data = rng.randbytes(100_000)
-    sums = RangeSums(data)
+    sums = RangeChecksums(data)
     ends = [0, 1, 4095, 4096, 4097, 8192, 50_000, 99_999, 100_000]
     for start, end in itertools.combinations_with_replacement(ends, 2):
         before = rng.getrandbits(32)
@@ -139,13 +139,13 @@ def test_what_is_inside_a_torn_record_is_not_searched() -> None:
         HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"x" * 900)], b"ok", segment=1, start=100
     )
     torn = bytes(100) + record[:500] + bytes(len(record))
-    assert fmt.behind_torn(memoryview(torn), 100, fmt.VERSION) == 100 + len(record)
+    assert fmt.offset_after_torn(memoryview(torn), 100, fmt.VERSION) == 100 + len(record)
     for position in (4, 12, 45, 49, 62):  # length, kind, count, notes length, an entry's length
         damaged = bytearray(torn)
         damaged[100 + position] ^= 1
-        assert fmt.behind_torn(memoryview(damaged), 100, fmt.VERSION) == 101, position
+        assert fmt.offset_after_torn(memoryview(damaged), 100, fmt.VERSION) == 101, position
     for length in range(100, 100 + 13 + 40 + 13):
-        assert fmt.behind_torn(memoryview(torn[:length]), 100, fmt.VERSION) == 101, length
+        assert fmt.offset_after_torn(memoryview(torn[:length]), 100, fmt.VERSION) == 101, length
 
 
 HEADER = fmt.SegmentHeader(

@@ -16,7 +16,7 @@ from tests.consensus.power_cuts import State
 from tests.consensus.test_log_versions import VERSION_1
 from vaultdb.cli import cli
 from vaultdb.consensus.log.files import segment_path
-from vaultdb.consensus.log.survey import SegmentFile
+from vaultdb.consensus.log.segment_reader import SegmentFile
 from vaultdb.errors import CorruptData
 from vaultdb.maintenance import loginspect
 from vaultdb.raft.membership import Membership

@@ -13,9 +13,16 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.cluster import Cluster, Member
-from vaultdb.clock import NS_PER_MS, NS_PER_S
-from vaultdb.consensus.requests.log_time import MARK_INTERVAL_MS, NOTHING, LogTime, Stamped, newest_command, stamp_of
+from vaultdb.consensus.requests.log_time import (
+    MARK_INTERVAL_MS,
+    NO_ENTRY,
+    LogTime,
+    StampedEntry,
+    newest_command,
+    stamp_of,
+)
 from vaultdb.raft.messages import Entry, EntryKind, NodeId
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
 
@@ -31,7 +38,7 @@ def running(clock_ms: int = 5_000, at_ns: int = 0) -> LogTime:
     """Storage reported `clock_ms` at `at_ns`."""
     time = LogTime()
     time.reported(1, clock_ms, 0)
-    time.turn(at_ns, WALL_MS)
+    time.update(at_ns, WALL_MS)
     return time
 
 
@@ -40,16 +47,16 @@ def running(clock_ms: int = 5_000, at_ns: int = 0) -> LogTime:
 
 def test_a_new_cluster_begins_at_its_wall_clock() -> None:
     time = LogTime()
-    time.turn(1, WALL_MS)
+    time.update(1, WALL_MS)
     assert not time.is_known
     time.reported(0, 0, 0)
-    time.turn(NS_PER_S, WALL_MS)
+    time.update(NS_PER_S, WALL_MS)
     assert time.now_ms(NS_PER_S + 7 * NS_PER_MS) == WALL_MS + 7
 
 
 def test_it_goes_on_from_what_storage_reported_whatever_the_wall_clock_says() -> None:
     time = running(5_000)
-    time.turn(NS_PER_S, WALL_MS)
+    time.update(NS_PER_S, WALL_MS)
     assert time.now_ms(3 * NS_PER_S) == 8_000
 
 
@@ -66,7 +73,7 @@ def test_reports_of_what_is_in_the_log_do_not_turn_it_back() -> None:
         stamp_ms = time.now_ms(second * NS_PER_S)
         time.appended([command(second + 1, stamp_ms)], 1, second * NS_PER_S)
         time.reported(second + 1, stamp_ms, 0)
-        time.turn(second * NS_PER_S + 50 * NS_PER_MS, WALL_MS)
+        time.update(second * NS_PER_S + 50 * NS_PER_MS, WALL_MS)
     assert time.now_ms(100 * NS_PER_S) == 105_000
 
 
@@ -80,19 +87,19 @@ def test_a_leaders_own_stamps_cost_it_nothing() -> None:
 
 
 def test_after_a_restart_it_counts_from_the_newest_entry_of_the_log() -> None:
-    time = LogTime(Stamped(7, 9_000))
-    time.turn(50 * NS_PER_S, WALL_MS)
+    time = LogTime(StampedEntry(7, 9_000))
+    time.update(50 * NS_PER_S, WALL_MS)
     time.reported(5, 8_000, 0)
-    time.turn(51 * NS_PER_S, WALL_MS)
+    time.update(51 * NS_PER_S, WALL_MS)
     assert time.now_ms(52 * NS_PER_S) == 11_000
 
 
 def test_a_state_from_a_snapshot_is_newer_than_the_log() -> None:
-    time = LogTime(Stamped(7, 9_000))
+    time = LogTime(StampedEntry(7, 9_000))
     time.reported(70, 80_000, 0)
-    time.turn(NS_PER_S, WALL_MS)
+    time.update(NS_PER_S, WALL_MS)
     time.reported(70, 80_000, 0)
-    time.turn(2 * NS_PER_S, WALL_MS)
+    time.update(2 * NS_PER_S, WALL_MS)
     assert time.now_ms(3 * NS_PER_S) == 82_000
 
 
@@ -120,7 +127,7 @@ def _check_never_early(rng: random.Random) -> None:
     now_ns = NS_PER_S
     for node in nodes:
         node.time.reported(0, 0, 0)
-        node.time.turn(now_ns + node.offset_ns, WALL_MS + rng.randrange(-HOUR_MS, HOUR_MS))
+        node.time.update(now_ns + node.offset_ns, WALL_MS + rng.randrange(-HOUR_MS, HOUR_MS))
     for term in range(1, 13):
         leader = rng.choice([node for node in nodes if node.time.is_known])
         for _ in range(rng.randrange(4)):
@@ -136,9 +143,9 @@ def _check_never_early(rng: random.Random) -> None:
         if rng.random() < 0.3:
             restarted = rng.choice(nodes)
             restarted.time = LogTime(
-                next((Stamped(e.index, stamp_of(e.payload)) for e in restarted.log[::-1]), NOTHING)
+                next((StampedEntry(e.index, stamp_of(e.payload)) for e in restarted.log[::-1]), NO_ENTRY)
             )
-            restarted.time.turn(now_ns + restarted.offset_ns, WALL_MS)
+            restarted.time.update(now_ns + restarted.offset_ns, WALL_MS)
         for node in nodes:
             for first, second in zip(node.log, node.log[1:], strict=False):
                 real_ns = made_ns[second.term, second.index] - made_ns[first.term, first.index]
@@ -161,7 +168,7 @@ def _replicate(leader: Node, follower: Node, now_ns: int, rng: random.Random) ->
 def test_an_entry_is_due_when_something_expires_and_once() -> None:
     time = running(5_000)
     time.reported(1, 5_000, 6_000)
-    time.turn(1, WALL_MS)
+    time.update(1, WALL_MS)
     assert time.due_ns() == NS_PER_S
     assert time.now_ms(NS_PER_S) == 6_000
     time.marked(2)
@@ -204,7 +211,7 @@ def test_time_is_written_down_while_something_is_to_expire() -> None:
     time = running(5_000)
     assert time.due_ns() is None
     time.reported(1, 5_000, 5_000 + HOUR_MS)
-    time.turn(1, WALL_MS)
+    time.update(1, WALL_MS)
     assert time.due_ns() == MARK_INTERVAL_MS * NS_PER_MS
 
 

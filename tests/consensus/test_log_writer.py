@@ -12,13 +12,13 @@ import pytest
 
 from tests.consensus.log_harness import SMALL_SEGMENT_BYTES, VOTERS, Harness, change, entry
 from tests.processes import PATIENCE_S
-from vaultdb.clock import NS_PER_S, monotonic_ns
 from vaultdb.consensus.log.tail import LogTail
 from vaultdb.consensus.log.wal import WriteAheadLog
-from vaultdb.consensus.log.writer import LogWriter, Write
+from vaultdb.consensus.log.writer import LogWrite, LogWriter
 from vaultdb.errors import IoFailed
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.state import HardState, Snapshot
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 
@@ -39,7 +39,7 @@ def test_whatever_ends_the_log_writers_thread_is_reported(harness: Harness, monk
         raise MemoryError
 
     monkeypatch.setattr(LogTail, "write", failing)
-    writer.submit(Write(1, None, [entry(1)]))
+    writer.submit(LogWrite(1, None, [entry(1)]))
     with pytest.raises(IoFailed, match="MemoryError"):
         wait_for(writer)
     writer.close()
@@ -55,7 +55,7 @@ def test_the_writer_tells_how_long_its_disk_has_been_busy(harness: Harness, monk
     monkeypatch.setattr(os, "fdatasync", slow)
     writer = LogWriter(harness.log.tail(), 1 << 20)
     assert writer.busy_ms(monotonic_ns()) == 0
-    writer.submit(Write(1, None, [entry(1)]))
+    writer.submit(LogWrite(1, None, [entry(1)]))
     assert syncing.wait(PATIENCE_S)
     assert 2_000 < writer.busy_ms(monotonic_ns() + 2 * NS_PER_S) < 60_000
     release.set()
@@ -69,7 +69,7 @@ def test_a_failed_sync_ends_the_writer_and_nothing_is_reported_durable(
 ) -> None:
     """Catalogue row 31. Planted bug: retrying the fdatasync reports number 2 as durable."""
     writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
-    writer.submit(Write(1, None, [entry(1)]))
+    writer.submit(LogWrite(1, None, [entry(1)]))
     assert wait_for(writer) == [1]
     failed = threading.Event()
 
@@ -79,10 +79,10 @@ def test_a_failed_sync_ends_the_writer_and_nothing_is_reported_durable(
             raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(os, "fdatasync", failing)
-    writer.submit(Write(2, None, [entry(2)]))
+    writer.submit(LogWrite(2, None, [entry(2)]))
     with pytest.raises(IoFailed, match="Input/output error"):
         wait_for(writer)
-    writer.submit(Write(3, None, [entry(3)]))
+    writer.submit(LogWrite(3, None, [entry(3)]))
     with pytest.raises(IoFailed):
         writer.completions()
     writer.close()
@@ -95,9 +95,9 @@ def test_one_sync_serves_everything_that_was_submitted_meanwhile(
     write_together(
         harness,
         monkeypatch,
-        Write(2, None, [entry(2), entry(3), entry(4)]),
-        Write(3, None, []),
-        Write(4, HardState(2, -1, 1), [entry(3, term=2)]),
+        LogWrite(2, None, [entry(2), entry(3), entry(4)]),
+        LogWrite(3, None, []),
+        LogWrite(4, HardState(2, -1, 1), [entry(3, term=2)]),
     )
     assert harness.read_all() == [entry(1), entry(2), entry(3, term=2)]
     assert harness.log.hard_state == HardState(2, -1, 1)
@@ -108,16 +108,16 @@ def test_the_last_notes_that_are_not_empty_win(harness: Harness, monkeypatch: py
     write_together(
         harness,
         monkeypatch,
-        Write(2, None, [], notes=b"old"),
-        Write(3, None, [], notes=b"new"),
-        Write(4, None, [entry(2)]),
+        LogWrite(2, None, [], notes=b"old"),
+        LogWrite(3, None, [], notes=b"new"),
+        LogWrite(4, None, [entry(2)]),
     )
     assert harness.log.notes == b"new"
 
 
 def test_notes_alone_are_written(harness: Harness) -> None:
     writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
-    writer.submit(Write(1, None, [], notes=b"promises"))
+    writer.submit(LogWrite(1, None, [], notes=b"promises"))
     assert wait_for(writer, harness.log) == [1]
     writer.close()
     harness.reopen()
@@ -134,11 +134,11 @@ def test_a_snapshot_among_other_writes_voids_the_entries_before_it_and_nothing_e
     write_together(
         harness,
         monkeypatch,
-        Write(2, HardState(3, 2, 1), [entry(2), entry(3), entry(4)], notes=b"promises"),
-        Write(3, None, [entry(30, term=2)], snapshot=Snapshot(10, 2, VOTERS)),
-        Write(4, None, [], snapshot=Snapshot(20, 3, GROWN)),
-        Write(5, None, [entry(21, term=3), change(22, VOTERS, term=3), entry(23, term=3)]),
-        Write(6, None, [entry(22, term=4)]),
+        LogWrite(2, HardState(3, 2, 1), [entry(2), entry(3), entry(4)], notes=b"promises"),
+        LogWrite(3, None, [entry(30, term=2)], snapshot=Snapshot(10, 2, VOTERS)),
+        LogWrite(4, None, [], snapshot=Snapshot(20, 3, GROWN)),
+        LogWrite(5, None, [entry(21, term=3), change(22, VOTERS, term=3), entry(23, term=3)]),
+        LogWrite(6, None, [entry(22, term=4)]),
     )
     assert (harness.log.base_index, harness.log.base_term) == (20, 3)
     assert harness.read_all() == [entry(21, term=3), entry(22, term=4)]
@@ -147,7 +147,7 @@ def test_a_snapshot_among_other_writes_voids_the_entries_before_it_and_nothing_e
     assert harness.log.notes == b"promises"
 
 
-def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: Write) -> None:
+def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: LogWrite) -> None:
     """Submit an entry 1 and, while that is being synced, `writes`; take all of it into the log, and reopen it."""
     release, syncing, real = threading.Event(), threading.Event(), os.fdatasync
 
@@ -158,7 +158,7 @@ def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: W
 
     monkeypatch.setattr(os, "fdatasync", slow)
     writer = LogWriter(harness.log.tail(), 1 << 20)
-    writer.submit(Write(1, HardState(1, 2, 0), [entry(1)]))
+    writer.submit(LogWrite(1, HardState(1, 2, 0), [entry(1)]))
     assert syncing.wait(PATIENCE_S)
     for write in writes:
         writer.submit(write)

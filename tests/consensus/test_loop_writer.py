@@ -12,10 +12,10 @@ import pytest
 
 from tests.consensus.log_harness import Harness, entry
 from tests.processes import PATIENCE_S
-from vaultdb.clock import NS_PER_MS
 from vaultdb.consensus.log import loop_writer
-from vaultdb.consensus.log.loop_writer import HUNG_NS, PROBATION_NS, QUICK_NS, LoopWriter
-from vaultdb.consensus.log.writer import LogWriter, Write
+from vaultdb.consensus.log.loop_writer import FAST_NS, HUNG_NS, PROBATION_NS, LoopWriter
+from vaultdb.consensus.log.writer import LogWrite, LogWriter
+from vaultdb.runtime.clock import NS_PER_MS
 
 THREAD = "log-writer"
 
@@ -41,7 +41,7 @@ class Scene:
     def write(self) -> str:
         """One turn that writes an entry; the name of the thread that did it."""
         self._number += 1
-        self.writer.submit(Write(self._number, None, [entry(self._number)]))
+        self.writer.submit(LogWrite(self._number, None, [entry(self._number)]))
         done = self.writer.finish_turn()
         while not done:
             assert select.select([self.thread.fd], [], [], 10)[0], "the thread reported nothing"
@@ -64,12 +64,12 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
 
 def test_a_quick_disk_is_written_by_the_loop(scene: Scene) -> None:
     assert {scene.write() for _ in range(5)} == {threading.current_thread().name}
-    assert scene.writer.written_here_total == 5
+    assert scene.writer.inline_writes_total == 5
     assert scene.writer.finish_turn() == []
 
 
 def test_a_disk_that_is_slow_on_average_is_left_to_the_thread_until_it_is_quick(scene: Scene) -> None:
-    scene.sync_ns = 4 * QUICK_NS
+    scene.sync_ns = 4 * FAST_NS
     while scene.write() != THREAD:
         pass
     scene.sync_ns = 0
@@ -113,11 +113,11 @@ def test_while_the_thread_is_writing_it_gets_what_follows(scene: Scene, monkeypa
         synced(fd)
 
     monkeypatch.setattr(os, "fdatasync", waiting)
-    monkeypatch.setattr(loop_writer, "QUICK_NS", -1)
-    scene.writer.submit(Write(1, None, [entry(1)]))
+    monkeypatch.setattr(loop_writer, "FAST_NS", -1)
+    scene.writer.submit(LogWrite(1, None, [entry(1)]))
     assert scene.writer.finish_turn() == []
-    monkeypatch.setattr(loop_writer, "QUICK_NS", QUICK_NS)
-    scene.writer.submit(Write(2, None, [entry(2)]))
+    monkeypatch.setattr(loop_writer, "FAST_NS", FAST_NS)
+    scene.writer.submit(LogWrite(2, None, [entry(2)]))
     assert scene.writer.finish_turn() == []
     release.set()
     reported_up_to(scene, 2)
@@ -127,7 +127,7 @@ def test_notes_that_the_thread_writes_are_in_the_way_too(scene: Scene, monkeypat
     """They bear the number of the write before them. Planted bug: that one is reported, so the loop writes beside the
     thread, into the same place of the log.
     """
-    monkeypatch.setattr(loop_writer, "QUICK_NS", -1)
+    monkeypatch.setattr(loop_writer, "FAST_NS", -1)
     assert scene.write() == THREAD
     release = threading.Event()
     synced = scene.fdatasync
@@ -137,10 +137,10 @@ def test_notes_that_the_thread_writes_are_in_the_way_too(scene: Scene, monkeypat
         synced(fd)
 
     monkeypatch.setattr(os, "fdatasync", waiting)
-    scene.writer.submit(Write(1, None, [], None, b"notes"))
+    scene.writer.submit(LogWrite(1, None, [], None, b"notes"))
     assert scene.writer.finish_turn() == []
-    monkeypatch.setattr(loop_writer, "QUICK_NS", QUICK_NS)
-    scene.writer.submit(Write(2, None, [entry(2)]))
+    monkeypatch.setattr(loop_writer, "FAST_NS", FAST_NS)
+    scene.writer.submit(LogWrite(2, None, [entry(2)]))
     assert scene.writer.finish_turn() == []
     release.set()
     reported_up_to(scene, 2)

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.test_peer_keys import configured
-from vaultdb.cluster import credentials
+from vaultdb.cluster.provisioning import credentials
 from vaultdb.config import Config
 from vaultdb.consensus.members import changes
 from vaultdb.consensus.members.key_exchange import KeyExchange
 from vaultdb.consensus.peers import roster as rosters
-from vaultdb.consensus.peers.format import Item, PublicKeys
-from vaultdb.consensus.peers.keys import PeerKeys, read_keys, text_of
+from vaultdb.consensus.peers.format import PeerItem, PublicKeys
+from vaultdb.consensus.peers.keys import PeerKeys, encode_key, read_keys
 from vaultdb.consensus.peers.roster import Roster, member_of
 from vaultdb.errors import BadRequest, ConfigInvalid
 from vaultdb.raft.membership import Membership
@@ -26,7 +26,7 @@ ADDRESS = {"name": "node2", "host": "127.0.0.1", "http_port": 1, "peer_port": 2,
 
 
 def key(number: int) -> str:
-    return text_of(bytes([number]) * 32)
+    return encode_key(bytes([number]) * 32)
 
 
 def raw(number: int) -> bytes:
@@ -36,7 +36,7 @@ def raw(number: int) -> bytes:
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
     made = configured(tmp_path)
-    credentials.make(made)
+    credentials.generate(made)
     return made
 
 
@@ -74,7 +74,7 @@ def test_a_removed_node_is_out_whatever_the_file_says(config: Config, roster: Ro
     """Planted bug: its line in the file counts."""
     keys = PeerKeys(config.node(0))
     own, other = read_keys(Path(config.security.peers_file)).values()
-    whole = rosters.with_keys(roster, 1, map(text_of, other))
+    whole = rosters.with_keys(roster, 1, map(encode_key, other))
     keys.membership_changed(5, whole)
     assert keys.owner(other[0]) == "node1"
     removed = rosters.without_member(whole, 1)
@@ -91,7 +91,7 @@ def test_a_new_member_is_in_without_a_line_in_the_file(config: Config, roster: R
     assert keys.owner(raw(7)) is None
     keys.membership_changed(5, added)
     assert keys.owner(raw(7)) == "node2"
-    assert [curve.server for curve in keys.towards(2)] == [raw(7)]
+    assert [curve.server for curve in keys.curves_for(2)] == [raw(7)]
     with pytest.raises(BadRequest, match="public_key is no key"):
         changes.plan([{"change": "add", **ADDRESS, "public_key": "short"}], NODES, roster)
 
@@ -113,9 +113,9 @@ class Inbox:
     """The peers of one node, as far as a KeyExchange needs them."""
 
     connected: set[NodeId] = field(default_factory=lambda: {1})
-    sent: list[Item] = field(default_factory=list)
+    sent: list[PeerItem] = field(default_factory=list)
 
-    def send(self, _: NodeId, item: Item) -> None:
+    def send(self, _: NodeId, item: PeerItem) -> None:
         self.sent.append(item)
 
 
@@ -131,9 +131,9 @@ def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, ro
     learner = KeyExchange(1, Inbox(set()), behind)  # type: ignore[arg-type]
     learner.membership_changed(3, roster, None)
     assert behind.owner(raw(7)) is None
-    learner.heard(0, told, is_member=True)
+    learner.on_public_keys(0, told, is_member=True)
     assert behind.owner(raw(7)) is not None
-    assert learner.stated[0] == [*ahead.own]
+    assert learner.announced[0] == [*ahead.local_keys]
     learner.membership_changed(10, roster, None)
     assert behind.owner(raw(7)) is None, "its own log has come further"
 
@@ -142,24 +142,24 @@ def test_what_was_said_before_the_membership_changed_is_not_taken_in(config: Con
     """Planted bug: a leader that was cut off meanwhile retires the key with which a member is about to start."""
     exchange = KeyExchange(0, Inbox(), PeerKeys(config.node(0)))  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
-    exchange.heard(1, PublicKeys(3, [(1, key(1))]), is_member=True)
-    assert exchange.stated[1] == [key(1)]
+    exchange.on_public_keys(1, PublicKeys(3, [(1, key(1))]), is_member=True)
+    assert exchange.announced[1] == [key(1)]
     exchange.membership_changed(4, rosters.with_keys(roster, 1, [key(1), key(2)]), None)
-    assert 1 not in exchange.stated
-    exchange.heard(1, PublicKeys(4, [(1, key(1)), (1, key(2))]), is_member=True)
-    assert exchange.stated[1] == [key(1), key(2)]
+    assert 1 not in exchange.announced
+    exchange.on_public_keys(1, PublicKeys(4, [(1, key(1)), (1, key(2))]), is_member=True)
+    assert exchange.announced[1] == [key(1), key(2)]
 
 
 def test_a_new_key_in_the_file_is_told_before_it_is_used(config: Config, roster: Roster) -> None:
     peers, keys = Inbox(), PeerKeys(config.node(0))
     exchange = KeyExchange(0, peers, keys)  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
-    before = keys.mine
-    credentials.make(config, ["node0"])
-    exchange.turn(0)
-    new = text_of(read_keys(Path(config.security.peers_file))["node0"][-1])
-    assert keys.mine == before
-    assert peers.sent[-1] == PublicKeys(3, [(0, text_of(before.public)), (0, new)])
+    before = keys.listener_curve
+    credentials.generate(config, ["node0"])
+    exchange.update(0)
+    new = encode_key(read_keys(Path(config.security.peers_file))["node0"][-1])
+    assert keys.listener_curve == before
+    assert peers.sent[-1] == PublicKeys(3, [(0, encode_key(before.public)), (0, new)])
 
 
 def test_a_node_that_joins_makes_its_keys_and_takes_those_of_the_others(tmp_path: Path) -> None:
@@ -167,11 +167,11 @@ def test_a_node_that_joins_makes_its_keys_and_takes_those_of_the_others(tmp_path
     with pytest.raises(
         ConfigInvalid, match="does not have the keys of the other nodes; copy the file from another node"
     ):
-        credentials.make_for_joining(config, "node1", [{"name": "node0", "public_keys": []}])
-    own = credentials.make_for_joining(config, "node1", [{"name": "node0", "public_keys": [key(1)]}])
-    assert credentials.make_for_joining(config, "node1", [{"name": "node1", "public_keys": [own]}]) == own
-    assert {name: [*map(text_of, keys)] for name, keys in read_keys(tmp_path / "peers").items()} == {
+        credentials.prepare_joining_node(config, "node1", [{"name": "node0", "public_keys": []}])
+    own = credentials.prepare_joining_node(config, "node1", [{"name": "node0", "public_keys": [key(1)]}])
+    assert credentials.prepare_joining_node(config, "node1", [{"name": "node1", "public_keys": [own]}]) == own
+    assert {name: [*map(encode_key, keys)] for name, keys in read_keys(tmp_path / "peers").items()} == {
         "node0": [key(1)],
         "node1": [own],
     }
-    assert text_of(PeerKeys(config.node(1)).mine.public) == own
+    assert encode_key(PeerKeys(config.node(1)).listener_curve.public) == own

@@ -9,7 +9,7 @@ import pytest
 
 from tests.consensus.cluster import config
 from vaultdb.consensus.peers import roster as rosters
-from vaultdb.consensus.peers.roster import UNFORMED, Member, Roster
+from vaultdb.consensus.peers.roster import UNFORMED, Roster, RosterMember
 from vaultdb.errors import CorruptData
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.progress import Progress
@@ -27,7 +27,7 @@ def formed(tmp_path: Path, **heard: str) -> Roster:
 def test_the_first_leader_names_the_cluster_and_binds_whom_it_has_heard(tmp_path: Path) -> None:
     roster = formed(tmp_path, n0=A, n2=C)
     assert (roster.cluster_id, roster.next_id, roster.retired) == (CLUSTER_ID, 3, ())
-    assert roster.members[1] == Member("node1", "127.0.0.1", 1001, 2001, 3001, "")
+    assert roster.members[1] == RosterMember("node1", "127.0.0.1", 1001, 2001, 3001, "")
     assert [member.log_id for member in roster.members.values()] == [A, "", C]
 
 
@@ -63,13 +63,13 @@ def test_what_is_no_roster_is_said_to_be_none(context: str) -> None:
 
 def test_a_log_id_is_bound_once_and_never_comes_back(tmp_path: Path) -> None:
     """Planted bugs: binding whoever speaks last; taking the disk of a removed member for the new one of its id."""
-    roster = rosters.bound(formed(tmp_path), 0, A)
-    assert rosters.bound(roster, 0, B) == roster
+    roster = rosters.with_log_id(formed(tmp_path), 0, A)
+    assert rosters.with_log_id(roster, 0, B) == roster
     removed = rosters.without_member(roster, 0)
     assert removed.retired == (A,)
     anew = rosters.with_member(removed, 0, roster.members[0]._replace(log_id=""))
-    assert rosters.bound(anew, 0, A) == anew
-    assert rosters.bound(anew, 0, B).members[0].log_id == B
+    assert rosters.with_log_id(anew, 0, A) == anew
+    assert rosters.with_log_id(anew, 0, B).members[0].log_id == B
 
 
 def test_ids_are_never_given_twice(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def test_only_an_address_at_which_a_member_was_found_is_published(tmp_path: Path
     wrong = (replace(whole.nodes[0], peer_port=9), *whole.nodes[1:])[listed]
 
     def published(place: tuple[str, int] | None) -> Roster:
-        return rosters.reconciled(roster, EVERYBODY, wrong, {}, "unused", disputed={0: place})
+        return rosters.reconciled(roster, EVERYBODY, wrong, {}, "unused", ambiguous={0: place})
 
     assert published(None) == roster
     assert published(("127.0.0.1", 2000)) == roster

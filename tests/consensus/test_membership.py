@@ -15,7 +15,7 @@ from tests.consensus.cluster import Cluster, Member
 from vaultdb import limits
 from vaultdb.consensus.members.administration import CHANGE, MEMBERS, MEMBERS_HERE, REQUESTS_MAX, TRANSFER
 from vaultdb.consensus.peers import roster as rosters
-from vaultdb.consensus.peers.format import Admin, AdminAnswer, Frame, Notice, decode
+from vaultdb.consensus.peers.format import Admin, AdminAnswer, Notice, PeerFrame, decode
 from vaultdb.errors import BadRequest
 from vaultdb.raft.messages import NOBODY, Append, NodeId
 from vaultdb.raft.state import Role
@@ -626,7 +626,7 @@ def test_a_leader_of_another_cluster_of_the_same_name_is_not_heard(cluster: Clus
     append = Append(77, follower.node.id, leader.raft.term, 0, 0, 0, [])
     for cluster_id in ("", "cd" * 16):
         stranger = leader.sender._replace(cluster_id=cluster_id, src=77, log_id=1, instance_id=1)
-        follower.driver.on_frame(Frame(stranger, follower.node.id, [append]), cluster.now_ns)
+        follower.driver.on_frame(PeerFrame(stranger, follower.node.id, [append]), cluster.now_ns)
     cluster.run(100)
     assert follower.raft.leader == leader.node.id
 

@@ -6,13 +6,9 @@ from typing import Any
 
 import pytest
 
-from bench.messages import PEER_ITEMS, SENDER
+from bench.load.messages import PEER_ITEMS, SENDER
 from vaultdb.consensus.peers import format as peer_format
-from vaultdb.consensus.peers.format import (
-    Floor,
-    Notice,
-    Spoken,
-)
+from vaultdb.consensus.peers.format import Floor, Notice, VersionAnnouncement
 from vaultdb.errors import BadRequest
 from vaultdb.raft import messages as raft
 from vaultdb.raft.messages import KINDS
@@ -39,7 +35,7 @@ def test_every_item_comes_back_equal_and_of_its_type() -> None:
 def test_the_version_in_use_stands_first_and_what_is_for_every_program_in_the_first_one() -> None:
     newer = SENDER._replace(version=4)
     assert unpack(peer_format.encode(newer, 1, [Floor(2, 100)]))[0] == 4
-    for item in (Notice(1, 7, 4, "too old"), Spoken("0.1.0", [("peers", 4, 4)])):
+    for item in (Notice(1, 7, 4, "too old"), VersionAnnouncement("0.1.0", [("peers", 4, 4)])):
         assert unpack(peer_format.encode(newer, 1, [item]))[0] == 3
 
 

@@ -10,20 +10,20 @@ from pathlib import Path
 import pytest
 import zmq
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.certificates import security_in
 from tests.consensus.test_peers import sender
-from vaultdb.clock import deadline_after_ms, ms_until
-from vaultdb.cluster import credentials
+from vaultdb.cluster.provisioning import credentials
 from vaultdb.config import Config, NodeAddress
-from vaultdb.consensus.peers import door
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.peers import authenticator
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.bus import PeerBus
-from vaultdb.consensus.peers.format import Floor, Item
-from vaultdb.consensus.peers.keys import PeerKeys, keys_of, read_keys
-from vaultdb.consensus.peers.names import PeerNames
+from vaultdb.consensus.peers.format import Floor, PeerItem
+from vaultdb.consensus.peers.keys import PeerKeys, load_peer_keys, read_keys
+from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.errors import ConfigInvalid
-from vaultdb.wire.sockets import Socket, Waiter, connect_dealer
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
+from vaultdb.wire.sockets import Socket, SocketPoller, connect_dealer
 
 PATIENCE_MS = 120_000
 
@@ -43,7 +43,7 @@ class Nodes:
     def __init__(self, config: Config) -> None:
         self.config = config
         self.contexts: dict[int, zmq.Context[Socket]] = {}
-        self.waiters: dict[int, Waiter] = {}
+        self.waiters: dict[int, SocketPoller] = {}
         self.buses: dict[int, PeerBus] = {}
 
     def start(self, node: int, config: Config | None = None) -> None:
@@ -51,16 +51,16 @@ class Nodes:
         if node in self.contexts:
             self.contexts[node].destroy(linger=0)
         mine = (config or self.config).node(node)
-        self.contexts[node], self.waiters[node] = zmq.Context(), Waiter()
-        bus = PeerBus(self.contexts[node], mine, self.waiters[node], PeerNames(), keys_of(mine))
+        self.contexts[node], self.waiters[node] = zmq.Context(), SocketPoller()
+        bus = PeerBus(self.contexts[node], mine, self.waiters[node], PeerResolver(), load_peer_keys(mine))
         self.buses[node] = bus
         others = [peer for peer in self.config.nodes if peer.id != node]
-        bus.set_members({peer.id: (Address(peer.host, peer.peer_port),) for peer in others}, sender(node))
+        bus.set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),) for peer in others}, sender(node))
 
     def turn(self) -> None:
         for node, bus in self.buses.items():
             ready = self.waiters[node].wait(5)
-            bus.attend(ready)
+            bus.authenticate(ready)
             for monitor in bus.monitors.keys() & ready:
                 bus.connection_changes(monitor)
             bus.flush()
@@ -77,7 +77,7 @@ class Nodes:
             others = {*nodes} - {node}
             self.until(lambda node=node, others=others: others <= self.buses[node].connected, f"node{node} reaches all")  # type: ignore[misc]
 
-    def received(self, node: int) -> list[tuple[int, Item]]:
+    def received(self, node: int) -> list[tuple[int, PeerItem]]:
         return [(frame.sender.src, item) for frame in self.buses[node].receive() for item in frame.items]
 
     def close(self) -> None:
@@ -89,7 +89,7 @@ class Nodes:
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
     """Two nodes with keys, not started yet."""
     config = configured(tmp_path)
-    credentials.make(config)
+    credentials.generate(config)
     made = Nodes(config)
     yield made
     made.close()
@@ -112,7 +112,7 @@ def test_a_node_with_a_key_of_its_own_making_is_turned_away_by_name(
     every key.
     """
     forged = configured(tmp_path / "forged")
-    credentials.make(forged)
+    credentials.generate(forged)
     known = (tmp_path / "peers").read_text().splitlines()
     own = next(line for line in (tmp_path / "forged/peers").read_text().splitlines() if line.startswith("node1"))
     (tmp_path / "forged/peers").write_text("\n".join([*known, own]))
@@ -129,7 +129,7 @@ def test_a_node_with_a_key_of_its_own_making_is_turned_away_by_name(
 def test_who_has_no_key_is_not_heard(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(door, "_PATIENCE_NS", 0)
+    monkeypatch.setattr(authenticator, "_RECONNECT_GRACE_NS", 0)
     nodes.start(0)
     port = nodes.config.nodes[0].peer_port
     context: zmq.Context[Socket] = zmq.Context()
@@ -150,7 +150,7 @@ def test_a_frozen_peer_is_not_said_to_have_another_key(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Its machine accepts connections, and nobody answers. Planted: operators who replace keys that are good."""
-    monkeypatch.setattr("vaultdb.consensus.peers.bus._REFUSAL_MS", 0)
+    monkeypatch.setattr("vaultdb.consensus.peers.bus._REFUSAL_GRACE_MS", 0)
     with socket.create_server(("127.0.0.1", nodes.config.nodes[1].peer_port)) as frozen:
         frozen.setblocking(False)
         nodes.start(0)
@@ -186,14 +186,14 @@ def test_a_key_gives_way_to_a_new_one_while_the_others_run(nodes: Nodes) -> None
     for node in range(2):
         nodes.start(node)
     nodes.until_connected(0, 1)
-    before = keys_of(nodes.config.node(1))
-    credentials.make(nodes.config, ["node1"])
+    before = load_peer_keys(nodes.config.node(1))
+    credentials.generate(nodes.config, ["node1"])
     nodes.start(1)
     nodes.until(lambda: nodes.buses[0].connected == {1} and nodes.buses[1].connected == {0}, "they speak again")
-    after = keys_of(nodes.config.node(1))
+    after = load_peer_keys(nodes.config.node(1))
     assert before is not None
     assert after is not None
-    assert before.mine != after.mine
+    assert before.listener_curve != after.listener_curve
 
 
 def test_new_keys_that_were_made_twice_do_not_shut_out_a_node_that_still_runs_with_its_old_one(nodes: Nodes) -> None:
@@ -202,16 +202,16 @@ def test_new_keys_that_were_made_twice_do_not_shut_out_a_node_that_still_runs_wi
         nodes.start(node)
     nodes.until_connected(0, 1)
     for _ in range(2):
-        credentials.make(nodes.config, ["node1"])
+        credentials.generate(nodes.config, ["node1"])
     nodes.start(0)
     nodes.until_connected(0, 1)
 
 
 def test_the_file_keeps_the_last_keys_of_each_node(nodes: Nodes, tmp_path: Path) -> None:
     for _ in range(10):
-        credentials.make(nodes.config, ["node1"])
+        credentials.generate(nodes.config, ["node1"])
     assert {name: len(keys) for name, keys in read_keys(tmp_path / "peers").items()} == {"node0": 1, "node1": 8}
-    assert PeerKeys(nodes.config.node(1)).mine.public == read_keys(tmp_path / "peers")["node1"][-1]
+    assert PeerKeys(nodes.config.node(1)).listener_curve.public == read_keys(tmp_path / "peers")["node1"][-1]
 
 
 def test_faults_of_the_files_name_them(nodes: Nodes, tmp_path: Path) -> None:
@@ -235,4 +235,4 @@ def test_faults_of_the_files_name_them(nodes: Nodes, tmp_path: Path) -> None:
 
 def test_a_secret_is_not_shown_where_it_might_be(nodes: Nodes) -> None:
     keys = PeerKeys(nodes.config.node(0))
-    assert str(keys.mine.secret) not in repr([keys.mine, *keys.towards(1)])
+    assert str(keys.listener_curve.secret) not in repr([keys.listener_curve, *keys.curves_for(1)])

@@ -9,18 +9,18 @@ from pathlib import Path
 import pytest
 import zmq
 
-from bench.partition import Partitions
-from bench.ports import free_ports
+from bench.harness.partition import Partitions
+from bench.harness.ports import free_ports
 from tests.ipv6 import needs_ipv6
-from vaultdb.clock import deadline_after_ms, ms_until
 from vaultdb.config import Config, NodeAddress
 from vaultdb.consensus.peers import format as peer_format
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.bus import ConnectionChange, PeerBus
-from vaultdb.consensus.peers.format import Fetch, Floor, Forward, Item, Sender, Spoken
-from vaultdb.consensus.peers.names import PeerNames
+from vaultdb.consensus.peers.format import Fetch, Floor, Forward, PeerItem, Sender, VersionAnnouncement
+from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.consensus.snapshots.format import bulk_route, gone
-from vaultdb.wire.sockets import Socket, Waiter, bind_router, connect_dealer, try_send
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
+from vaultdb.wire.sockets import Socket, SocketPoller, bind_router, connect_dealer, try_send
 
 PATIENCE_MS = 120_000
 
@@ -41,12 +41,12 @@ class Pair:
         )
         self.config = Config(nodes=members, data_dir=str(data_dir))
         self.contexts: list[zmq.Context[Socket]] = [zmq.Context(), zmq.Context()]
-        self.waiters = [Waiter(), Waiter()]
+        self.waiters = [SocketPoller(), SocketPoller()]
         self.dns: dict[str, list[str]] = {}
         self.dns_answers = threading.Event()
         self.dns_answers.set()
         self.answers_total = 0
-        self.names = [PeerNames(self.resolve), PeerNames(self.resolve)]
+        self.names = [PeerResolver(self.resolve), PeerResolver(self.resolve)]
         self.buses = [PeerBus(self.contexts[n], self.config.node(n), self.waiters[n], self.names[n]) for n in range(2)]
         for n in range(2):
             self.connect(n)
@@ -62,14 +62,14 @@ class Pair:
         """Until a look-up that begins now has ended, and the node has heard of it."""
         answers_total = self.answers_total
         deadline_ns = deadline_after_ms(PATIENCE_MS)
-        while self.answers_total <= answers_total + 1 or self.names[node].is_asking:
+        while self.answers_total <= answers_total + 1 or self.names[node].is_resolving:
             assert ms_until(deadline_ns) > 0, "no name was looked up"
             self.waiters[node].wait(10)
             self.buses[node].flush()
 
     def connect(self, node: int) -> None:
         peer = self.config.nodes[1 - node]
-        self.buses[node].set_members({peer.id: (Address(peer.host, peer.peer_port),)}, sender(node))
+        self.buses[node].set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),)}, sender(node))
 
     def change(self, node: int) -> ConnectionChange:
         """The next change that a node's monitor tells."""
@@ -81,11 +81,11 @@ class Pair:
             self.buses[node].flush()
         raise AssertionError(f"node {node} noticed nothing within {PATIENCE_MS} ms")
 
-    def received(self, node: int) -> list[tuple[int, Item]]:
+    def received(self, node: int) -> list[tuple[int, PeerItem]]:
         assert self.buses[node].listener.poll(PATIENCE_MS)
         return [(frame.sender.src, item) for frame in self.buses[node].receive() for item in frame.items]
 
-    def until_reached(self, node: int, addresses: set[Address]) -> None:
+    def until_reached(self, node: int, addresses: set[PeerAddress]) -> None:
         """Until it is known at which addresses the peer is; that answers as a node without snapshots does, and only who
         has said which formats it understands.
         """
@@ -98,7 +98,7 @@ class Pair:
             self.buses[node].flush()
             for frame in self.buses[1 - node].receive():
                 for item in frame.items:
-                    is_introduced |= isinstance(item, Spoken)
+                    is_introduced |= isinstance(item, VersionAnnouncement)
                     if isinstance(item, Fetch) and is_introduced:
                         self.buses[1 - node].reply(bulk_route(frame.sender), gone(item.snapshot))
 
@@ -144,11 +144,11 @@ def test_the_packets_to_a_peer_are_counted(pair: Pair) -> None:
 def test_what_is_for_every_program_has_a_frame_of_its_own(pair: Pair) -> None:
     """A program of the first release drops the whole frame in which it finds what it does not know."""
     assert pair.change(0) == ConnectionChange(1, True)
-    spoken = Spoken("0.2.0", [])
+    spoken = VersionAnnouncement("0.2.0", [])
     for item in (Floor(3, 1), spoken, Floor(3, 2)):
         pair.buses[0].send(1, item)
     pair.buses[0].flush()
-    frames: list[list[Item]] = []
+    frames: list[list[PeerItem]] = []
     while len(frames) < 2:
         assert pair.buses[1].listener.poll(PATIENCE_MS)
         frames += [frame.items for frame in pair.buses[1].receive()]
@@ -172,7 +172,7 @@ def test_nodes_reach_each_other_over_ipv6(tmp_path: Path) -> None:
 def test_a_node_with_an_address_of_ipv4_reaches_one_that_has_none(pair: Pair) -> None:
     port = free_ports(1)
     bound = bind_router(pair.contexts[1], f"tcp://[::1]:{port}")
-    pair.buses[0].set_members({7: (Address("::1", port),)}, sender(0))
+    pair.buses[0].set_members({7: (PeerAddress("::1", port),)}, sender(0))
     assert pair.change(0) == ConnectionChange(7, True)
     bound.close()
 
@@ -183,7 +183,7 @@ def test_every_address_of_a_name_is_tried(pair: Pair) -> None:
     pair.dns["both"] = ["127.0.0.1", "::1"]
     port = free_ports(1)
     bound = bind_router(pair.contexts[1], f"tcp://[::1]:{port}")
-    pair.buses[0].set_members({7: (Address("both", port),)}, sender(0))
+    pair.buses[0].set_members({7: (PeerAddress("both", port),)}, sender(0))
     assert pair.change(0) == ConnectionChange(7, True)
     assert pair.names[0].addresses("both") == ("::1", "127.0.0.1"), "what works comes first from now on"
     bound.close()
@@ -194,13 +194,13 @@ def test_a_silent_dns_server_holds_up_nothing(pair: Pair) -> None:
     peer, port = pair.config.nodes[1], free_ports(1)
     pair.dns["silent"] = ["127.0.0.1"]
     pair.dns_answers.clear()
-    both = {1: (Address(peer.host, peer.peer_port),), 7: (Address("silent", port),)}
+    both = {1: (PeerAddress(peer.host, peer.peer_port),), 7: (PeerAddress("silent", port),)}
     pair.buses[0].set_members(both, sender(0))
     assert pair.change(0) == ConnectionChange(1, True)
     pair.buses[0].send(1, Floor(3, 1))
     pair.buses[0].flush()
     assert pair.received(1) == [(0, Floor(3, 1))]
-    assert pair.names[0].is_asking
+    assert pair.names[0].is_resolving
     pair.dns_answers.set()
     bound = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
     assert pair.change(0) == ConnectionChange(7, True)
@@ -212,7 +212,7 @@ def test_a_peer_that_moved_is_followed_and_one_whose_name_is_lost_is_where_it_wa
     port = free_ports(1)
     pair.dns["moving"] = ["127.0.0.1"]
     bound = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
-    pair.buses[0].set_members({7: (Address("moving", port),)}, sender(0))
+    pair.buses[0].set_members({7: (PeerAddress("moving", port),)}, sender(0))
     for after, place in [(["127.0.0.2"], "127.0.0.2"), ([], "127.0.0.2")]:
         assert pair.change(0) == ConnectionChange(7, True)
         pair.dns["moving"] = after
@@ -267,7 +267,7 @@ def test_strangers_and_nonsense_are_dropped_and_counted(pair: Pair) -> None:
     ]
     for frame in (*nonsense, peer_format.encode(sender(0), 1, [Floor(1, 2)])):
         assert try_send(dealer, frame)
-    found: list[tuple[int, Item]] = []
+    found: list[tuple[int, PeerItem]] = []
     while not found:
         found = pair.received(1)
     assert found == [(0, Floor(1, 2))]
@@ -294,7 +294,7 @@ def test_a_connection_whose_address_stays_is_not_touched_when_others_come_and_go
     assert pair.change(0) == ConnectionChange(1, True)
     peer = pair.config.nodes[1]
     port = free_ports(1)
-    both = {1: (Address(peer.host, peer.peer_port),), 2: (Address("127.0.0.1", port),)}
+    both = {1: (PeerAddress(peer.host, peer.peer_port),), 2: (PeerAddress("127.0.0.1", port),)}
     pair.buses[0].set_members(both, sender(0))
     assert pair.buses[0].connected == {1}
     pair.buses[0].send(1, Floor(3, 1))
@@ -309,7 +309,7 @@ def test_a_peer_with_another_address_is_connected_there(pair: Pair) -> None:
     endpoint = bound.getsockopt(zmq.LAST_ENDPOINT)
     assert isinstance(endpoint, bytes)
     port = int(endpoint.decode().rpartition(":")[2])
-    pair.buses[0].set_members({1: (Address("127.0.0.1", port),)}, sender(0))
+    pair.buses[0].set_members({1: (PeerAddress("127.0.0.1", port),)}, sender(0))
     assert pair.change(0) == ConnectionChange(1, True)
     pair.buses[0].send(1, Floor(3, 1))
     pair.buses[0].flush()
@@ -321,7 +321,7 @@ def test_a_peer_is_found_at_the_address_where_it_answers(pair: Pair) -> None:
     peer = pair.config.nodes[1]
     port = free_ports(1)
     somebody = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
-    true, wrong = Address(peer.host, peer.peer_port), Address("127.0.0.1", port)
+    true, wrong = PeerAddress(peer.host, peer.peer_port), PeerAddress("127.0.0.1", port)
     pair.buses[0].set_members({1: (wrong, true)}, sender(0))
     pair.until_reached(0, {true})
     pair.buses[0].send(1, Floor(3, 1))
@@ -336,8 +336,10 @@ def test_every_address_is_tried_and_one_that_leads_to_the_same_place_is_not_wron
     """Planted bug: comparing names with numbers."""
     peer = pair.config.nodes[1]
     pair.dns["named"], pair.dns["nowhere"] = [peer.host], []
-    true, named = Address(peer.host, peer.peer_port), Address("named", peer.peer_port)
-    pair.buses[0].set_members({1: (Address("nowhere", 9), Address("127.0.0.1", free_ports(1)), true, named)}, sender(0))
+    true, named = PeerAddress(peer.host, peer.peer_port), PeerAddress("named", peer.peer_port)
+    pair.buses[0].set_members(
+        {1: (PeerAddress("nowhere", 9), PeerAddress("127.0.0.1", free_ports(1)), true, named)}, sender(0)
+    )
     pair.until_reached(0, {true, named})
 
 
@@ -345,7 +347,7 @@ def test_a_peer_that_has_answered_is_not_looked_for_elsewhere(pair: Pair) -> Non
     """The first address is the near end of a tunnel, which breaks. Planted bug: going around it."""
     peer = pair.config.nodes[1]
     with Partitions({0: pair.config.nodes[0].peer_port, 1: peer.peer_port}) as tunnels:
-        near, direct = Address("127.0.0.1", tunnels.ports[0, 1]), Address(peer.host, peer.peer_port)
+        near, direct = PeerAddress("127.0.0.1", tunnels.ports[0, 1]), PeerAddress(peer.host, peer.peer_port)
         pair.buses[0].set_members({1: (near, direct)}, sender(0))
         pair.until_reached(0, {near, direct})
         assert pair.buses[0].reached_at(1)[0] == near

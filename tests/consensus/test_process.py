@@ -9,26 +9,26 @@ from pathlib import Path
 
 import pytest
 
-from bench.ports import free_ports
-from vaultdb.clock import NS_PER_MS, monotonic_ns
+from bench.harness.ports import free_ports
 from vaultdb.config import Config, NodeAddress, RaftSettings
 from vaultdb.consensus import process
-from vaultdb.consensus.peers.format import Frame, Sender
+from vaultdb.consensus.peers.format import PeerFrame, Sender
 from vaultdb.consensus.process import ConsensusProcess
 from vaultdb.raft.messages import Heartbeat
-from vaultdb.supervision import Supervision
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.supervisor_link import SupervisorLink
 
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ConsensusProcess]:
-    monkeypatch.setattr(process, "calm_garbage_collector", lambda: None)
+    monkeypatch.setattr(process, "tune_garbage_collector", lambda: None)
     port = free_ports(3)
     me = NodeAddress(id=0, name="node0", host="127.0.0.1", http_port=port, peer_port=port + 1, native_port=port + 2)
     configured = Config(nodes=(me,), data_dir=str(tmp_path)).node(0)
     configured.data_dir.mkdir()
     configured.runtime_dir.mkdir(parents=True)
     with open(os.devnull, "wb", buffering=0) as beats:
-        supervision = Supervision(beats.fileno(), os.getppid())
+        supervision = SupervisorLink(beats.fileno(), os.getppid())
         log = process.open_log(configured, supervision)
         assert log is not None
         made = ConsensusProcess(configured, supervision, log)
@@ -57,17 +57,17 @@ def test_time_is_told_before_what_arrived_during_it(node: ConsensusProcess, monk
     now_ns = monotonic_ns()
     told: list[object] = []
 
-    def receive() -> Iterator[Frame]:
+    def receive() -> Iterator[PeerFrame]:
         nonlocal now_ns
         now_ns += 80 * NS_PER_MS
-        yield Frame(Sender("local", "", 1, 1, 1, 0, 0), 0, [Heartbeat(1, 0, 1, 0, 0, 1)])
+        yield PeerFrame(Sender("local", "", 1, 1, 1, 0, 0), 0, [Heartbeat(1, 0, 1, 0, 0, 1)])
 
     with monkeypatch.context() as patches:
         patches.setattr(process, "monotonic_ns", lambda: now_ns)
         patches.setattr(node._waiter, "wait", lambda _: {node._peers.listener})
         patches.setattr(node._peers, "receive", receive)
-        patches.setattr(node._driver, "pass_ticks", told.append)
+        patches.setattr(node._driver, "advance_ticks", told.append)
         patches.setattr(node._driver, "on_frame", lambda frame, _: told.append(frame.items[0]))
         node._ticked_ns = now_ns
-        node._turn()
+        node._run_once()
     assert told == [8, Heartbeat(1, 0, 1, 0, 0, 1)]

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.requests.proposals import Proposals
+from vaultdb.consensus.requests.proposals import ProposalTable
 from vaultdb.errors import Busy
+from vaultdb.runtime.clock import NS_PER_MS
 
 WAIT_MS = 100
 A, B, C = (7, 1), (7, 2), (7, 3)
 
 
-def table(*keys: tuple[int, int], deadline_ms: int = 1000) -> Proposals:
-    proposals = Proposals(WAIT_MS)
+def table(*keys: tuple[int, int], deadline_ms: int = 1000) -> ProposalTable:
+    proposals = ProposalTable(WAIT_MS)
     for key in keys:
         proposals.add(key, b"x" * 10, queued=False, deadline_ns=deadline_ms * NS_PER_MS, now_ns=0)
     return proposals
 
 
-def parked_keys(proposals: Proposals) -> list[tuple[int, int]]:
+def parked_keys(proposals: ProposalTable) -> list[tuple[int, int]]:
     return [proposal.key for proposal in proposals.parked(1 << 30)]
 
 
@@ -91,7 +91,7 @@ def test_parked_again_waits_anew_but_not_past_the_clients_deadline() -> None:
 
 
 def test_parking_space_is_bounded() -> None:
-    proposals = Proposals(WAIT_MS, parked_bytes_max=20)
+    proposals = ProposalTable(WAIT_MS, parked_bytes_max=20)
     proposals.add(A, b"x" * 20, queued=False, deadline_ns=1, now_ns=0)
     with pytest.raises(Busy, match="limit is 20"):
         proposals.add(B, b"x", queued=False, deadline_ns=1, now_ns=0)

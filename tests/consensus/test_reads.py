@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.requests.reads import Question, ReadQuestions
+from vaultdb.consensus.requests.reads import PendingReads, ReadIndexRequest
 from vaultdb.errors import Busy
+from vaultdb.runtime.clock import NS_PER_MS
 
 
-def questions() -> ReadQuestions:
-    return ReadQuestions(wait_ms=100, retry_ms=30, first_context=1000)
+def questions() -> PendingReads:
+    return PendingReads(wait_ms=100, retry_ms=30, first_context=1000)
 
 
-def batches(found: list[Question]) -> list[int]:
+def batches(found: list[ReadIndexRequest]) -> list[int]:
     return [question.batch for question in found]
 
 
@@ -22,7 +22,7 @@ def test_all_that_wait_share_one_context() -> None:
     reads = questions()
     reads.add(7, 1, 10**12, 0)
     reads.add(7, 2, 10**12, 0)
-    context = reads.ask(0)
+    context = reads.open_context(0)
     assert not reads.wants_context
     assert batches(reads.confirmed(context)) == [1, 2]
     assert len(reads) == 0
@@ -32,14 +32,14 @@ def test_a_later_question_is_not_answered_by_an_earlier_context() -> None:
     """Catalogue row 11. Planted bug: reusing the context of the retry lets an old confirmation answer."""
     reads = questions()
     reads.add(7, 1, 10**12, 0)
-    first = reads.ask(0)
+    first = reads.open_context(0)
     reads.add(7, 2, 10**12, 0)
     assert batches(reads.confirmed(first)) == [1]
-    second = reads.ask(0)
+    second = reads.open_context(0)
     assert second != first
-    reads.ask_again()
+    reads.requeue()
     assert reads.confirmed(second) == []
-    third = reads.ask(0)
+    third = reads.open_context(0)
     assert third not in (first, second)
     assert batches(reads.confirmed(third)) == [2]
 
@@ -47,7 +47,7 @@ def test_a_later_question_is_not_answered_by_an_earlier_context() -> None:
 def test_an_unanswered_context_is_given_up_and_asked_again() -> None:
     reads = questions()
     reads.add(7, 1, 10**12, 0)
-    lost = reads.ask(0)
+    lost = reads.open_context(0)
     assert reads.expire(30 * NS_PER_MS) == []
     assert reads.wants_context
     assert reads.confirmed(lost) == []

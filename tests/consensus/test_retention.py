@@ -10,7 +10,7 @@ import pytest
 from vaultdb import limits
 from vaultdb.config import LogSettings
 from vaultdb.consensus.peers.format import Floor
-from vaultdb.consensus.retention import Retention
+from vaultdb.consensus.retention import LogRetention
 from vaultdb.raft.state import Role
 
 pytestmark = pytest.mark.sources
@@ -51,11 +51,11 @@ class Node:
         durable_positions = SimpleNamespace(is_changed=False, note=lambda *_: None, rows=list)
         admission = SimpleNamespace(me=SimpleNamespace(log_id=1, instance_id=1))
         parts: list[Any] = [self.raft, self.log, self.storage, silent, admission, durable_positions, self.snapshots]
-        self.retention = Retention(SETTINGS, *cast(Any, parts))
+        self.retention = LogRetention(SETTINGS, *cast(Any, parts))
 
     def base(self) -> int:
         self.retention.membership_changed()
-        self.retention.turn(1)
+        self.retention.update(1)
         return self.log.base_index
 
 
@@ -100,11 +100,11 @@ def test_what_many_segments_hold_goes_a_step_a_turn_and_then_there_is_peace() ->
     node.log.step = 300
     bases = []
     for _ in range(6):
-        node.retention.turn(1)
+        node.retention.update(1)
         bases.append(node.log.base_index)
     assert bases == [300, 600, 900, 1_100, 1_100, 1_100]
     node.raft.progress[2].match_index = 1_500
-    node.retention.turn(2)
+    node.retention.update(2)
     assert node.log.base_index == 1_100, "it looks once a second"
 
 

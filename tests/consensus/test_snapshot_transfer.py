@@ -15,9 +15,8 @@ import pytest
 
 from tests.certificates import security_in
 from tests.consensus.snapshot_nodes import RECEIVER, ReceivingNode, SendingNode, introduction, two_nodes, until
-from vaultdb import checkpoint, limits
-from vaultdb.clock import NS_PER_S, monotonic_ns
-from vaultdb.cluster import credentials
+from vaultdb import limits
+from vaultdb.cluster.provisioning import credentials
 from vaultdb.config import Config
 from vaultdb.consensus import process
 from vaultdb.consensus.peers.format import Fetch
@@ -29,7 +28,9 @@ from vaultdb.consensus.snapshots import store as snapshot_store
 from vaultdb.consensus.snapshots.format import CHECKPOINT_PREFIX
 from vaultdb.errors import BadRequest, CorruptData, IoFailed
 from vaultdb.raft.state import Role
-from vaultdb.supervision import Supervision
+from vaultdb.runtime import checkpoint
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
@@ -67,7 +68,7 @@ def receiving(config: Config) -> Iterator[ReceivingNode]:
 def offered(sending: SendingNode, receiving: ReceivingNode, index: int = 50, files: dict[str, bytes] = FILES) -> str:
     """Its name. The receiver has not heard of it yet."""
     until(lambda: RECEIVER in sending.bus.connected, sending, receiving)
-    assert sending.snapshots.make(RECEIVER)
+    assert sending.snapshots.prepare(RECEIVER)
     path = sending.answer_checkpoint(index, files)
     assert sending.made[-1] == (RECEIVER, index)
     sending.offer()
@@ -96,7 +97,7 @@ def test_a_state_arrives_whole_and_only_then_the_message(sending: SendingNode, r
 def test_a_state_arrives_between_nodes_with_keys(config: Config, tmp_path: Path) -> None:
     """Planted bug: fetching it in the clear, on the connection that is for that alone."""
     secure = replace(config, security=security_in(tmp_path / "keys"))
-    credentials.make(secure)
+    credentials.generate(secure)
     sending, receiving = SendingNode(secure), ReceivingNode(secure)
     try:
         name = offered(sending, receiving)
@@ -111,16 +112,16 @@ def test_what_storage_has_is_deleted_on_both_sides(sending: SendingNode, receivi
     """No leftovers. Planted bug: the state that storage was not given yet goes too."""
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
-    receiving.received.keep(40, 60)
+    receiving.received.prune(40, 60)
     assert receiving.names() == [name]
-    receiving.received.keep(50, 60)
+    receiving.received.prune(50, 60)
     assert receiving.names() == []
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert sending.snapshots.transfers(), "the receiver has not acknowledged it"
     assert sending.snapshots.needed_index == 50
     sending.raft.progress[RECEIVER].match_index = 50
     sending.now_ns += 2_000_000_000
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert sending.snapshots.needed_index is None
     assert [path.name for path in sending.node.checkpoints_dir.iterdir() if path.suffix != ".gone"] == []
 
@@ -146,7 +147,7 @@ def test_a_receiver_goes_on_where_it_was_stopped(
         assert again.names() == [f"{name}.partial"]
         sending.bus.connected.clear()
         until(lambda: RECEIVER in sending.bus.connected, sending, again)
-        assert sending.snapshots.make(RECEIVER), "the same checkpoint serves again"
+        assert sending.snapshots.prepare(RECEIVER), "the same checkpoint serves again"
         sending.offer()
         until(lambda: again.messages, sending, again)
         assert content(again.node.received_dir / name) == FILES
@@ -161,7 +162,7 @@ def test_what_was_lost_on_the_way_is_asked_for_again(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: waiting for a piece that nobody sends."""
-    monkeypatch.setattr("vaultdb.consensus.snapshots.bulk._ASK_AGAIN_NS", 1)
+    monkeypatch.setattr("vaultdb.consensus.snapshots.bulk._RETRY_AFTER_NS", 1)
     lost = iter([True] * 5)
     sending.before_piece = lambda fetch: fetch.offset < limits.MIB or not next(lost, False)
     name = offered(sending, receiving)
@@ -224,7 +225,7 @@ def test_a_state_that_was_complete_before_a_crash_is_not_fetched_again(
     receiving.close()
     again = ReceivingNode(config)
     try:
-        again.received.keep(0, 10)
+        again.received.prune(0, 10)
         assert again.names() == [name]
         sending.fetches.clear()
         sending.bus.connected.clear()
@@ -245,13 +246,13 @@ def test_what_storage_has_by_now_is_not_fetched_any_more(sending: SendingNode, r
     sending.before_piece = lambda fetch: fetch.offset < limits.MIB
     offered(sending, receiving)
     until(lambda: sending.fetches and receiving.fetching, sending, receiving)
-    receiving.received.keep(49, 60)
+    receiving.received.prune(49, 60)
     receiving.turn()
     assert receiving.fetching
-    receiving.received.keep(50, 60)
+    receiving.received.prune(50, 60)
 
     def is_gone() -> bool:
-        receiving.received.keep(50, 60)
+        receiving.received.prune(50, 60)
         return receiving.names() == []
 
     until(is_gone, receiving)
@@ -294,7 +295,7 @@ def test_a_checkpoint_that_was_damaged_since_it_was_made_is_not_offered_again(
     def names_the_damage() -> bool:
         sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
         try:
-            sending.snapshots.tend(sending.now_ns)
+            sending.snapshots.clean_up(sending.now_ns)
         except CorruptData as error:
             return "000012.sst is damaged" in str(error)
         return False
@@ -313,7 +314,7 @@ def test_who_breaks_off_behind_a_whole_file_is_offered_another_one(
 
     def is_gone() -> bool:
         sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
-        sending.snapshots.tend(sending.now_ns)
+        sending.snapshots.clean_up(sending.now_ns)
         return not checkpoint_path.exists()
 
     until(is_gone, sending, receiving)
@@ -414,7 +415,7 @@ def test_what_a_predecessor_made_in_received_is_durable_before_it_counts(
     synced: list[Path] = []
     monkeypatch.setattr(snapshot_store, "sync_directory", synced.append)
     directory = receiving.node.received_dir
-    snapshot_store.ReceivedStates(directory)
+    snapshot_store.ReceivedSnapshots(directory)
     assert synced == [directory, directory.parent]
 
 
@@ -442,7 +443,7 @@ def test_a_process_makes_room_before_it_opens_its_log(
     partial = node.received_dir / "1f-1.partial"
     partial.mkdir(parents=True)
     monkeypatch.setattr(DataDisk, "free_bytes", lambda _: config.disk.reserve_bytes - is_full)
-    supervision = Supervision(-1, os.getppid())
+    supervision = SupervisorLink(-1, os.getppid())
     seen = []
 
     def recover(*_: object, beat: object = None) -> None:
@@ -452,7 +453,7 @@ def test_a_process_makes_room_before_it_opens_its_log(
     monkeypatch.setattr(process, "WriteAheadLog", recover)
     with pytest.raises(IoFailed, match="no space"):
         process.open_log(node, supervision)
-    assert seen == [(not is_full, supervision.beat)]
+    assert seen == [(not is_full, supervision.heartbeat)]
 
 
 def test_a_disk_that_does_not_answer_is_an_io_failure(tmp_path: Path) -> None:
@@ -471,22 +472,22 @@ def test_a_start_does_not_wait_for_deleting(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr("vaultdb.consensus.snapshots.store.shutil.rmtree", rmtree)
     for name in ("received/1f-1.gone", "checkpoints/peer-1f-2.gone"):
         (tmp_path / name).mkdir(parents=True)
-    snapshot_store.ReceivedStates(tmp_path / "received")
+    snapshot_store.ReceivedSnapshots(tmp_path / "received")
     snapshot_store.clean(tmp_path / "checkpoints", CHECKPOINT_PREFIX)
     until(lambda: len(threads) == 2)
     assert sorted(threads) == [("1f-1.gone", False), ("peer-1f-2.gone", False)]
 
 
 def test_one_checkpoint_serves_those_who_need_one_at_the_same_time(sending: SendingNode) -> None:
-    assert sending.snapshots.make(RECEIVER)
-    assert sending.snapshots.make(7)
+    assert sending.snapshots.prepare(RECEIVER)
+    assert sending.snapshots.prepare(7)
     assert sending.snapshots.needed_index == 0
     sending.answer_checkpoint(50, FILES)
-    assert sending.snapshots.make(8)
+    assert sending.snapshots.prepare(8)
     assert sending.made == [(RECEIVER, 50), (7, 50), (8, 50)]
     assert len(sending.to_storage) == 1
     sending.log.base_index = 51
-    assert sending.snapshots.make(8), "what the log does not follow any more is of no use"
+    assert sending.snapshots.prepare(8), "what the log does not follow any more is of no use"
     assert len(sending.to_storage) == 2
 
 
@@ -496,14 +497,14 @@ def test_who_does_not_ask_for_a_while_is_given_up(sending: SendingNode, receivin
     offered(sending, receiving)
     until(lambda: sending.fetches, sending, receiving)
     sending.now_ns += snapshot_sender.IDLE_NS
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert sending.failed == []
     sending.now_ns += 2_000_000_000
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert sending.failed == [RECEIVER]
     assert sending.snapshots.transfers() == []
     sending.now_ns += snapshot_sender.KEEP_NS
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     sending.before_piece = lambda _fetch: True
     until(lambda: receiving.received.failure, sending, receiving)
 
@@ -512,13 +513,13 @@ def given_up(sending: SendingNode) -> int:
     """The receiver was offered the newest, and has fetched nothing of it; for how many seconds it is left in peace."""
     sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
     failures = len(sending.failed)
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert sending.failed[failures:] == [RECEIVER]
     for seconds in range(1000):
-        if sending.snapshots.make(RECEIVER):
+        if sending.snapshots.prepare(RECEIVER):
             return seconds
         sending.now_ns += NS_PER_S
-        sending.snapshots.tend(sending.now_ns)
+        sending.snapshots.clean_up(sending.now_ns)
     raise AssertionError("it is never offered one again")
 
 
@@ -526,26 +527,26 @@ def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_again_and_later_each
     """Each one costs a flush and reading the whole database. Planted bugs: deleted once nobody fetches it, so one a
     minute is made; no backoff; the log is held for a peer that does not fetch.
     """
-    assert sending.snapshots.make(RECEIVER)
+    assert sending.snapshots.prepare(RECEIVER)
     sending.answer_checkpoint(50, FILES)
     assert [given_up(sending) for _ in range(8)] == [5, 10, 20, 40, 80, 160, 300, 300]
     assert len(sending.to_storage) == 1
-    assert sending.snapshots.make(7), "the others are served meanwhile"
+    assert sending.snapshots.prepare(7), "the others are served meanwhile"
     sending.raft.progress[7] = SimpleNamespace(match_index=50)
     sending.raft.progress[RECEIVER].match_index = 50
     sending.now_ns += 2 * NS_PER_S
-    sending.snapshots.tend(sending.now_ns)
-    assert sending.snapshots.make(RECEIVER)
+    sending.snapshots.clean_up(sending.now_ns)
+    assert sending.snapshots.prepare(RECEIVER)
     sending.answer_checkpoint(60, FILES)
     assert given_up(sending) == 5, "who got one begins anew"
 
 
 @pytest.mark.parametrize("why", ["log", "role", "time"])
 def test_a_checkpoint_that_nobody_fetches_goes_when_it_is_of_no_use_any_more(sending: SendingNode, why: str) -> None:
-    assert sending.snapshots.make(RECEIVER)
+    assert sending.snapshots.prepare(RECEIVER)
     path = sending.answer_checkpoint(50, FILES)
     sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert path.exists()
     assert sending.snapshots.needed_index is None, "the log is not held for it"
     if why == "log":
@@ -553,35 +554,35 @@ def test_a_checkpoint_that_nobody_fetches_goes_when_it_is_of_no_use_any_more(sen
     elif why == "role":
         sending.raft.role = Role.FOLLOWER
     sending.now_ns += snapshot_sender.KEEP_NS if why == "time" else 2 * NS_PER_S
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert not path.exists()
 
 
 def test_a_lost_answer_of_storage_is_not_waited_for_for_ever(sending: SendingNode) -> None:
     """Planted bug: no limit; then no peer ever gets one, and the log is held for it."""
-    assert sending.snapshots.make(RECEIVER)
-    sending.now_ns += snapshot_sender.MAKING_NS
-    sending.snapshots.tend(sending.now_ns)
+    assert sending.snapshots.prepare(RECEIVER)
+    sending.now_ns += snapshot_sender.CHECKPOINT_TIMEOUT_NS
+    sending.snapshots.clean_up(sending.now_ns)
     assert (sending.failed, sending.snapshots.needed_index) == ([], 0)
     sending.now_ns += 2 * NS_PER_S
-    sending.snapshots.tend(sending.now_ns)
+    sending.snapshots.clean_up(sending.now_ns)
     assert (sending.failed, sending.snapshots.needed_index) == ([RECEIVER], None)
     assert not sending.answer_checkpoint(50, FILES).exists(), "it comes too late"
 
 
 def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNode) -> None:
     sending.snapshots.storage_subscribed()
-    assert sending.snapshots.make(RECEIVER)
+    assert sending.snapshots.prepare(RECEIVER)
     orphan = sending.node.checkpoints_dir / sending.to_storage[-1][3]
     orphan.mkdir(parents=True)
     sending.snapshots.storage_subscribed()
     assert sending.failed == [RECEIVER]
     assert not orphan.exists(), "it was finished, and nobody was told"
-    assert not sending.snapshots.make(RECEIVER), "it is left in peace for a while"
+    assert not sending.snapshots.prepare(RECEIVER), "it is left in peace for a while"
     sending.now_ns += 10_000_000_000
-    assert sending.snapshots.make(RECEIVER)
+    assert sending.snapshots.prepare(RECEIVER)
     order = sending.to_storage[-1]
-    sending.snapshots.checkpoint_is(order[1], order[2], False, "no room", 0)
+    sending.snapshots.on_checkpoint(order[1], order[2], False, "no room", 0)
     assert sending.failed == [RECEIVER] * 2
     late = sending.answer_checkpoint(50, FILES)
     assert sending.made == []
@@ -590,7 +591,7 @@ def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNo
 
 def test_only_pieces_of_what_is_there_are_read(sending: SendingNode) -> None:
     """At the limits, and past them."""
-    assert sending.snapshots.make(RECEIVER)
+    assert sending.snapshots.prepare(RECEIVER)
     name = sending.answer_checkpoint(50, FILES).name.removeprefix(CHECKPOINT_PREFIX)
     size, piece = len(FILES["000012.sst"]), limits.SNAPSHOT_PIECE_BYTES
     asker = introduction(RECEIVER, 1)
@@ -607,7 +608,7 @@ def test_only_pieces_of_what_is_there_are_read(sending: SendingNode) -> None:
 def test_answers_that_fit_no_format_are_refused() -> None:
     header = snapshot_format.piece_header("1f-1", 0, 0, 7)
     assert snapshot_format.decode_answer([header, b"data"]) == snapshot_format.Piece("1f-1", 0, 0, 7, b"data")
-    assert snapshot_format.decode_answer([snapshot_format.gone("1f-1")]) == snapshot_format.Gone("1f-1")
+    assert snapshot_format.decode_answer([snapshot_format.gone("1f-1")]) == snapshot_format.SnapshotGone("1f-1")
     for frames in ([], [header], [b""], [b"\x00", b""], [pack([2, 1, "1f-1", 0, 0, 7]), b"data"], [pack([1, 2, 3])]):
         with pytest.raises(BadRequest):
             snapshot_format.decode_answer(frames)

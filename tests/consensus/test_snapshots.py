@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.cluster import Cluster, Member, NoSnapshots
-from vaultdb.consensus.interfaces import Received, Snapshots
+from vaultdb.consensus.interfaces import SnapshotReceiving, SnapshotSending
 from vaultdb.consensus.members.administration import TRANSFER
-from vaultdb.consensus.peers.addresses import Address
-from vaultdb.consensus.peers.format import Frame, Offer, Sender
+from vaultdb.consensus.peers.addresses import PeerAddress
+from vaultdb.consensus.peers.format import Offer, PeerFrame, Sender
 from vaultdb.errors import CorruptData
 from vaultdb.raft.messages import NOBODY, InstallSnapshot, NodeId
 from vaultdb.wire import ipc
@@ -35,7 +35,7 @@ class BringingMember(Member):
     loses_orders = 0
     """So many orders to storage do not arrive."""
     log_ends_at = 0
-    """As the last `keep` said."""
+    """As the last `prune` said."""
     subscribes_at = 0
     """The index of the state that storage has taken, and not told."""
 
@@ -49,10 +49,10 @@ class BringingMember(Member):
         self.offers: list[Offer] = []
         super().start()
 
-    def snapshots(self) -> Snapshots:
+    def snapshots(self) -> SnapshotSending:
         return Bringer(self)
 
-    def received(self) -> Received:
+    def received(self) -> SnapshotReceiving:
         return Bringer(self)
 
 
@@ -60,14 +60,14 @@ class Bringer(NoSnapshots):
     def __init__(self, member: BringingMember) -> None:
         self._member = member
 
-    def make(self, peer: NodeId) -> bool:
+    def prepare(self, peer: NodeId) -> bool:
         member = self._member
         member.made += 1
         if member.can_make and not member.is_slow:
             member.driver.snapshot_made(peer, member.log.base_index)
         return member.can_make
 
-    def carry(self, message: InstallSnapshot) -> bool:
+    def send(self, message: InstallSnapshot) -> bool:
         member = self._member
         member.carried += 1
         receiver = member.cluster.members[message.dst]
@@ -78,10 +78,10 @@ class Bringer(NoSnapshots):
             assert receiver.log_ends_at == receiver.raft.last_index  # or the next offer takes the state away (c28)
         return member.can_carry
 
-    def take(self, offer: Offer, _sender: Sender, _address: Address, _me: Sender) -> None:
+    def on_offer(self, offer: Offer, _sender: Sender, _address: PeerAddress, _me: Sender) -> None:
         self._member.offers.append(offer)
 
-    def keep(self, _above: int, last_index: int) -> None:
+    def prune(self, _above: int, last_index: int) -> None:
         self._member.log_ends_at = last_index
 
     def install(self, first: int, last: int) -> bool:
@@ -179,7 +179,7 @@ def test_what_cannot_be_done_now_is_tried_again(cluster: Cluster, what: str) -> 
 def offer_to(cluster: Cluster, receiver: BringingMember, leader: BringingMember, index: int, term: int) -> None:
     """An offer on the wire, from `leader`."""
     offer = Offer(leader.node.id, receiver.node.id, term, index, 1, b"", "1f-1", {})
-    receiver.driver.on_frame(Frame(leader.sender, receiver.node.id, [offer]), cluster.now_ns)
+    receiver.driver.on_frame(PeerFrame(leader.sender, receiver.node.id, [offer]), cluster.now_ns)
 
 
 def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:

@@ -15,10 +15,10 @@ def test_a_leader_tells_it_first_and_when_it_has_changed() -> None:
     time = TimeOfDay()
     assert time.behind_ms(NEWEST, 1, 1_000, 5_000) == 4_000
     assert time.behind_ms(NEWEST, 1, 1_000, 5_001) == 4_001, "no entry has told it yet"
-    time.told(1, 4_000)
+    time.record(1, 4_000)
     assert time.behind_ms(NEWEST, 1, 2_000, 6_000 + TOLERANCE_MS) is None
     assert time.behind_ms(NEWEST, 1, 2_000, 6_001 + TOLERANCE_MS) == 4_001 + TOLERANCE_MS
     assert time.behind_ms(NEWEST, 1, 2_000, 1_000) == -1_000, "the clock was set back"
-    time.told(1, None)
+    time.record(1, None)
     assert time.behind_ms(NEWEST, 1, 2_000, 6_000) is None
     assert time.behind_ms(NEWEST, 3, 2_000, 6_000) == 4_000, "others have led, with clocks of their own"

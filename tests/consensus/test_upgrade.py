@@ -143,7 +143,7 @@ def test_storage_hears_of_it_among_the_entries(cluster: Cluster) -> None:
     upgrade(cluster)
     check_writes(cluster, 35)
     switches = [
-        [index for index, payload in member.entries.items() if payload == pack([versions.named(NEWER)])]
+        [index for index, payload in member.entries.items() if payload == pack([versions.to_dict(NEWER)])]
         for member in cluster.members
     ]
     assert len(switches[0]) == 1
@@ -229,12 +229,12 @@ def test_an_introduction_that_got_lost_is_asked_for(cluster: Cluster) -> None:
     """Planted bug: the node stays shut out until its connection breaks."""
     upgrade(cluster)
     speaker, listener = cluster.members[0], cluster.members[1]
-    listener.driver._admission.speakers.keep([1, 2])
-    listener.driver._admission._judged.clear()
-    cluster.until(lambda: listener.driver._admission.speakers.of(speaker.node.id) is not None)
+    listener.driver._admission.peer_versions.retain([1, 2])
+    listener.driver._admission._assessments.clear()
+    cluster.until(lambda: listener.driver._admission.peer_versions.get(speaker.node.id) is not None)
     cluster.run(1_500)
     check_writes(cluster, 60)
-    assert listener.driver._admission.speakers.of(0) == speaker.driver._admission.speakers.of(0)
+    assert listener.driver._admission.peer_versions.get(0) == speaker.driver._admission.peer_versions.get(0)
 
 
 def test_a_new_cluster_begins_with_the_newest(tmp_path: Path) -> None:

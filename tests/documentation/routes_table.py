@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from bench import report
-from bench.cluster import ROOT
-from vaultdb.api.requests.openapi import needed
-from vaultdb.api.requests.routes import ROUTES
+from bench.harness.cluster import ROOT
+from bench.perf.ycsb import report
+from vaultdb.api.http.routing.openapi import required_token
+from vaultdb.api.http.routing.routes import ROUTES
 
 PAGE = ROOT / "docs" / "http.md"
 HEADING = "## Routes"
@@ -23,9 +23,13 @@ def _rows() -> Iterator[str]:
     for route in ROUTES:
         link = f" ([{route.page.partition('.')[0]}]({route.page}))" if route.page else ""
         for method, operation in route.documented.items():
-            body = f" with `{json.dumps(operation.body)}`" if isinstance(operation.body, dict) else ""
-            answer = f": `{json.dumps(operation.answer, ensure_ascii=False)}`" if operation.answer is not None else ""
-            yield f"| `{method} {route.path}`{body} | {operation.what}{answer}{link} | {needed(operation.right)} |"
+            body = f" with `{json.dumps(operation.example_body)}`" if isinstance(operation.example_body, dict) else ""
+            answer = (
+                f": `{json.dumps(operation.example_response, ensure_ascii=False)}`"
+                if operation.example_response is not None
+                else ""
+            )
+            yield f"| `{method} {route.path}`{body} | {operation.summary}{answer}{link} | {required_token(operation.right)} |"
 
 
 if __name__ == "__main__":

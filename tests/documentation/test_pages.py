@@ -18,10 +18,10 @@ import pytest
 
 from tests.documentation import routes_table
 from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, commands, prose, text_of
-from vaultdb.api.requests.routes import ROUTES
-from vaultdb.checkpoint import Manifest
+from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.cli import Setting, cli
 from vaultdb.config import Config, NodeAddress
+from vaultdb.runtime.checkpoint import Manifest
 
 PROGRAM = re.compile(r"^(?:sudo )?(?:python3? launcher\.py|launcher\.py|vaultdb|…) (?=[a-z])")
 PLACEHOLDERS = {"PROCESS": "storage", "SECONDS": "60", "N": "3", "REVISION": "3"}

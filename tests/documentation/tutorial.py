@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import redirect_stdout
 from typing import NamedTuple
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import printed, programs
 
 _HOST = '"127.0.0.1"'

@@ -15,7 +15,7 @@ import subprocess
 import sys
 from typing import Self
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.documentation import answers
 from tests.documentation.pages import PROJECT, Command
 from tests.processes import wait_until

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
-from vaultdb.files.importing import GROUP_RECORDS
+from bench.harness.cluster import LocalCluster
+from vaultdb.files.importer import GROUP_RECORDS
 
 pytestmark = pytest.mark.system
 

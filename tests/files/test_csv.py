@@ -10,8 +10,8 @@ import pytest
 
 from vaultdb import limits
 from vaultdb.files import sources
-from vaultdb.files.layout import Wishes
-from vaultdb.files.records import Fault, Record, Unreadable
+from vaultdb.files.layout import ImportOptions
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 
 TABLE = 'symbol;name;price\nSAP;Münchener Rück;100,50\nBMW;"two\nlines; one cell";0092,00\n'
 ROWS = {
@@ -20,14 +20,14 @@ ROWS = {
 }
 
 
-def read(path: Path, text: str | bytes, **wishes: object) -> list[Record | Fault]:
+def read(path: Path, text: str | bytes, **wishes: object) -> list[ImportRecord | RecordError]:
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return list(sources.look(path, None, Wishes(**wishes)).records())  # type: ignore[arg-type]
+    return list(sources.inspect(path, None, ImportOptions(**wishes)).records())  # type: ignore[arg-type]
 
 
-def pairs(found: list[Record | Fault]) -> dict[str, str]:
-    assert all(isinstance(one, Record) for one in found), found
-    return {one.key: one.value.decode() for one in found if isinstance(one, Record)}
+def pairs(found: list[ImportRecord | RecordError]) -> dict[str, str]:
+    assert all(isinstance(one, ImportRecord) for one in found), found
+    return {one.key: one.value.decode() for one in found if isinstance(one, ImportRecord)}
 
 
 @pytest.fixture
@@ -74,7 +74,7 @@ def test_line_ends_divide_rows_and_stay_in_cells(path: Path, end: str) -> None:
 )
 def test_the_delimiter_is_found(path: Path, text: str, delimiter: str) -> None:
     path.write_text(text)
-    assert sources.look(path, None, Wishes(header=False)).document()["delimiter"] == delimiter
+    assert sources.inspect(path, None, ImportOptions(header=False)).document()["delimiter"] == delimiter
 
 
 def test_spaces_behind_every_delimiter_belong_to_it(path: Path) -> None:
@@ -124,7 +124,7 @@ def test_a_header_or_none_can_be_told(path: Path) -> None:
 )
 @pytest.mark.parametrize("columns", [(), ("a", "b"), ("a", "b", "c")])
 def test_what_may_be_a_header_or_a_row_is_never_guessed(path: Path, text: str, columns: tuple[str, ...]) -> None:
-    with pytest.raises(Unreadable, match="use --header or --no-header"):
+    with pytest.raises(UnreadableFile, match="use --header or --no-header"):
         read(path, text, columns=columns)
 
 
@@ -153,7 +153,7 @@ def test_columns_may_take_the_place_of_a_header(path: Path) -> None:
     assert pairs(read(path, text, columns=("Symbol", "price"))) == {"SAP": "100"}, "the first row has just these names"
     assert pairs(read(path, "key,value\nSAP,100\n", columns=columns)) == {"SAP": "100"}
     assert pairs(read(path, "key,value_base64\nSAP,MTAw\n", columns=columns)) == {"SAP": "100"}
-    with pytest.raises(Unreadable, match="use --header or --no-header"):
+    with pytest.raises(UnreadableFile, match="use --header or --no-header"):
         read(path, text, columns=columns, keys=("sym",))
 
 
@@ -170,7 +170,7 @@ def test_columns_are_chosen_by_name_and_number(path: Path) -> None:
     assert pairs(read(path, text, keys=("2",), values=("4", "price"))) == {"SAP": '{"size": "3", "price": "2.50"}'}
     own = {"columns": ("s", "p", "q"), "header": False}
     assert pairs(read(path, "SAP,2,3\n", prefix="x/", **own)) == {"x/SAP": '{"p": "2", "q": "3"}'}
-    with pytest.raises(Unreadable, match='no column "bid", only id, symbol, price, size'):
+    with pytest.raises(UnreadableFile, match='no column "bid", only id, symbol, price, size'):
         read(path, text, keys=("bid",))
 
 
@@ -181,19 +181,19 @@ def test_a_key_may_be_made_of_several_columns(path: Path) -> None:
     assert pairs(read(path, text, keys=("2", "time"), separator=" ")) == {
         key.replace("/", " "): value for key, value in rows.items()
     }
-    assert sources.look(path, None, Wishes(keys=("symbol", "time"))).document()["key"] == "symbol/time"
+    assert sources.inspect(path, None, ImportOptions(keys=("symbol", "time"))).document()["key"] == "symbol/time"
     (fault,) = read(path, "time,symbol,price\n10:31:58,,1\n", keys=("symbol", "time"))
     assert str(fault) == "line 2: a part of the key is empty"
-    with pytest.raises(Unreadable, match="every column is part of the key"):
+    with pytest.raises(UnreadableFile, match="every column is part of the key"):
         read(path, text, keys=("symbol", "time", "price"))
 
 
 def test_a_column_may_be_named_in_another_letter_case(path: Path) -> None:
     text = "Symbol,Price,price,PE\nSAP,1,2,3\n"
     assert pairs(read(path, text, keys=("symbol",), values=("pe", "price"))) == {"SAP": '{"PE": "3", "price": "2"}'}
-    with pytest.raises(Unreadable, match='2 columns are named "PRICE"; choose one by its number: 2 or 3'):
+    with pytest.raises(UnreadableFile, match='2 columns are named "PRICE"; choose one by its number: 2 or 3'):
         read(path, text, keys=("symbol",), values=("PRICE",))
-    with pytest.raises(Unreadable, match='2 columns are named "x"; choose one by its number: 2 or 3'):
+    with pytest.raises(UnreadableFile, match='2 columns are named "x"; choose one by its number: 2 or 3'):
         read(path, "a,x,x\n1,2,3\n", header=True, values=("x",))
 
 
@@ -208,7 +208,7 @@ def test_the_header_of_a_joined_file_is_no_row(path: Path, again: str) -> None:
 
 
 def test_joined_files_with_their_columns_in_another_order_are_refused(path: Path) -> None:
-    with pytest.raises(Unreadable, match="line 3 is another header, with the columns in another order"):
+    with pytest.raises(UnreadableFile, match="line 3 is another header, with the columns in another order"):
         read(path, "symbol,bid,ask\nSAP,1,2\nsymbol,ask,bid\nSAP,2,1\n", header=True)
 
 
@@ -219,7 +219,9 @@ def test_joined_files_without_a_header_have_a_mark_between_them(path: Path) -> N
 
 def test_a_column_beside_key_and_value_is_not_dropped_unasked(path: Path) -> None:
     text = "value,a note,key\n1,x,a\n"
-    with pytest.raises(Unreadable, match="--value value, or all as a JSON object with --value value --value 'a note'"):
+    with pytest.raises(
+        UnreadableFile, match="--value value, or all as a JSON object with --value value --value 'a note'"
+    ):
         read(path, text)
     assert pairs(read(path, text, values=("value",))) == {"a": "1"}
     assert pairs(read(path, text, values=("value", "a note"))) == {"a": '{"value": "1", "a note": "x"}'}
@@ -232,9 +234,9 @@ def test_empty_columns_before_the_table_are_no_key(path: Path) -> None:
 
 def test_a_title_above_the_table_is_named(path: Path) -> None:
     text = "Prices of today,,\n\nsymbol,price,size\nSAP,1,2\nBMW,1,2\n"
-    with pytest.raises(Unreadable, match=r'"Prices of today,," seems to be above the table; .*--skip 2'):
+    with pytest.raises(UnreadableFile, match=r'"Prices of today,," seems to be above the table; .*--skip 2'):
         read(path, text)
-    with pytest.raises(Unreadable, match="--skip 2"):
+    with pytest.raises(UnreadableFile, match="--skip 2"):
         read(path, text, header=True)
     assert set(pairs(read(path, text, header=True, skip=2))) == {"SAP", "BMW"}
 
@@ -254,7 +256,7 @@ def test_a_title_above_the_table_is_named(path: Path) -> None:
     ],
 )
 def test_a_bad_line_is_named_with_the_reason(path: Path, text: str | bytes, place: int, reason: str) -> None:
-    (fault,) = [one for one in read(path, text) if isinstance(one, Fault)]
+    (fault,) = [one for one in read(path, text) if isinstance(one, RecordError)]
     assert fault.place == place
     assert reason in fault.reason
 
@@ -262,13 +264,13 @@ def test_a_bad_line_is_named_with_the_reason(path: Path, text: str | bytes, plac
 def test_a_quotation_mark_that_nothing_closes_costs_one_row(path: Path) -> None:
     found = read(path, 'key,value\na,"1\nb,2\nc,3\n')
     assert [one.place for one in found] == [2, 3, 4]
-    assert isinstance(found[0], Fault)
+    assert isinstance(found[0], RecordError)
     assert pairs(found[1:]) == {"b": "2", "c": "3"}
 
 
 def test_a_bad_header_does_not_cost_the_row_below(path: Path) -> None:
     fault, row = read(path, 'key,"val"ue\na,1\n')
-    assert isinstance(fault, Fault)
+    assert isinstance(fault, RecordError)
     assert pairs([row]) == {"a": "1"}
 
 
@@ -293,20 +295,20 @@ def test_the_largest_key_and_value_are_taken(path: Path) -> None:
     ],
 )
 def test_what_cannot_be_read_is_refused_with_the_way_out(path: Path, text: bytes, sentence: str) -> None:
-    with pytest.raises(Unreadable, match=sentence):
+    with pytest.raises(UnreadableFile, match=sentence):
         read(path, text)
 
 
 def test_a_coding_can_be_told(path: Path) -> None:
     text = "key;value\nŁukasz;Łódź\n".encode("cp1250")
     assert pairs(read(path, text, encoding="cp1250")) == {"Łukasz": "Łódź"}
-    with pytest.raises(Unreadable, match="unknown encoding 'cp9999'"):
+    with pytest.raises(UnreadableFile, match="unknown encoding 'cp9999'"):
         read(path, text, encoding="cp9999")
 
 
 def test_the_sentence_tells_what_the_file_is_taken_for(path: Path) -> None:
     path.write_bytes("symbol;price;note\nMünchen;1,5;x\nBonn;2,5;y\n".encode("cp1252"))
-    assert sources.look(path, None, Wishes(values=("price",))).sentence() == (
+    assert sources.inspect(path, None, ImportOptions(values=("price",))).describe() == (
         'CSV in windows-1252 (a guess from "München"), separated by semicolons, with a header; key: symbol; value:'
         " price; not used: note"
     )

@@ -15,11 +15,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from vaultdb import clock
-from vaultdb.cli import cli, transfers
+from vaultdb.cli import cli
 from vaultdb.cli.options import Setting
+from vaultdb.cli.transfer import common
 from vaultdb.errors import Unavailable
-from vaultdb.files.records import Record
+from vaultdb.files.records import ImportRecord
+from vaultdb.runtime import clock
 
 
 class Cluster:
@@ -27,12 +28,12 @@ class Cluster:
 
     def __init__(self) -> None:
         self.total: int | None = 2
-        self.written: list[Record] = []
+        self.written: list[ImportRecord] = []
         self.value = b"1"
         self.on_row: Callable[[], None] = lambda: None
         self.on_put: Callable[[], None] = lambda: None
 
-    def put(self, group: Sequence[Record], _name: str) -> int:
+    def put(self, group: Sequence[ImportRecord], _name: str) -> int:
         self.on_put()
         self.written += group
         return 7
@@ -52,7 +53,7 @@ class Cluster:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
     one = Cluster()
-    monkeypatch.setattr(transfers, "store", lambda *_: contextlib.nullcontext((one, "c1")))
+    monkeypatch.setattr(common, "open_store", lambda *_: contextlib.nullcontext((one, "c1")))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     (tmp_path / "work").mkdir()
     monkeypatch.chdir(tmp_path / "work")
@@ -172,7 +173,7 @@ def test_without_a_cluster_an_import_ends_before_it_reads(monkeypatch: pytest.Mo
     def unreachable(*_: object) -> None:
         raise Unavailable("no node answers")
 
-    monkeypatch.setattr(transfers, "store", unreachable)
+    monkeypatch.setattr(common, "open_store", unreachable)
     stdin = io.BytesIO(b"key,value\na,1\n")
     result = CliRunner().invoke(cli, ["import", "-"], input=stdin, obj=Setting())
     assert (result.exit_code, stdin.tell()) == (1, 0)

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from vaultdb.files import sources
-from vaultdb.files.layout import Wishes
-from vaultdb.files.records import Fault, Record, Unreadable
+from vaultdb.files.layout import ImportOptions
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 
 
-def read(path: Path, text: str | bytes, **wishes: object) -> list[Record | Fault]:
+def read(path: Path, text: str | bytes, **wishes: object) -> list[ImportRecord | RecordError]:
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return list(sources.look(path, None, Wishes(**wishes)).records())  # type: ignore[arg-type]
+    return list(sources.inspect(path, None, ImportOptions(**wishes)).records())  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -24,26 +24,26 @@ def path(tmp_path: Path) -> Path:
 
 def test_text_and_bytes(path: Path) -> None:
     text = '{"key": "a", "value": "é\\n"}\n\n{"key": "b", "value_base64": "/wA=", "revision": 7}\n'
-    assert read(path, text) == [Record(1, "a", "é\n".encode()), Record(3, "b", b"\xff\x00")]
+    assert read(path, text) == [ImportRecord(1, "a", "é\n".encode()), ImportRecord(3, "b", b"\xff\x00")]
     assert read(path, text.encode("utf-16")) == read(path, text), "as PowerShell writes it"
 
 
 @pytest.mark.parametrize("literal", ["1.50", "12345678901234567890.10", '{"b": 1.0,  "a": [ ]}', "true"])
 def test_what_is_no_string_stays_the_text_that_it_is(path: Path, literal: str) -> None:
-    assert read(path, f'{{"key": "a", "value": {literal} }}') == [Record(1, "a", literal.encode())]
+    assert read(path, f'{{"key": "a", "value": {literal} }}') == [ImportRecord(1, "a", literal.encode())]
 
 
 def test_a_scan_that_curl_has_saved(path: Path) -> None:
     text = '{"revision":7}\n{"key":"a","value":"1","revision":3}\n{"count":1,"more":false,"cursor":null}\n'
-    assert read(path, text) == [Record(2, "a", b"1")]
+    assert read(path, text) == [ImportRecord(2, "a", b"1")]
     broken_off = '{"revision":7}\n{"key":"a","value":"1","revision":3}\n{"error":{"code":"unavailable"}}\n'
-    assert isinstance(read(path, broken_off)[-1], Fault)
+    assert isinstance(read(path, broken_off)[-1], RecordError)
 
 
 def test_other_objects_need_the_name_of_the_key(path: Path) -> None:
     line = '{"symbol": "SAP", "price": 1.50, "size": "3"}'
-    assert read(path, line, keys=("symbol",)) == [Record(1, "SAP", b'{"price": 1.50, "size": "3"}')]
-    assert read(path, line, keys=("symbol",), values=("price",), prefix="p/") == [Record(1, "p/SAP", b"1.50")]
+    assert read(path, line, keys=("symbol",)) == [ImportRecord(1, "SAP", b'{"price": 1.50, "size": "3"}')]
+    assert read(path, line, keys=("symbol",), values=("price",), prefix="p/") == [ImportRecord(1, "p/SAP", b"1.50")]
     (fault,) = read(path, line)
     assert str(fault) == 'line 1: there is no field "key", only "symbol", "price", "size"; choose the key with --key'
 
@@ -66,17 +66,17 @@ def test_other_objects_need_the_name_of_the_key(path: Path) -> None:
 def test_a_bad_line_is_named_with_the_reason(path: Path, line: str, reason: str) -> None:
     good = '{"key": "good", "value": ""}'
     first, fault, last = read(path, f"{good}\n{line}\n{good}\n")
-    assert isinstance(first, Record)
-    assert isinstance(last, Record)
-    assert isinstance(fault, Fault)
+    assert isinstance(first, ImportRecord)
+    assert isinstance(last, ImportRecord)
+    assert isinstance(fault, RecordError)
     assert fault.place == 2
     assert reason in fault.reason
 
 
 ROWS = [{"symbol": "SAP", "price": 1.50, "tags": ["a, b", {"x": "}"}]}, {"symbol": "BMW", "price": 2, "tags": []}]
 SAME = [
-    Record(1, "SAP", b'{"price": 1.5, "tags": ["a, b", {"x": "}"}]}'),
-    Record(2, "BMW", b'{"price": 2, "tags": []}'),
+    ImportRecord(1, "SAP", b'{"price": 1.5, "tags": ["a, b", {"x": "}"}]}'),
+    ImportRecord(2, "BMW", b'{"price": 2, "tags": []}'),
 ]
 
 
@@ -112,7 +112,7 @@ def test_json_gives_the_same_records_in_every_form(path: Path, text: str, ending
 def test_the_objects_of_a_document_are_named_by_their_first_line(path: Path) -> None:
     text = '[\n  {"key": "a",\n   "value": "1"},\n  7,\n  {"key": "b"},\n  {\n  "key": "c", "value": "2"}\n]\n'
     good, number, bad, last = read(path, text)
-    assert (good, last) == (Record(2, "a", b"1"), Record(6, "c", b"2"))
+    assert (good, last) == (ImportRecord(2, "a", b"1"), ImportRecord(6, "c", b"2"))
     assert str(number) == "line 4: not a JSON object: an object must start with { at column 1"
     assert str(bad) == 'line 5: there is no field "value", only "key"'
 
@@ -120,15 +120,15 @@ def test_the_objects_of_a_document_are_named_by_their_first_line(path: Path) -> 
 @pytest.mark.parametrize("end", [2, 20, 40, 60, -1])
 def test_a_document_without_its_end_is_refused(path: Path, end: int) -> None:
     text = json.dumps([{"key": "a", "value": "1"}, {"key": "b", "value": "2"}], indent=1)
-    with pytest.raises(Unreadable, match="the JSON document is incomplete"):
+    with pytest.raises(UnreadableFile, match="the JSON document is incomplete"):
         read(path, text[:end])
 
 
 def test_a_key_may_be_several_fields_in_any_letter_case(path: Path) -> None:
     line = '{"Symbol": "SAP", "time": 9.30, "price": 1.50}'
-    assert read(path, line, keys=("symbol", "TIME")) == [Record(1, "SAP/9.30", b'{"price": 1.50}')]
+    assert read(path, line, keys=("symbol", "TIME")) == [ImportRecord(1, "SAP/9.30", b'{"price": 1.50}')]
     assert read(path, line, keys=("time", "Symbol"), separator=":", values=("Price",)) == [
-        Record(1, "9.30:SAP", b"1.50")
+        ImportRecord(1, "9.30:SAP", b"1.50")
     ]
     (fault,) = read(path, '{"a": "", "b": "1", "c": "2"}', keys=("a", "b"))
     assert str(fault) == "line 1: a part of the key is empty"

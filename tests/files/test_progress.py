@@ -11,7 +11,7 @@ from vaultdb.maintenance import progress
 
 def test_without_a_total_a_line_comes_whenever_twice_as_much_is_done() -> None:
     output = io.StringIO()
-    with progress.shown("export", None, "keys", Console(file=output)) as advance:
+    with progress.display("export", None, "keys", Console(file=output)) as advance:
         for _ in range(50):
             advance(10_000)
     assert output.getvalue().splitlines() == [f"export: {count} keys so far" for count in (100_000, 200_000, 400_000)]
@@ -19,6 +19,6 @@ def test_without_a_total_a_line_comes_whenever_twice_as_much_is_done() -> None:
 
 def test_a_terminal_has_a_bar_without_a_total() -> None:
     output = io.StringIO()
-    with progress.shown("export", None, "keys", Console(file=output, force_terminal=True)) as advance:
+    with progress.display("export", None, "keys", Console(file=output, force_terminal=True)) as advance:
         advance(5)
     assert "5/?" in output.getvalue()

@@ -14,8 +14,8 @@ import pytest
 
 from vaultdb.errors import BadRequest, Unavailable
 from vaultdb.files import redis_import
-from vaultdb.files.redis_client import Address, RedisClient, Request, address_of
-from vaultdb.files.redis_import import Step, Target
+from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest, address_of
+from vaultdb.files.redis_import import CopyProgress, ImportTarget
 
 
 class Source:
@@ -29,27 +29,27 @@ class Source:
     def ask(self, *_request: object) -> Any:
         return [b"0", [b"a"]]
 
-    def ask_all(self, requests: Sequence[Request]) -> list[Any]:
+    def ask_all(self, requests: Sequence[RedisRequest]) -> list[Any]:
         return [self.answers[str(request[0])] for request in requests]
 
 
 class Cluster:
     def __init__(self) -> None:
-        self.asked: list[Request] = []
+        self.asked: list[RedisRequest] = []
 
-    def ask_all(self, requests: Sequence[Request]) -> list[Any]:
+    def ask_all(self, requests: Sequence[RedisRequest]) -> list[Any]:
         self.asked += requests
         return [b"OK"] * len(requests)
 
 
-def copied(source: Source, *, persist_fields: bool = False) -> tuple[Step, list[Request]]:
+def copied(source: Source, *, persist_fields: bool = False) -> tuple[CopyProgress, list[RedisRequest]]:
     target = Cluster()
-    (step,) = redis_import.copy(cast(RedisClient, source), cast(Target, target), persist_fields=persist_fields)
+    (step,) = redis_import.copy(cast(RedisClient, source), cast(ImportTarget, target), persist_fields=persist_fields)
     return step, target.asked
 
 
 def test_a_key_in_its_last_millisecond_does_not_stay_for_ever() -> None:
-    assert copied(Source(PTTL=0)) == (Step(0, 0, []), [])
+    assert copied(Source(PTTL=0)) == (CopyProgress(0, 0, []), [])
     assert copied(Source(PTTL=1))[1] == [["SET", b"a", b"1", "NX", "PX", 1]]
     assert copied(Source())[1] == [["SET", b"a", b"1", "NX"]]
 
@@ -64,7 +64,7 @@ def test_a_key_in_its_last_millisecond_does_not_stay_for_ever() -> None:
     ],
 )
 def test_a_key_that_is_not_returned_is_named_with_the_reason(command: str, error: str, reason: str) -> None:
-    assert copied(Source(**{command: hiredis.ReplyError(error)})) == (Step(0, 0, [(b"a", reason)]), [])
+    assert copied(Source(**{command: hiredis.ReplyError(error)})) == (CopyProgress(0, 0, [(b"a", reason)]), [])
 
 
 @pytest.mark.parametrize("command", ["TYPE", "PTTL", "STRLEN", "GET"])
@@ -81,8 +81,8 @@ def hash_with(field_ttls: Any, key_ttl_ms: int = -1) -> Source:
 @pytest.mark.parametrize("key_ttl_ms", [-1, 5_001])
 def test_a_field_that_expires_becomes_permanent_only_on_request(key_ttl_ms: int) -> None:
     source = hash_with([-1, 5_000], key_ttl_ms)
-    assert copied(source) == (Step(0, 0, [(b"a", redis_import.EXPIRING_FIELDS)]), [])
-    assert copied(source, persist_fields=True)[0] == Step(0, 1, [])
+    assert copied(source) == (CopyProgress(0, 0, [(b"a", redis_import.EXPIRING_FIELDS)]), [])
+    assert copied(source, persist_fields=True)[0] == CopyProgress(0, 1, [])
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_a_field_that_expires_becomes_permanent_only_on_request(key_ttl_ms: int)
 )
 def test_a_hash_is_copied_if_no_field_would_outlive_its_ttl(source: Source, fields: str) -> None:
     step, requests = copied(source)
-    assert step.left_out == []
+    assert step.skipped == []
     assert [name for request in requests for name in json.loads(cast(bytes, request[2]))] == list(fields)
 
 
@@ -127,7 +127,7 @@ def test_the_error_for_an_invalid_url_has_no_password(url: str) -> None:
 )
 def test_a_password_that_the_server_repeats_is_not_shown(reply: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as pool:
-        address = Address("127.0.0.1", server.getsockname()[1], password="secret")
+        address = RedisAddress("127.0.0.1", server.getsockname()[1], password="secret")
         connecting = pool.submit(RedisClient, address)
         with server.accept()[0] as connection:
             connection.sendall(f"-{reply}\r\n".encode())

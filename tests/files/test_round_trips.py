@@ -12,12 +12,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from vaultdb.files import directory, exporting, sources
-from vaultdb.files.formulas import guarded, unguarded
-from vaultdb.files.layout import Wishes
-from vaultdb.files.records import Fault, Record, Unreadable
-from vaultdb.files.sources import Kind
-from vaultdb.files.writer import Writer
+from vaultdb.files import directory, exporter, sources
+from vaultdb.files.csv_writer import CsvWriter
+from vaultdb.files.formulas import escape, unescape
+from vaultdb.files.layout import ImportOptions
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
+from vaultdb.files.sources import FileFormat
 
 SIGNS = st.text(alphabet="=+-@'\t\r\n ,;\"|aé0.%/\0", max_size=6)
 KEYS = st.text(alphabet=st.characters(codec="utf-8"), min_size=1, max_size=8) | SIGNS.filter(bool)
@@ -25,7 +25,7 @@ TEXTS = SIGNS | st.text(alphabet=st.characters(codec="utf-8"), max_size=20)
 ROWS = st.dictionaries(KEYS, TEXTS, max_size=5)
 
 
-def exported(rows: dict[str, bytes], kind: Kind, target: Path, writer: Writer | None, encoding: str) -> None:
+def exported(rows: dict[str, bytes], kind: FileFormat, target: Path, writer: CsvWriter | None, encoding: str) -> None:
     ordered = sorted(rows.items(), key=lambda row: row[0].encode())
     if kind == "directory":
         for key, value in ordered:
@@ -33,18 +33,20 @@ def exported(rows: dict[str, bytes], kind: Kind, target: Path, writer: Writer | 
         return
     with target.open("wb") as stream:
         if writer is None:
-            exporting.write_json_lines(ordered, stream, lambda _more: None)
+            exporter.write_json_lines(ordered, stream, lambda _more: None)
         else:
-            exporting.write_csv(ordered, stream, writer, encoding, None, lambda _more: None)
+            exporter.write_csv(ordered, stream, writer, encoding, None, lambda _more: None)
 
 
-def imported(target: Path, kind: Kind) -> dict[str, bytes]:
-    found: list[Record | Fault] = list(sources.look(target, kind, Wishes()).records())
-    assert not [one for one in found if isinstance(one, Fault)]
-    return {one.key: one.value for one in found if isinstance(one, Record)}
+def imported(target: Path, kind: FileFormat) -> dict[str, bytes]:
+    found: list[ImportRecord | RecordError] = list(sources.inspect(target, kind, ImportOptions()).records())
+    assert not [one for one in found if isinstance(one, RecordError)]
+    return {one.key: one.value for one in found if isinstance(one, ImportRecord)}
 
 
-def there_and_back(rows: dict[str, bytes], kind: Kind, writer: Writer | None = None, encoding: str = "utf-8") -> None:
+def there_and_back(
+    rows: dict[str, bytes], kind: FileFormat, writer: CsvWriter | None = None, encoding: str = "utf-8"
+) -> None:
     with tempfile.TemporaryDirectory() as place:
         target = Path(place) / "exported"
         if kind == "directory":
@@ -61,13 +63,13 @@ def there_and_back(rows: dict[str, bytes], kind: Kind, writer: Writer | None = N
 @example({"key": "value", "value": "key", "a": "1"}, ",", "utf-8")
 @example({"\ufeff": "\ufeff"}, ";", "utf-16")
 def test_csv(rows: dict[str, str], delimiter: str, encoding: str) -> None:
-    there_and_back({key: value.encode() for key, value in rows.items()}, "csv", Writer(delimiter), encoding)
+    there_and_back({key: value.encode() for key, value in rows.items()}, "csv", CsvWriter(delimiter), encoding)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.dictionaries(KEYS, st.binary(max_size=20), max_size=5))
 def test_bytes(rows: dict[str, bytes]) -> None:
-    there_and_back(rows, "csv", Writer(is_base64=True))
+    there_and_back(rows, "csv", CsvWriter(is_base64=True))
     there_and_back(rows, "jsonl")
 
 
@@ -81,14 +83,14 @@ def test_a_directory(rows: dict[str, bytes]) -> None:
 
 @given(SIGNS | TEXTS)
 def test_no_cell_begins_like_a_formula(text: str) -> None:
-    cell = guarded(text)
-    assert unguarded(cell) == text
+    cell = escape(text)
+    assert unescape(cell) == text
     if cell[:1] in tuple("=+-@\t\r"):
         float(cell.replace(",", "."))  # a number with a sign
 
 
 def test_columns_of_json_objects() -> None:
-    writer = Writer(columns=("price", "note"), is_one_way=True)
+    writer = CsvWriter(columns=("price", "note"), is_one_way=True)
     text = writer.line("SAP", b'{"price": 1.50, "note": "=1", "size": 3}') + writer.line("BMW", b"{}")
     assert list(csv.reader(io.StringIO(writer.header + text))) == [
         ["'key", "'price", "'note"],
@@ -109,23 +111,23 @@ def test_objects_of_text_come_back_from_their_columns(rows: dict[str, tuple[str,
             {key: value.encode() for key, value in values.items()},
             "csv",
             target,
-            Writer(columns=(name, "note")),
+            CsvWriter(columns=(name, "note")),
             "utf-8",
         )
         chosen = (name, "note") if name == "value" else ()
-        found = list(sources.look(target, "csv", Wishes(header=True, values=chosen)).records())
-    assert {one.key: one.value.decode() for one in found if isinstance(one, Record)} == values
+        found = list(sources.inspect(target, "csv", ImportOptions(header=True, values=chosen)).records())
+    assert {one.key: one.value.decode() for one in found if isinstance(one, ImportRecord)} == values
 
 
 def test_the_columns_of_a_key_come_back(tmp_path: Path) -> None:
-    writer = Writer(keys=("symbol", "time"), columns=("bid", "ask"))
+    writer = CsvWriter(keys=("symbol", "time"), columns=("bid", "ask"))
     rows = {f"SAP/{time}": b'{"bid": "1", "ask": "2"}' for time in ("9:30", "9:31")}
     exported(rows, "csv", tmp_path / "a.csv", writer, "utf-8")
     assert (tmp_path / "a.csv").read_text().splitlines() == ["symbol,time,bid,ask", "SAP,9:30,1,2", "SAP,9:31,1,2"]
-    wishes = Wishes(keys=("symbol", "time"))
-    assert {one.key: one.value for one in sources.look(tmp_path / "a.csv", None, wishes).records()} == rows  # type: ignore[union-attr]
+    wishes = ImportOptions(keys=("symbol", "time"))
+    assert {one.key: one.value for one in sources.inspect(tmp_path / "a.csv", None, wishes).records()} == rows  # type: ignore[union-attr]
     for key in ("SAP", "SAP/9:30/1", "SAP/"):
-        with pytest.raises(Unreadable, match="cannot be divided at '/' into the columns symbol, time"):
+        with pytest.raises(UnreadableFile, match="cannot be divided at '/' into the columns symbol, time"):
             writer.line(key, b'{"bid": "1", "ask": "2"}')
 
 
@@ -141,9 +143,9 @@ def test_the_columns_of_a_key_come_back(tmp_path: Path) -> None:
     ],
 )
 def test_what_would_come_back_as_something_else_is_refused(value: str, columns: tuple[str, ...]) -> None:
-    with pytest.raises(Unreadable, match=r'the value of "SAP".*--one-way'):
-        Writer(columns=columns).line("SAP", value.encode())
-    assert Writer(columns=columns, is_one_way=True).line("SAP", value.encode()).startswith("SAP,1.5")
+    with pytest.raises(UnreadableFile, match=r'the value of "SAP".*--one-way'):
+        CsvWriter(columns=columns).line("SAP", value.encode())
+    assert CsvWriter(columns=columns, is_one_way=True).line("SAP", value.encode()).startswith("SAP,1.5")
 
 
 def test_keys_lead_to_no_place_outside(tmp_path: Path) -> None:
@@ -156,4 +158,4 @@ def test_keys_lead_to_no_place_outside(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["50%.txt", "a%20b", "100%25 sure%", "plain"])
 def test_names_from_elsewhere_are_taken_as_they_are(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_bytes(b"x")
-    assert list(directory.read(tmp_path)) == [Record(f'"{name}"', name, b"x")]
+    assert list(directory.read(tmp_path)) == [ImportRecord(f'"{name}"', name, b"x")]

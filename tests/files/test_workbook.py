@@ -11,17 +11,17 @@ import pytest
 from openpyxl import Workbook
 
 from vaultdb.files import sources
-from vaultdb.files.layout import Wishes
-from vaultdb.files.records import Fault, Record, Unreadable
+from vaultdb.files.layout import ImportOptions
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 
 
-def read(path: Path, **wishes: object) -> list[Record | Fault]:
-    return list(sources.look(path, None, Wishes(**wishes)).records())  # type: ignore[arg-type]
+def read(path: Path, **wishes: object) -> list[ImportRecord | RecordError]:
+    return list(sources.inspect(path, None, ImportOptions(**wishes)).records())  # type: ignore[arg-type]
 
 
-def pairs(found: list[Record | Fault]) -> dict[str, str]:
-    assert all(isinstance(one, Record) for one in found), found
-    return {one.key: one.value.decode() for one in found if isinstance(one, Record)}
+def pairs(found: list[ImportRecord | RecordError]) -> dict[str, str]:
+    assert all(isinstance(one, ImportRecord) for one in found), found
+    return {one.key: one.value.decode() for one in found if isinstance(one, ImportRecord)}
 
 
 @pytest.fixture
@@ -71,14 +71,14 @@ def test_a_cell_is_text_that_says_the_same(path: Path, value: object, form: str,
 
 def test_a_sheet_is_read_like_csv(path: Path) -> None:
     save(path, [], ["", "symbol", "time", "bid"], ["", "SAP", 1, 2.5], [], ["", "SAP", 2, 2.75], ["", "SAP", 3])
-    source = sources.look(path, None, Wishes(keys=("Symbol", "time")))
+    source = sources.inspect(path, None, ImportOptions(keys=("Symbol", "time")))
     assert pairs(list(source.records())) == {"SAP/1": "2.5", "SAP/2": "2.75", "SAP/3": ""}
-    assert source.sentence() == (
+    assert source.describe() == (
         "the sheet Sheet of a workbook, with a header; key: symbol/time; value: bid; not used: column 1"
     )
     assert (source.document()["format"], source.document()["sheet"]) == ("xlsx", "Sheet")
     assert pairs(read(path, header=True, values=("bid",), skip=2, columns=("a", "s", "t", "bid"), keys=("t",)))
-    with pytest.raises(Unreadable, match="--encoding and --delimiter are for CSV"):
+    with pytest.raises(UnreadableFile, match="--encoding and --delimiter are for CSV"):
         read(path, encoding="cp1250")
 
 
@@ -105,7 +105,7 @@ def test_what_has_no_value_is_named_by_its_cell(path: Path) -> None:
 @pytest.mark.parametrize("merged", ["B1:C1", "B2:B3", "A2:A3"])
 def test_merged_cells_in_the_table_are_refused(path: Path, merged: str) -> None:
     save(path, ["symbol", "bid", "ask"], ["SAP", 1, 2], ["BMW", 3, 4], merged=merged)
-    with pytest.raises(Unreadable, match=f"{merged} are merged cells"):
+    with pytest.raises(UnreadableFile, match=f"{merged} are merged cells"):
         read(path, header=True, columns=("symbol", "bid", "ask") if merged != "B1:C1" else ())
     if merged == "B2:B3":
         assert pairs(read(path, header=True, values=("ask",))) == {"SAP": "2", "BMW": "4"}
@@ -113,7 +113,7 @@ def test_merged_cells_in_the_table_are_refused(path: Path, merged: str) -> None:
 
 def test_a_merged_title_above_the_table_is_left_out(path: Path) -> None:
     save(path, ["Prices of today"], [], ["symbol", "bid", "ask"], ["SAP", 1, 2], ["BMW", 3, 4], merged="A1:C1")
-    with pytest.raises(Unreadable, match=r'"Prices of today" seems to be above the table; .*--skip 2'):
+    with pytest.raises(UnreadableFile, match=r'"Prices of today" seems to be above the table; .*--skip 2'):
         read(path, header=True)
     assert set(pairs(read(path, header=True, skip=2))) == {"SAP", "BMW"}
 
@@ -126,11 +126,11 @@ def test_one_of_several_sheets_is_chosen(path: Path) -> None:
         sheet.append([name, 1])
     sheet.sheet_state = "hidden"
     book.save(path)
-    with pytest.raises(Unreadable, match="the workbook has the sheets Prices, Limits; choose one with --sheet"):
+    with pytest.raises(UnreadableFile, match="the workbook has the sheets Prices, Limits; choose one with --sheet"):
         read(path)
     assert pairs(read(path, sheet="limits")) == {"Limits": "1"}
     assert pairs(read(path, sheet="Hidden")) == {"Hidden": "1"}
-    with pytest.raises(Unreadable, match='no sheet "x", only Sheet, Prices, Limits, Hidden'):
+    with pytest.raises(UnreadableFile, match='no sheet "x", only Sheet, Prices, Limits, Hidden'):
         read(path, sheet="x")
     del book["Limits"]
     book.save(path)
@@ -140,7 +140,7 @@ def test_one_of_several_sheets_is_chosen(path: Path) -> None:
 def test_without_the_extra_it_is_named(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     save(path, ["key", "value"], ["a", 1])
     monkeypatch.setitem(sys.modules, "openpyxl", None)
-    with pytest.raises(Unreadable, match=r"the extra xlsx is missing: .* -m pip install openpyxl`"):
+    with pytest.raises(UnreadableFile, match=r"the extra xlsx is missing: .* -m pip install openpyxl`"):
         read(path)
 
 
@@ -150,5 +150,5 @@ def test_a_damaged_workbook_is_refused(path: Path) -> None:
     at = content.index(b"xl/worksheets/sheet1.xml") + 100
     content[at : at + 50] = bytes(50)
     path.write_bytes(content)
-    with pytest.raises(Unreadable, match="the workbook is damaged"):
+    with pytest.raises(UnreadableFile, match="the workbook is damaged"):
         read(path)

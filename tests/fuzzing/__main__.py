@@ -22,9 +22,9 @@ from inspect import cleandoc
 from pathlib import Path
 from textwrap import indent
 
-from bench import results
-from bench.mutations import WORDS
-from bench.results import Result
+from bench.harness import results
+from bench.harness.results import CampaignResult
+from bench.load.mutations import SPECIAL_BYTES
 from tests.fuzzing.table import TARGETS
 from tests.fuzzing.target import Check, shortened
 
@@ -61,7 +61,7 @@ def main() -> int:
             figures["inputs"] += inputs
             print(f"{name:28} {inputs:>12,} inputs{'  WRONG' if fault else ''}", flush=True)
             faults += [fault] if fault else []
-    return results.report(Result(figures, faults, arguments.seed), arguments.json)
+    return results.report(CampaignResult(figures, faults, arguments.seed), arguments.json)
 
 
 def replay(check: Check, data: bytes) -> int:
@@ -84,7 +84,7 @@ def fuzz(name: str, seconds: float, seed: int) -> tuple[int, str]:
         seeds.mkdir()
         for number, message in enumerate(target.seeds):
             (seeds / str(number)).write_bytes(message)
-        words.write_text("".join(f'"{_escaped(word)}"\n' for word in {*WORDS, *target.words} if word))
+        words.write_text("".join(f'"{_escaped(word)}"\n' for word in {*SPECIAL_BYTES, *target.words} if word))
         options = {
             "max_total_time": max(1, int(seconds)), "timeout": INPUT_SECONDS_MAX, "max_len": INPUT_BYTES_MAX,
             "len_control": 0, "seed": seed or 1, "dict": words, "artifact_prefix": f"{kept}/", "print_final_stats": 1,

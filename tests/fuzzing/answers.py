@@ -7,16 +7,16 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from bench.messages import READS, WRITES
+from bench.load.messages import READS, WRITES
 from tests.fuzzing.target import cut, target
-from vaultdb.client import http_format, native_format
-from vaultdb.client.nodes import Node
-from vaultdb.client.requests import Told, WhoServes
-from vaultdb.client.wires import HttpWire
+from vaultdb.client._core.nodes import NodeEndpoint
+from vaultdb.client._core.requests import ListMembers, RawEvent
+from vaultdb.client._transport import http_format, native_format
+from vaultdb.client._transport.wires import HttpWire
 from vaultdb.errors import VaultError
-from vaultdb.tokens import NO_LOGIN
+from vaultdb.net.tokens import NO_TOKEN
 
-_REQUESTS = (*READS, *WRITES, WhoServes())
+_REQUESTS = (*READS, *WRITES, ListMembers())
 _DOCUMENTS: tuple[dict[str, Any], ...] = (
     {"revision": 7},
     {"revision": 7, "deleted": 1, "more": False},
@@ -55,17 +55,19 @@ _WORDS = (
 
 @target([_answer(status, document) for document in _DOCUMENTS for status in (200, 404)], _WORDS)
 def client_http_answer(data: bytes) -> None:
-    """client/wires.py and http_format.py: whatever answers, the caller gets an answer or a VaultError."""
-    wire, response = HttpWire(Node("host", 1, 0).http, NO_LOGIN), native_format.MORE
+    """client/_transport/wires.py and client/_transport/http_format.py: whatever answers, the caller gets an answer or a
+    VaultError.
+    """
+    wire, response = HttpWire(NodeEndpoint("host", 1, 0).http, NO_TOKEN), native_format.INCOMPLETE
     with contextlib.suppress(VaultError):
         for piece in cut(data):
             wire.feed(piece)
-            if (response := wire.reply()) is not native_format.MORE:
+            if (response := wire.reply()) is not native_format.INCOMPLETE:
                 break
-    if isinstance(response, http_format.Response):
+    if isinstance(response, http_format.RawResponse):
         for request in _REQUESTS:
             with contextlib.suppress(VaultError):
-                http_format.answer_of(request, response)
+                http_format.decode_response(request, response)
 
 
 _REPLIES = (
@@ -86,14 +88,14 @@ _REPLIES = (
 
 @target(_REPLIES, (b"*0\r\n", b"$0\r\n\r\n", b"_\r\n", b"#t\r\n", b",inf\r\n", b"%1\r\n", b"+OK\r\n", b"\t{}", b"\xff"))
 def client_native_answer(data: bytes) -> None:
-    """client/native_format.py: the same over the native port."""
+    """client/_transport/native_format.py: the same over the native port."""
     reader = native_format.reader()
     reader.feed(data)
     with contextlib.suppress(VaultError, TypeError):  # hiredis makes no map whose keys are arrays
-        while (reply := reader.gets()) is not native_format.MORE:
+        while (reply := reader.gets()) is not native_format.INCOMPLETE:
             for request in _REQUESTS[:-1]:
                 with contextlib.suppress(VaultError):
-                    native_format.answer_of(request, reply)
+                    native_format.decode_reply(request, reply)
 
 
 _EVENTS = (
@@ -104,8 +106,8 @@ _EVENTS = (
 )
 
 
-def _told(pieces: Iterable[bytes]) -> list[Told]:
-    events, told = http_format.Events(), list[Told]()
+def _told(pieces: Iterable[bytes]) -> list[RawEvent]:
+    events, told = http_format.SseParser(), list[RawEvent]()
     with contextlib.suppress(VaultError):
         for piece in pieces:
             told += events.feed(piece)
@@ -114,7 +116,9 @@ def _told(pieces: Iterable[bytes]) -> list[Told]:
 
 @target(_EVENTS, (b"\n\n", b": ", b"data: ", b"event: dropped\n", b"null", b"[]", b"{}"))
 def client_events(data: bytes) -> None:
-    """client/http_format.py: the events of a watch, however they are cut, and a VaultError for what is none."""
+    """client/_transport/http_format.py: the events of a watch, however they are cut, and a VaultError for what is
+    none.
+    """
     told = _told([data])
     in_pieces = _told(cut(data))
     assert in_pieces[: len(told)] == told

@@ -12,24 +12,24 @@ import click
 
 from tests.fuzzing.target import target
 from vaultdb import config
-from vaultdb.cli import transaction_json, transactions
+from vaultdb.cli.data import txn_json, txn_text
 from vaultdb.errors import ConfigInvalid, VaultError
-from vaultdb.files import exporting, jsonlines, sources
-from vaultdb.files.layout import Wishes
-from vaultdb.files.records import Record, Unreadable
-from vaultdb.files.sources import Kind
-from vaultdb.files.writer import Writer
+from vaultdb.files import exporter, jsonlines, sources
+from vaultdb.files.csv_writer import CsvWriter
+from vaultdb.files.layout import ImportOptions
+from vaultdb.files.records import ImportRecord, UnreadableFile
+from vaultdb.files.sources import FileFormat
 
 _ROOT = Path(__file__).parents[2]
 _directory = tempfile.TemporaryDirectory(prefix="vaultdb-fuzzing-")
 _file = Path(_directory.name) / "file"
 
 
-def _records(data: bytes, kind: Kind) -> list[Record]:
+def _records(data: bytes, kind: FileFormat) -> list[ImportRecord]:
     """Raises Unreadable."""
     _file.write_bytes(data)
-    found = sources.look(_file, kind, Wishes(header=True) if kind == "csv" else Wishes()).records()
-    return [one for one in found if isinstance(one, Record)]
+    found = sources.inspect(_file, kind, ImportOptions(header=True) if kind == "csv" else ImportOptions()).records()
+    return [one for one in found if isinstance(one, ImportRecord)]
 
 
 _TABLES = (
@@ -43,13 +43,13 @@ _TABLES = (
 
 @target(_TABLES, (b'"', b",", b";", b"\t", b"|", b"\r", b"'", b"=", b'""', b"\xef\xbb\xbf", b"\xff\xfe", b"\xe9"))
 def csv_file(data: bytes) -> None:
-    """files/tabular.py, dialect.py and encoding.py: a table is read, with a fault for each row that is none, or
+    """files/csv_reader.py, dialect.py and encoding.py: a table is read, with a fault for each row that is none, or
     Unreadable; and what was read is read again from an export of it.
     """
-    with contextlib.suppress(Unreadable):
+    with contextlib.suppress(UnreadableFile):
         rows = {record.key: record.value for record in _records(data, "csv")}
         exported = io.BytesIO()
-        exporting.write_csv(sorted(rows.items()), exported, Writer(is_base64=True), "utf-8", None, lambda _more: None)
+        exporter.write_csv(sorted(rows.items()), exported, CsvWriter(is_base64=True), "utf-8", None, lambda _more: None)
         assert {record.key: record.value for record in _records(exported.getvalue(), "csv")} == rows
 
 
@@ -64,7 +64,7 @@ def json_lines_file(data: bytes) -> None:
     """files/jsonlines.py: the lines are read, or a fault is told for each; and an object has the fields that the
     standard library finds.
     """
-    with contextlib.suppress(Unreadable):
+    with contextlib.suppress(UnreadableFile):
         _records(data, "jsonl")
     for line in data.decode(errors="replace").splitlines():
         try:
@@ -82,9 +82,9 @@ _TRANSACTIONS = (
 
 @target(_TRANSACTIONS, (b"\n", b"'", b"--hex", b"{", b"}", b'"', b":", b",", b"null", b"true", b"[]", b"1e9"))
 def transaction_file(data: bytes) -> None:
-    """cli/transactions.py and transaction_json.py: a transaction, or a sentence about what is wrong with it."""
+    """cli/data/txn_text.py and cli/data/txn_json.py: a transaction, or a sentence about what is wrong with it."""
     text = data.decode(errors="surrogateescape")
-    for parsed in (transactions.parsed, transaction_json.parsed):
+    for parsed in (txn_text.parse, txn_json.parse):
         with contextlib.suppress(click.UsageError, VaultError):
             parsed(text)
 

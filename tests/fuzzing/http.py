@@ -10,18 +10,20 @@ from urllib.parse import unquote_to_bytes
 import h11
 import httptools
 
-from bench import messages
+from bench.load import messages
 from tests.api.conversation import Conversation
 from tests.fuzzing.target import cut, target
-from vaultdb.api.http import head as http_head
-from vaultdb.api.http.request import Request as HttpRequest
-from vaultdb.api.requests import batches, cluster_requests, conditions, routes
-from vaultdb.api.requests.actions import Action, Attempts, BatchPlan
-from vaultdb.api.requests.cluster_requests import AdminPlan
-from vaultdb.api.requests.cursors import Cursor, Cursors
-from vaultdb.api.requests.responses import Response
+from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
+from vaultdb.api.http.endpoints import batches, cluster
+from vaultdb.api.http.endpoints.cluster import AdminPlan
+from vaultdb.api.http.endpoints.writes import BatchPlan, HttpWritePlan, MultiMatchPlan
+from vaultdb.api.http.protocol import conditions
+from vaultdb.api.http.protocol import head as http_head
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.routing import routes
+from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.errors import BadRequest, CursorExpired, Rejected
-from vaultdb.kv.shapes import is_whole
+from vaultdb.kv.validation import is_valid_command
 
 _HTTP = messages.http()
 _WORDS = (
@@ -82,13 +84,13 @@ class _Server:
     def __init__(self) -> None:
         self.requests: list[Request] = []
 
-    def __call__(self, request: HttpRequest) -> Response | None:
-        if not request.is_whole:
+    def __call__(self, request: HttpRequest) -> HttpResponse | None:
+        if not request.is_complete:
             request.connection.receive(request, BatchPlan(None))
             return None
         target = request.path + (b"?" + request.query if request.query else b"")
         self.requests.append(Request(request.method, target, request.body))
-        return Response(200, [(b"content-length", b"0")], b"")
+        return HttpResponse(200, [(b"content-length", b"0")], b"")
 
 
 async def _served(pieces: Iterable[bytes]) -> tuple[list[Request], int]:
@@ -133,8 +135,8 @@ _loop = asyncio.new_event_loop()
 
 @target(_HTTP, _WORDS, weight=4)
 def http_connection(data: bytes) -> None:
-    """api/http/connection.py: the same requests and answers however the bytes are cut, and none that another reader,
-    h11, would see where this one sees something else.
+    """api/http/server/connection.py: the same requests and answers however the bytes are cut, and none that another
+    reader, h11, would see where this one sees something else.
     """
     requests, answered = _loop.run_until_complete(_served([data]))
     assert _loop.run_until_complete(_served(cut(data))) == (requests, answered)
@@ -157,25 +159,25 @@ def http_request(data: bytes) -> None:
     try:
         http_head.check(parsed.parser.get_method(), parsed.parser.get_http_version(), parsed.headers)
         plan = routes.plan(parsed.parser.get_method().decode(), unquote_to_bytes(path), query, headers)
-        if isinstance(plan, Action | Attempts):
-            for action in [plan] if isinstance(plan, Action) else plan.actions:
-                assert is_whole(action.command_of(action.key, parsed.body))
+        if isinstance(plan, HttpWritePlan | MultiMatchPlan):
+            for action in [plan] if isinstance(plan, HttpWritePlan) else plan.attempts:
+                assert is_valid_command(action.make_command(action.key, parsed.body))
         elif isinstance(plan, BatchPlan):
-            batches.items_of(parsed.body, plan.once)
+            batches.parse_items(parsed.body, plan.idempotency_key)
         elif isinstance(plan, AdminPlan):
-            cluster_requests.request_of(plan, parsed.body)
+            cluster.parse_request(plan, parsed.body)
     except Rejected:
         pass
 
 
-_cursors = Cursors()
+_cursors = CursorCodec()
 _cursors._secret = bytes(32)  # so that a seed is the same in every process
-_CURSOR = Cursor(7, 100, 90, b"a", b"z", 1, 0, "linearizable")
+_CURSOR = ScanCursor(7, 100, 90, b"a", b"z", 1, 0, "linearizable")
 
 
 @target([_cursors.encode(_CURSOR).encode()], [b"=", b"-", b"_", b"A"])
 def http_cursor(text: bytes) -> None:
-    """api/requests/cursors.py: one that a client has changed is refused, and never another."""
+    """api/gateway/scans/cursors.py: one that a client has changed is refused, and never another."""
     try:
         assert _cursors.decode(text.decode("latin-1")) == _CURSOR
     except (BadRequest, CursorExpired):
@@ -184,9 +186,9 @@ def http_cursor(text: bytes) -> None:
 
 @target([b'"7"', b"*", b'"7", "8" , "9223372036854775807"'], [b'"', b"W/", b",", b"\xc2\xb2"])
 def http_condition(value: bytes) -> None:
-    """api/requests/conditions.py: the tags that are compared are among those that stand there."""
+    """api/http/protocol/conditions.py: the tags that are compared are among those that stand there."""
     try:
-        revisions = conditions.matched(value)
+        revisions = conditions.if_match_revisions(value)
     except BadRequest:
         return
     assert {b"%d" % revision for revision in revisions} <= set(value.split(b'"')[1::2])

@@ -8,13 +8,13 @@ from typing import Any
 from unittest import mock
 
 from tests.fuzzing.target import target
-from vaultdb.api.access import table
-from vaultdb.api.requests import batches, cluster_requests, transactions
-from vaultdb.api.requests.actions import pairs_of
-from vaultdb.api.requests.checks import Kind
+from vaultdb.api.auth import token_table
+from vaultdb.api.http.endpoints import batches, cluster, transactions
+from vaultdb.api.http.endpoints.writes import parse_pairs
+from vaultdb.api.http.protocol.checks import RequestKind
 from vaultdb.errors import Rejected
 from vaultdb.kv import hashes
-from vaultdb.kv.shapes import is_whole
+from vaultdb.kv.validation import is_valid_command
 
 _WORDS = (
     *(b"{", b"}", b"[", b"]", b":", b",", b'"', b"\\", b"\\ud800", b"\\u00e9", b"\xef\xbb\xbf", b"\xc3\xa9", b"null"),
@@ -53,7 +53,7 @@ def json_of_pairs(body: bytes) -> None:
     except (ValueError, TypeError, AttributeError, RecursionError):
         is_taken = False
     try:
-        pairs = pairs_of(body)
+        pairs = parse_pairs(body)
     except Rejected:
         assert not is_taken
     else:
@@ -77,7 +77,7 @@ def _outcome(read: Callable[[bytes], Any], body: bytes) -> Any:
 
 
 def _items_of(body: bytes) -> Any:
-    return batches.items_of(body, None)
+    return batches.parse_items(body, None)
 
 
 @target([_TXN, _BATCH, *_PLAIN], _WORDS, weight=3)
@@ -85,14 +85,14 @@ def json_of_operations(body: bytes) -> None:
     """POST /txn and /batch: the quick way of plain batches and the careful one have the same outcome, a refusal or what
     replicas take; and nothing is taken that the standard library refuses.
     """
-    for read in (transactions.command_of, _items_of):
+    for read in (transactions.parse_transaction, _items_of):
         quick = _outcome(read, body)
         with mock.patch.object(batches, "_plain", return_value=None):
             assert _outcome(read, body) == quick
         if isinstance(quick, list):
             _read(body)
             commands = [item[3] for item in quick if item[3]] if read is _items_of else [quick]
-            assert all(map(is_whole, commands))
+            assert all(map(is_valid_command, commands))
 
 
 _CHANGES = (
@@ -106,19 +106,19 @@ _CHANGES = (
 @target([*_CHANGES, b'{"name": "desk7", "read": ["prices/"], "may": ["metrics"], "ttl_ms": 5}'], _WORDS)
 def json_of_orders(body: bytes) -> None:
     """POST /cluster/…, and /auth/…: a document, or Rejected."""
-    for operation in (cluster_requests.CHANGE, cluster_requests.TRANSFER):
-        _outcome(lambda body, operation=operation: cluster_requests.request_of(_admin(operation), body), body)  # type: ignore[misc]
-    _outcome(table.wanted, body)
-    _outcome(lambda body: table.wanted_role("desk", body), body)
+    for operation in (cluster.CHANGE, cluster.TRANSFER):
+        _outcome(lambda body, operation=operation: cluster.parse_request(_admin(operation), body), body)  # type: ignore[misc]
+    _outcome(token_table.parse_token_request, body)
+    _outcome(lambda body: token_table.parse_role_request("desk", body), body)
 
 
-def _admin(operation: str) -> cluster_requests.AdminPlan:
-    return cluster_requests.AdminPlan(Kind.POST, operation)
+def _admin(operation: str) -> cluster.AdminPlan:
+    return cluster.AdminPlan(RequestKind.POST, operation)
 
 
 @target([b'{"bid":"100.25","ask":"100.50"}', b'{"a":"\\udcff"}'], _WORDS)
 def json_of_hashes(value: bytes) -> None:
     """A hash of Redis's commands: the fields of a value are those that it is written with again, or there is none."""
-    fields = hashes.decoded(value)
+    fields = hashes.decode_hash(value)
     if fields is not None:
-        assert hashes.decoded(hashes.encoded(fields)) == fields
+        assert hashes.decode_hash(hashes.encode_hash(fields)) == fields

@@ -10,14 +10,14 @@ from tests.fuzzing.target import target
 from tests.kv import test_malformed
 from vaultdb.consensus.log import format as log
 from vaultdb.consensus.log.format import SegmentHeader
-from vaultdb.consensus.log.survey import SegmentFile, State
+from vaultdb.consensus.log.segment_reader import SegmentFile, SegmentState
 from vaultdb.consensus.requests.log_time import stamp_of
 from vaultdb.errors import BadRequest, CorruptData, WrongRelease
 from vaultdb.kv import rows
 from vaultdb.limits import FINGERPRINT_BYTES
 from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.raft.state import HardState
-from vaultdb.storage.entries import decode_entry, decode_in_use
+from vaultdb.storage.apply.entries import decode_entry, decode_in_use
 from vaultdb.wire.codec import pack, unpack
 
 _WORDS = (b"VLR1", b"\x01\x00\x00\x00", b"\x02", b"\x91", b"\x92", b"\xc0", b"\xc4\x01a", b"\xdd\xff\xff\xff\xff")
@@ -40,8 +40,8 @@ _FILE, _WRITES = _segment()
 
 @target([_FILE, _FILE + bytes(64)], _WORDS)
 def log_segment(data: bytes) -> None:
-    """consensus/log/survey.py: a record is read as it was written, or not at all; and a file counts as torn only if no
-    valid record stands behind the damage.
+    """consensus/log/segment_reader.py: a record is read as it was written, or not at all; and a file counts as torn
+    only if no valid record stands behind the damage.
     """
     path: Any = SimpleNamespace(read_bytes=lambda: data)
     try:
@@ -55,7 +55,7 @@ def log_segment(data: bytes) -> None:
             for number, place in enumerate(record.entries)
         ]
         assert log.encode_write(record.hard_state, entries, record.notes, 1, start)[0] == data[start:end]
-    if file.ending(end).state in (State.TORN, State.WHOLE) and data[end:].find(b"VLR1", 1) < 0:
+    if file.ending(end).state in (SegmentState.TORN, SegmentState.WHOLE) and data[end:].find(b"VLR1", 1) < 0:
         assert not any(log.decode_record(data, 1, at) for at in range(end, len(data)))
 
 
@@ -74,8 +74,8 @@ _ENTRY = pack([1_790_000_000_000, [[0, 5, 6, _PROPOSAL], [3, 5, 7, b""]]])
 
 @target([_ENTRY, pack([9, []]), pack([9, [], -5]), pack([{"peers": 4}]), b""], _WORDS)
 def log_entry(payload: bytes) -> None:
-    """storage/entries.py: an entry has a stamp and proposals, or CorruptData; and its stamp is the one that a leader
-    reads out of it without unpacking.
+    """storage/apply/entries.py: an entry has a stamp and proposals, or CorruptData; and its stamp is the one that a
+    leader reads out of it without unpacking.
     """
     with contextlib.suppress(CorruptData, WrongRelease):
         if decode_in_use(1, payload) is None:

@@ -5,21 +5,21 @@ from __future__ import annotations
 import contextlib
 import json
 
-from bench import messages
+from bench.load import messages
 from tests.fuzzing.target import target
-from vaultdb.checkpoint import File, Manifest, parse
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.peers import format as peers
 from vaultdb.consensus.peers import roster
-from vaultdb.consensus.peers.roster import Member, Roster
+from vaultdb.consensus.peers.roster import Roster, RosterMember
 from vaultdb.consensus.snapshots import format as snapshots
 from vaultdb.errors import BadRequest, CorruptData, WrongRelease
 from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import Append
+from vaultdb.runtime.checkpoint import Manifest, ManifestFile, parse
 from vaultdb.versions import FIRST
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import items_in, pack, unpack
+from vaultdb.wire.codec import array_length, pack, unpack
 
 _WORDS = (
     b"\x90",
@@ -66,7 +66,7 @@ def process_frame(frame: bytes) -> None:
     except BadRequest:
         return
     assert unpack(pack(message)) == message or message != message  # NaN
-    assert items_in(frame) == (len(message) if type(message) is list else 0)
+    assert array_length(frame) == (len(message) if type(message) is list else 0)
     if type(message) is list and message and type(message[0]) is int:
         for kind, *fields in _OF_PROCESSES:
             if message[0] == kind and ipc.is_well_formed(message):
@@ -94,7 +94,7 @@ _MANIFEST = Manifest(
     index=7,
     revision=5,
     clock_ms=9,
-    files=(File("000012.sst", 9, "0" * 64), File("a", 0, "f" * 64)),
+    files=(ManifestFile("000012.sst", 9, "0" * 64), ManifestFile("a", 0, "f" * 64)),
 )
 
 
@@ -102,7 +102,7 @@ _MANIFEST = Manifest(
     [json.dumps(_MANIFEST.document()).encode()], (b"{", b"}", b"[", b"]", b",", b'"', b"null", b"1.0", b"true", b"../")
 )
 def snapshot_manifest(text: bytes) -> None:
-    """checkpoint.py: a manifest that is read is the same when it is written again; all else is CorruptData."""
+    """runtime/checkpoint.py: a manifest that is read is the same when it is written again; all else is CorruptData."""
     try:
         document = json.loads(text)
     except (ValueError, RecursionError):
@@ -114,7 +114,10 @@ def snapshot_manifest(text: bytes) -> None:
 
 
 _ROSTER = Roster(
-    "c0ffee", 4, {0: Member("node0", "db0", 1, 2, 3, "0a"), 3: Member("node3", "db3", 1, 2, 3, "", ("k", "l"))}, ("0b",)
+    "c0ffee",
+    4,
+    {0: RosterMember("node0", "db0", 1, 2, 3, "0a"), 3: RosterMember("node3", "db3", 1, 2, 3, "", ("k", "l"))},
+    ("0b",),
 )
 _MEMBERSHIPS = (
     Membership((0, 1, 2)),

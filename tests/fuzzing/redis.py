@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from bench import messages
+from bench.load import messages
 from tests.fuzzing.target import cut, target
 from tests.resp.node import Connection
-from tests.resp.test_requests import read
+from tests.resp.test_parser import read
 from tests.resp.wire import encoded, replies_of
-from vaultdb.api.resp.requests import lone_key_of
+from vaultdb.api.resp.parser import single_get_key
 
 _NATIVE = messages.native()
 _WORDS = (
@@ -32,7 +32,7 @@ _WORDS = (
 
 @target([*_NATIVE, _NATIVE[0] + _NATIVE[1]], _WORDS, weight=3)
 def redis_requests(data: bytes) -> None:
-    """api/resp/requests.py: the same requests however the bytes are cut, and those that they are when written again.
+    """api/resp/parser.py: the same requests however the bytes are cut, and those that they are when written again.
 
     Parts of an array in other forms than `$` are left out. No client sends them, and a line behind them may be misread.
     """
@@ -45,7 +45,7 @@ def redis_requests(data: bytes) -> None:
         assert in_pieces == requests
     if requests:
         assert read(b"".join(encoded(*request) for request in requests)) == (requests, "")
-    if (key := lone_key_of(data)) is not None:
+    if (key := single_get_key(data)) is not None:
         assert (requests, fault) == ([[b"GET", key]], "")
 
 

@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from bench.mutations import WORDS, Edit, drawn, edited, misshapen
+from bench.load.mutations import SPECIAL_BYTES, Edit, apply_edits, mutate, structural_mutations
 from tests.fuzzing.table import TARGETS
 from tests.fuzzing.target import shortened
 
@@ -35,8 +35,8 @@ square of that."""
 def test_no_input_breaks_a_promise(name: str) -> None:
     target = TARGETS[name]
     rng = random.Random(1)
-    edited_ones = (drawn(rng, target.seeds, (*WORDS, *target.words)) for _ in range(INPUTS * target.weight))
-    for data in chain(target.seeds, chain.from_iterable(map(misshapen, target.seeds)), edited_ones):
+    edited_ones = (mutate(rng, target.seeds, (*SPECIAL_BYTES, *target.words)) for _ in range(INPUTS * target.weight))
+    for data in chain(target.seeds, chain.from_iterable(map(structural_mutations, target.seeds)), edited_ones):
         try:
             target.check(data)
         except Exception:
@@ -74,10 +74,10 @@ def test_work_and_memory_grow_no_faster_than_the_input(name: str, fresh_process:
     target = TARGETS[name]
 
     @settings(SAME, max_examples=6)
-    @given(st.sampled_from(target.seeds), st.integers(0, 500), st.sampled_from((*WORDS[1:], *target.words)))
+    @given(st.sampled_from(target.seeds), st.integers(0, 500), st.sampled_from((*SPECIAL_BYTES[1:], *target.words)))
     def check(seed: bytes, at: int, piece: bytes) -> None:
         (few_lines, few_bytes), (lines, size) = (
-            fresh_process.submit(cost, name, edited(seed, [Edit(at, 0, piece * count)])).result()
+            fresh_process.submit(cost, name, apply_edits(seed, [Edit(at, 0, piece * count)])).result()
             for count in (FEW, MANY)
         )
         assert lines < GROWTH_MAX * few_lines

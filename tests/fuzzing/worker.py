@@ -12,8 +12,8 @@ import atheris
 def main() -> None:
     with atheris.instrument_imports(include=["vaultdb"]):
         from tests.fuzzing.table import TARGETS
-        from vaultdb import logs
         from vaultdb.config import LoggingSettings
+        from vaultdb.runtime import logs
     logs.configure(LoggingSettings(level="error", format="console"))
     atheris.Setup([sys.argv[0], *sys.argv[2:]], TARGETS[sys.argv[1]].check)
     atheris.Fuzz()

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TypeVar
 
 from vaultdb.kv import rows
-from vaultdb.kv.machine import Changes, Event, Position, Versioned
+from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
 from vaultdb.kv.store import NO_ROWS
 from vaultdb.versions import FIRST, Versions
 
@@ -21,9 +21,9 @@ class MemoryStore:
         self.data: dict[bytes, Versioned] = {}
         self.bookkeeping: dict[bytes, bytes] = {} if in_use == FIRST else {rows.FORMAT: rows.formats(in_use)}
         self.events: list[Event] = []
-        self.at = Position()
+        self.at = AppliedPosition()
 
-    def position(self) -> Position:
+    def position(self) -> AppliedPosition:
         return self.at
 
     def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
@@ -44,7 +44,7 @@ class MemoryStore:
     def write(
         self,
         changes: Changes,
-        position: Position,
+        position: AppliedPosition,
         rows: Mapping[bytes, bytes | None] = NO_ROWS,
         events: Sequence[Event] = (),
     ) -> None:

@@ -12,8 +12,8 @@ from fractions import Fraction
 from typing import Any
 
 from vaultdb import limits
-from vaultdb.kv import answers, rows
 from vaultdb.kv import commands as c
+from vaultdb.kv import deduplication, rows
 
 DONE, REFUSED, FAILED = 0, 1, 2
 
@@ -60,7 +60,7 @@ class State:
 def _weight(kept: tuple[int, bytes, list[Any]]) -> int:
     """What a kept answer counts for, by its size as it is stored."""
     deadline, fingerprint, answer = kept
-    return 1 + len(rows.pack_answer(fingerprint, answer, deadline)) // answers.WEIGHT_BYTES
+    return 1 + len(rows.pack_answer(fingerprint, answer, deadline)) // deduplication.WEIGHT_BYTES
 
 
 class Model:
@@ -237,7 +237,7 @@ class Model:
         item = state.data.get(key)
         if kind == c.GET:
             return None if item is None else [item.value, item.revision]
-        if kind == c.LOOK:
+        if kind == c.GET_REVISION:
             return 0 if item is None else item.revision
         if kind == c.EXPIRE:
             if item is not None:

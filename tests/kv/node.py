@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.kv.memory_store import MemoryStore
-from vaultdb.kv.machine import FAILED, Machine
+from vaultdb.kv.machine import FAILED, StateMachine
 from vaultdb.versions import FIRST, Versions
 
 FINGERPRINT = b"f" * 16
@@ -22,7 +22,7 @@ def by_session(session: bytes, sequence: int, lowest: int = 1, fingerprint: byte
 class Node:
     def __init__(self, store: MemoryStore | None = None, in_use: Versions = FIRST) -> None:
         self.store = MemoryStore(in_use) if store is None else store
-        self.machine = Machine(self.store)
+        self.machine = StateMachine(self.store)
 
     def do(self, command: Any, *, once: Any = None, at: int = 0) -> list[Any]:
         """[outcome, revision, count, ...] of a command that is an entry of its own at the log time `at`."""
@@ -52,4 +52,4 @@ class Node:
         return None if versioned is None else versioned[0]
 
     def restart(self) -> None:
-        self.machine = Machine(self.store)
+        self.machine = StateMachine(self.store)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.kv.node import Node, by_session
 from vaultdb.kv import commands
-from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_OVER
+from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, FIRST, NEWEST
 
 
@@ -45,7 +45,7 @@ def test_it_ends_with_its_proposal(node: Node) -> None:
     machine = node.machine
     machine.begin(1, 0)
     machine.apply(["ada", [1, put(b"a")]])
-    machine.apply([[2, put(b"b")]], goes_on=True)
+    machine.apply([[2, put(b"b")]], continues_proposal=True)
     machine.apply([[1, put(b"c")]])
     machine.write()
     assert makers(node) == ["ada", "ada", None]
@@ -60,7 +60,7 @@ def test_keys_say_why_they_went(node: Node) -> None:
     node.entry(at=200)
     assert [(event[2], *event[3:]) for event in node.store.events[4:]] == [
         ([b"c", None], [LEASE_REVOKED, "ada"]),
-        ([b"d", None, b"b", None], TTL_OVER),
+        ([b"d", None, b"b", None], TTL_EXPIRED),
         ([b"a", None], LEASE_ENDED),
     ]
 

@@ -11,7 +11,7 @@ from tests.kv.memory_store import MemoryStore
 from tests.kv.node import Node, by_key, by_session
 from vaultdb import limits
 from vaultdb.kv import commands
-from vaultdb.kv.machine import DONE, FAILED, Machine, Versioned
+from vaultdb.kv.machine import DONE, FAILED, StateMachine, Versioned
 
 
 class CountingStore(MemoryStore):
@@ -90,7 +90,7 @@ def test_whatever_is_bound_ranges_are_removed_and_keys_put_without_reading_value
 READS = {
     "get": lambda key: commands.txn([], [commands.op_get(key)], []),
     "delete": lambda key: commands.txn([], [commands.op_delete(key)], []),
-    "look": lambda key: commands.txn([], [commands.op_look(key)], []),
+    "look": lambda key: commands.txn([], [commands.op_get_revision(key)], []),
     "compare": lambda key: commands.txn([commands.compare_exists(key, False)], [], []),
     "increment": lambda key: commands.increment(key, 1),
 }
@@ -113,9 +113,9 @@ def test_what_is_too_much_for_an_entry_of_its_own_says_so(node: Node, monkeypatc
     """Planted bug: telling the client to send again what can never succeed."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     fill(node, 9, b"v" * 100)
-    looks = commands.txn([], [commands.op_look(b"%03d" % number) for number in range(9)], [])
+    looks = commands.txn([], [commands.op_get_revision(b"%03d" % number) for number in range(9)], [])
     assert codes(node.entry([1, looks], [2, READS["look"](b"001")])) == ["answer_too_large", "too_much_at_once"]
-    twice = commands.txn([commands.compare_exists(b"001")], [commands.op_look(b"001")] * 9, [])
+    twice = commands.txn([commands.compare_exists(b"001")], [commands.op_get_revision(b"001")] * 9, [])
     assert codes(node.entry([1, twice])) == [""], "what was read already is not read again"
     gets = commands.txn([], [commands.op_get(b"001")] * 2, [])
     assert codes(node.entry([1, gets])) == ["answer_too_large"], "but it is answered again"
@@ -127,7 +127,7 @@ def test_it_is_not_kept_for_a_retry(node: Node, once: Any, monkeypatch: pytest.M
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 150)
     node.do(commands.session_open(b"S", 60_000))
     node.do(commands.put([(b"n", b"1".zfill(20)), (b"m", b"1".zfill(140))]))
-    before = [1, commands.txn([], [commands.op_look(b"m")], [])]
+    before = [1, commands.txn([], [commands.op_get_revision(b"m")], [])]
     add = [2, commands.increment(b"n", 1), once]
     assert codes(node.entry(before, add)) == ["", "too_much_at_once"]
     assert node.entry(add)[0][1:] == [DONE, 2, 1, 2, False]
@@ -162,7 +162,7 @@ def test_revoking_leases_counts(node: Node, monkeypatch: pytest.MonkeyPatch) -> 
 def test_it_is_the_same_however_entries_are_grouped(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: not counting what is unwritten and costs nothing to read."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
-    lazy = Machine(MemoryStore())
+    lazy = StateMachine(MemoryStore())
     fill(node, 9, b"v" * 100)
     lazy.begin(1, 0)
     lazy.apply([[7, commands.put([(b"%03d" % number, b"v" * 100) for number in range(9)])]])

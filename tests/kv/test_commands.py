@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from vaultdb import limits
 from vaultdb.errors import BadRequest, TooLarge
 from vaultdb.kv import commands
-from vaultdb.kv.shapes import is_whole
+from vaultdb.kv.validation import is_valid_command
 
 BIG = 2**63 - 1
 
@@ -42,7 +42,7 @@ AT_THE_LIMIT: list[Callable[[], list[Any]]] = [
 
 @pytest.mark.parametrize("make", AT_THE_LIMIT)
 def test_what_passes_the_door_can_be_applied(make: Callable[[], list[Any]]) -> None:
-    assert is_whole(make())
+    assert is_valid_command(make())
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,11 @@ from tests.kv.memory_store import MemoryStore
 from vaultdb import limits
 from vaultdb.errors import BrokenInvariant
 from vaultdb.kv import commands, machine
-from vaultdb.kv.machine import DONE, REFUSED, Machine, Position
+from vaultdb.kv.machine import DONE, REFUSED, AppliedPosition, StateMachine
 from vaultdb.wire import ipc
 
 
-def apply_one(replica: Machine, *pairs: Any, stamp_ms: int = 0) -> list[list[int]]:
+def apply_one(replica: StateMachine, *pairs: Any, stamp_ms: int = 0) -> list[list[int]]:
     """One entry with one proposal, applied and written."""
     replica.begin(replica.applied_index + 1, stamp_ms)
     results = replica.apply(list(pairs))
@@ -27,14 +27,14 @@ def apply_one(replica: Machine, *pairs: Any, stamp_ms: int = 0) -> list[list[int
 
 def test_put_sets_all_keys_under_one_revision() -> None:
     store = MemoryStore()
-    results = apply_one(Machine(store), [7, commands.put([(b"a", b"1"), (b"b", b"2")])])
+    results = apply_one(StateMachine(store), [7, commands.put([(b"a", b"1"), (b"b", b"2")])])
     assert results == [[7, DONE, 1, 2]]
     assert store.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
 
 
 def test_put_changes_the_revision_even_when_the_value_is_the_same() -> None:
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"a", b"1")])])
     assert apply_one(replica, [2, commands.put([(b"a", b"1")])]) == [[2, DONE, 2, 1]]
     assert store.data == {b"a": (b"1", 2)}
@@ -42,27 +42,27 @@ def test_put_changes_the_revision_even_when_the_value_is_the_same() -> None:
 
 def test_a_key_named_twice_in_a_put_takes_the_last_value_and_counts_once() -> None:
     store = MemoryStore()
-    assert apply_one(Machine(store), [1, commands.put([(b"a", b"1"), (b"a", b"2")])]) == [[1, DONE, 1, 1]]
+    assert apply_one(StateMachine(store), [1, commands.put([(b"a", b"1"), (b"a", b"2")])]) == [[1, DONE, 1, 1]]
     assert store.data == {b"a": (b"2", 1)}
 
 
 def test_delete_of_missing_keys_changes_nothing_and_names_the_current_revision() -> None:
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"a", b"1")])])
     assert apply_one(replica, [2, commands.delete([b"x", b"y"])]) == [[2, DONE, 1, 0]]
-    assert store.at == Position(applied_index=2, revision=1)
+    assert store.at == AppliedPosition(applied_index=2, revision=1)
 
 
 def test_delete_counts_each_existing_key_once() -> None:
-    replica = Machine(MemoryStore())
+    replica = StateMachine(MemoryStore())
     apply_one(replica, [1, commands.put([(b"a", b"1"), (b"b", b"2")])])
     assert apply_one(replica, [2, commands.delete([b"a", b"x", b"a"])]) == [[2, DONE, 2, 1]]
 
 
 def test_commands_of_one_write_see_each_other() -> None:
     """Planted bug: asking the store alone, without the changes not yet written. The counts below are then wrong."""
-    replica = Machine(MemoryStore())
+    replica = StateMachine(MemoryStore())
     results = apply_one(
         replica,
         [1, commands.put([(b"a", b"1")])],
@@ -76,7 +76,7 @@ def test_commands_of_one_write_see_each_other() -> None:
 def test_log_time_is_the_highest_stamp_seen() -> None:
     """A new leader's clock may be behind: time never goes back."""
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     seen = []
     for stamp_ms in (5_000, 3_000, 0, 6_000):
         apply_one(replica, stamp_ms=stamp_ms)
@@ -86,7 +86,7 @@ def test_log_time_is_the_highest_stamp_seen() -> None:
 
 @pytest.mark.parametrize("index", [0, 1, 3])
 def test_an_entry_out_of_order_is_a_broken_invariant_and_changes_nothing(index: int) -> None:
-    replica = Machine(MemoryStore())
+    replica = StateMachine(MemoryStore())
     apply_one(replica)
     with pytest.raises(BrokenInvariant, match=f"entry {index} .* applied 1"):
         replica.begin(index, 9)
@@ -95,30 +95,34 @@ def test_an_entry_out_of_order_is_a_broken_invariant_and_changes_nothing(index: 
 
 def test_a_new_machine_goes_on_where_the_store_stands() -> None:
     store = MemoryStore()
-    apply_one(Machine(store), [1, commands.put([(b"a", b"1")])], stamp_ms=8)
-    successor = Machine(store)
+    apply_one(StateMachine(store), [1, commands.put([(b"a", b"1")])], stamp_ms=8)
+    successor = StateMachine(store)
     assert apply_one(successor, [2, commands.put([(b"b", b"1")])]) == [[2, DONE, 2, 1]]
-    assert store.at == Position(applied_index=2, revision=2, clock_ms=8)
+    assert store.at == AppliedPosition(applied_index=2, revision=2, clock_ms=8)
 
 
 def test_nothing_is_stored_before_write() -> None:
     """Answers leave after `write`; a crash before it must leave the store as it was."""
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     replica.begin(1, 1)
     replica.apply([[1, commands.put([(b"a", b"1")])]])
-    assert (store.data, store.at) == ({}, Position())
+    assert (store.data, store.at) == ({}, AppliedPosition())
 
 
 def test_what_was_not_written_can_be_taken_back() -> None:
     """As if it had never been applied: it comes again, and must not count twice."""
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"a", b"1")])], stamp_ms=8)
     replica.begin(2, 9)
     replica.apply([[2, commands.put([(b"b", b"1")])], [3, commands.delete([b"a"])]])
     replica.revert()
-    assert Position(replica.applied_index, replica.revision, replica.clock_ms) == store.at == Position(1, 1, 8)
+    assert (
+        AppliedPosition(replica.applied_index, replica.revision, replica.clock_ms)
+        == store.at
+        == AppliedPosition(1, 1, 8)
+    )
     assert apply_one(replica, [2, commands.put([(b"c", b"1")])]) == [[2, DONE, 2, 1]]
     assert sorted(store.data) == [b"a", b"c"]
 
@@ -162,11 +166,11 @@ def test_an_unknown_or_malformed_command_is_refused_and_changes_nothing(command:
     Planted bug: mutating while validating; the commands whose first operands are good then leave a trace.
     """
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"old", b"1")])])
     assert apply_one(replica, [2, command]) == [[2, REFUSED, 1, 0]]
     assert store.data == {b"old": (b"1", 1)}
-    assert store.at == Position(applied_index=2, revision=1)
+    assert store.at == AppliedPosition(applied_index=2, revision=1)
 
 
 @pytest.mark.parametrize(
@@ -174,15 +178,15 @@ def test_an_unknown_or_malformed_command_is_refused_and_changes_nothing(command:
 )
 def test_what_is_no_request_is_passed_over(requests: Any) -> None:
     store = MemoryStore()
-    replica = Machine(store)
+    replica = StateMachine(store)
     replica.begin(1, 0)
     assert replica.apply(requests) == []
     replica.write()
-    assert (store.data, store.at) == ({}, Position(applied_index=1))
+    assert (store.data, store.at) == ({}, AppliedPosition(applied_index=1))
 
 
 def test_a_refused_command_does_not_stop_those_after_it() -> None:
-    replica = Machine(MemoryStore())
+    replica = StateMachine(MemoryStore())
     good = commands.put([(b"a", b"1")])
     assert apply_one(replica, [1, [99, []]], "no pair", [2, good]) == [[1, REFUSED, 0, 0], [2, DONE, 1, 1]]
 
@@ -191,7 +195,7 @@ def test_limits_are_the_doors_business() -> None:
     """A replica of an older version must apply what a newer one, with higher limits, let in."""
     store = MemoryStore()
     key, value = b"k" * (limits.KEY_BYTES_MAX + 1), b"v" * (limits.VALUE_BYTES_MAX + 1)
-    assert apply_one(Machine(store), [1, [commands.PUT, [key, value]]]) == [[1, DONE, 1, 1]]
+    assert apply_one(StateMachine(store), [1, [commands.PUT, [key, value]]]) == [[1, DONE, 1, 1]]
     assert store.data == {key: (value, 1)}
 
 
@@ -200,7 +204,7 @@ def test_outcomes_are_those_of_the_wire() -> None:
 
 
 def test_statistics_count_keys() -> None:
-    replica = Machine(MemoryStore())
+    replica = StateMachine(MemoryStore())
     apply_one(replica, [1, commands.put([(b"a", b"1"), (b"b", b"2")])], [2, commands.delete([b"a", b"x"])])
     assert (replica.keys_written, replica.keys_deleted) == (2, 1)
 
@@ -245,7 +249,7 @@ def test_two_replicas_and_the_model_agree(entries: list[tuple[int, list[Any]]], 
     """Same entries, same results and state, however the entries are grouped into writes; revisions have no gap."""
     model = Model()
     stores = [MemoryStore(), MemoryStore()]
-    eager, lazy = map(Machine, stores)
+    eager, lazy = map(StateMachine, stores)
     revisions = [0]
     for index, ((stamp_ms, entry_commands), writes) in enumerate(zip(entries, writes_after, strict=False), start=1):
         requests = [[number, command] for number, command in enumerate(entry_commands)]

@@ -38,7 +38,7 @@ MALFORMED: list[Any] = [
     [c.TXN, [], [[c.DELETE, b"old"], [c.DELETE, [b"old"]]], []],
     [c.TXN, [], [[c.DELETE, b"old"], [c.GET]], []],
     [c.TXN, [], [[c.DELETE, b"old"], [c.GET, b"old", 1]], []],
-    [c.TXN, [], [[c.DELETE, b"old"], [c.LOOK, b"old", 1]], []],
+    [c.TXN, [], [[c.DELETE, b"old"], [c.GET_REVISION, b"old", 1]], []],
     [c.TXN, [], [[c.DELETE, b"old"], [c.TXN, [], [], []]], []],
     [c.TXN, [], [[c.DELETE, b"old"], [c.LEASE_GRANT, 1, 5]], []],
     [c.TXN, [], [[c.DELETE, b"old"], [c.INCREMENT, b"n", 1]], []],

@@ -23,9 +23,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from tests.kv.memory_store import MemoryStore
 from tests.kv.model import Model
 from vaultdb import limits
-from vaultdb.kv import answers, sessions
 from vaultdb.kv import commands as c
-from vaultdb.kv.machine import FAILED, Machine, Position
+from vaultdb.kv import deduplication, sessions
+from vaultdb.kv.machine import FAILED, AppliedPosition, StateMachine
 from vaultdb.versions import FIRST, NEWEST
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d", b"e", b"n"])
@@ -51,7 +51,7 @@ OPS = st.one_of(
     st.tuples(KEYS, VALUES, BINDINGS).map(lambda drawn: [c.PUT, drawn[0], drawn[1], *drawn[2]]),
     KEYS.map(lambda key: [c.DELETE, key]),
     KEYS.map(lambda key: [c.GET, key]),
-    KEYS.map(lambda key: [c.LOOK, key]),
+    KEYS.map(lambda key: [c.GET_REVISION, key]),
     st.tuples(KEYS, st.just(0) | TTLS).map(lambda drawn: [c.EXPIRE, *drawn]),
     INCREMENTS,
 )
@@ -100,7 +100,7 @@ class Replica:
 
     def __init__(self, store: MemoryStore) -> None:
         self.store = store
-        self.machine = Machine(store)
+        self.machine = StateMachine(store)
 
     def follow(self, log: list[tuple[int, list[Any]]], results: list[list[Any]]) -> None:
         """Apply what is missing: the answers must be those that were given before."""
@@ -110,7 +110,7 @@ class Replica:
             assert self.machine.apply(requests) == results[index - 1], f"entry {index}"
 
     def crash(self) -> None:
-        self.machine = Machine(self.store)
+        self.machine = StateMachine(self.store)
 
 
 class Replicas(RuleBasedStateMachine):
@@ -180,7 +180,7 @@ class Replicas(RuleBasedStateMachine):
             key: (item.value, item.revision, item.deadline, item.lease) for key, item in self.model.state.data.items()
         }
         assert {key: (*versioned, 0, 0)[:4] for key, versioned in self.eager.store.data.items()} == data
-        assert self.eager.store.at == Position(len(self.log), self.model.revision, self.model.clock)
+        assert self.eager.store.at == AppliedPosition(len(self.log), self.model.revision, self.model.clock)
         assert self.eager.store.events[-4:] == self.model.events[-4:]
         assert self.deadlines() == self.model.deadlines()
 
@@ -308,8 +308,8 @@ def _run(kind: type[RuleBasedStateMachine], examples: int) -> None:
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in SMALL_LIMITS.items():
         monkeypatch.setattr(limits, name, value)
-    monkeypatch.setattr(answers, "WEIGHT_BYTES", 64)
-    monkeypatch.setattr(sessions, "STEP_MAX", 1)
+    monkeypatch.setattr(deduplication, "WEIGHT_BYTES", 64)
+    monkeypatch.setattr(sessions, "BLIND_DELETES_MAX", 1)
 
 
 @pytest.mark.parametrize("examples", [50, pytest.param(200, marks=pytest.mark.long)])

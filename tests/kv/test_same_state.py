@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.kv.memory_store import MemoryStore
-from vaultdb.kv.machine import FAILED, Machine
+from vaultdb.kv.machine import FAILED, StateMachine
 
 SUMS = {
     0: "00193de389d649907da0ec3b446ad8d96d2e1ab9663c830c4c793404eec3141b",
@@ -114,7 +114,7 @@ def told(result: list[Any]) -> list[Any]:
 
 def sum_of(seed: int) -> str:
     log, store, clock_ms = Log(seed), MemoryStore(), 1
-    machine, summed = Machine(store), sha256()
+    machine, summed = StateMachine(store), sha256()
     machine.begin(1, clock_ms)
     machine.apply([[0, [OPEN, session, 80_000]] for session in sorted(set(SESSIONS))])
     for index in range(2, 400):

@@ -107,7 +107,7 @@ def test_a_jump_costs_what_was_kept(node: Node, monkeypatch: pytest.MonkeyPatch,
             node.restart()
         node.machine.begin(node.machine.applied_index + 1, 0)
         node.machine.apply([[1, PUT, by_session(b"S", at, lowest=at)]])
-        assert node.machine.unwritten < 10
+        assert node.machine.unwritten_count < 10
         assert looks[-1:] == ([rows.answer(b"S", max(1, at - 1_000_000))] if restarts else [])
         node.machine.write()
         assert sum(key.startswith(b"\x02a") for key in node.store.bookkeeping) == 1

@@ -12,7 +12,7 @@ from tests.kv.node import Node
 from vaultdb import limits
 from vaultdb.kv import commands, machine
 from vaultdb.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL
-from vaultdb.kv.machine import DONE, FAILED, Machine
+from vaultdb.kv.machine import DONE, FAILED, StateMachine
 
 
 @pytest.fixture
@@ -249,15 +249,15 @@ def test_a_look_tells_the_revision_without_the_value(node: Node) -> None:
     """
     node.do(commands.put([(b"large", bytes(limits.VALUE_BYTES_MAX))]))
     ops = [
-        commands.op_look(b"large"),
-        commands.op_look(b"none"),
+        commands.op_get_revision(b"large"),
+        commands.op_get_revision(b"none"),
         commands.op_put(b"none", b""),
-        commands.op_look(b"none"),
+        commands.op_get_revision(b"none"),
         commands.op_delete(b"a"),
-        commands.op_look(b"a"),
+        commands.op_get_revision(b"a"),
     ]
     assert node.do(commands.txn([], ops)) == [DONE, 4, 2, [True, [3, 0, None, 4, 1, 0]], False]
-    looks = [commands.op_look(b"large")] * 1_000
+    looks = [commands.op_get_revision(b"large")] * 1_000
     assert node.do(commands.txn([], looks), once=[0, b"key", bytes(16)])[3] == [True, [3] * 1_000]
 
 
@@ -289,7 +289,7 @@ def test_many_puts_have_a_short_way_that_does_the_same(monkeypatch: pytest.Monke
 
     def run() -> tuple[Any, ...]:
         store = MemoryStore()
-        replica = Machine(store)
+        replica = StateMachine(store)
         results = []
         for index, request in enumerate(requests, 1):
             replica.begin(index, 10 * index)
@@ -298,5 +298,5 @@ def test_many_puts_have_a_short_way_that_does_the_same(monkeypatch: pytest.Monke
         return results, store.data, store.bookkeeping, store.events, store.at
 
     short = run()
-    monkeypatch.setattr(machine, "only_puts", lambda _: None)
+    monkeypatch.setattr(machine, "match_put_only_txn", lambda _: None)
     assert short == run()

@@ -15,15 +15,15 @@ from pathlib import Path
 
 from tests.supervisor.processes_under_test import BEHAVIOURS, note, work
 from vaultdb.cli import Setting, cli
-from vaultdb.cluster.members import Parts
+from vaultdb.cluster.launcher.children import EntryPoints
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import AddressTaken, ExitCode
-from vaultdb.supervision import Supervision
+from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.supervisor.slot import ProcessMain
 from vaultdb.supervisor.supervisor import START_ORDER
 
 
-def serve_status(node: NodeConfig, supervision: Supervision, healthy: bool) -> int:
+def serve_status(node: NodeConfig, supervision: SupervisorLink, healthy: bool) -> int:
     role = ("leader" if node.id == 0 else "follower") if healthy else None
 
     class Handler(BaseHTTPRequestHandler):
@@ -45,14 +45,14 @@ def serve_status(node: NodeConfig, supervision: Supervision, healthy: bool) -> i
     server.timeout = 0.02
     with server:
         while not supervision.stopping:
-            supervision.beat()
+            supervision.heartbeat()
             server.handle_request()
     return ExitCode.CLEAN
 
 
-def parts(directory: Path) -> Parts:
+def parts(directory: Path) -> EntryPoints:
     def main_of(name: str) -> ProcessMain:
-        def main(node: NodeConfig, supervision: Supervision) -> int:
+        def main(node: NodeConfig, supervision: SupervisorLink) -> int:
             note(directory, node.name, name, "started", os.getpid(), os.getppid())
             path = directory / "behaviours.json"
             behaviours = json.loads(path.read_text()) if path.exists() else {}
@@ -67,12 +67,12 @@ def parts(directory: Path) -> Parts:
 
         return main
 
-    def monitor(_config: Config, supervision: Supervision) -> int:
+    def monitor(_config: Config, supervision: SupervisorLink) -> int:
         note(directory, "monitor", "monitor", "started", os.getpid(), os.getppid())
         work(supervision)
         return ExitCode.CLEAN
 
-    return Parts({name: main_of(name) for name in START_ORDER}, monitor)
+    return EntryPoints({name: main_of(name) for name in START_ORDER}, monitor)
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from typing import Any
 import psutil
 import pytest
 
-from bench import ports
+from bench.harness import ports
 from tests.processes import PATIENCE_S, kill_all, wait_until
 
 PROJECT = Path(__file__).parents[2]

@@ -11,7 +11,7 @@ from typing import Any
 
 from vaultdb.config import Config, NodeAddress
 from vaultdb.supervisor import status
-from vaultdb.supervisor.identity import Identity
+from vaultdb.supervisor.identity import ProcessIdentity
 
 Document = dict[str, Any]
 
@@ -71,6 +71,6 @@ def run_here(config: Config, node_id: int) -> None:
     node = config.node(node_id)
     node.runtime_dir.mkdir(mode=0o700, parents=True)
     node.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    me = Identity.of(os.getpid()).record()
+    me = ProcessIdentity.of(os.getpid()).record()
     own = {"name": "supervisor", "state": "running", **me}
     status.write(node.supervisor_status_path, {**me, "state": "running", "processes": [own]})

@@ -11,15 +11,15 @@ from vaultdb.config import Config, StorageSettings
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.new_log import create_log
 from vaultdb.kv.commands import put
-from vaultdb.kv.machine import Machine
+from vaultdb.kv.machine import StateMachine
 from vaultdb.raft.membership import NOBODY_YET
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind
 from vaultdb.raft.state import HardState
-from vaultdb.storage.applier import Applier
-from vaultdb.storage.cache import Cache
-from vaultdb.storage.counters import Counters
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.store import CachedStore
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.engine import Engine
 from vaultdb.wire.codec import pack
 
 CLUSTER_ID = "ab" * 16
@@ -69,7 +69,7 @@ def leave(
     tail.close()
     log.close()
     engine = Engine(mine.database_dir, StorageSettings())
-    applier = Applier(Machine(CachedStore(engine, Cache(1 << 20))), node, Counters())
+    applier = Applier(StateMachine(CachedStore(engine, ValueCache(1 << 20))), node, StorageCounters())
     apply_all(applier, 1, [one.payload for one in entries[:applied]])
     engine.flush()
     engine.close()

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.launcher.test_rebuild import Members, assert_rebuilt, cluster, config, short_patience
-from vaultdb import clock, disks
 from vaultdb.config import Config
 from vaultdb.errors import NotRebuilt
 from vaultdb.maintenance import auto_rebuild
+from vaultdb.runtime import clock, disks
 from vaultdb.supervisor.ownership import DataLock
 
 __all__ = ["cluster", "config", "short_patience"]

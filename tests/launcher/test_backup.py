@@ -30,22 +30,20 @@ from structlog.testing import capture_logs
 from tests.consensus.programs import NEWER
 from tests.launcher.conftest import NODE, PROJECT, free_ports
 from tests.launcher.fake_cluster import row
-from tests.storage.test_past import Desk, switch_times
-from tests.storage.test_retention import Node
-from vaultdb import backups, checkpoint, disks, failpoints, limits, logs, versions
+from tests.storage.history.test_retention import Node
+from tests.storage.history.test_search import Desk, switch_times
 from vaultdb import config as configuration
-from vaultdb.api.backup import Backup
-from vaultdb.checkpoint import MANIFEST_NAME, Manifest
+from vaultdb import limits, versions
+from vaultdb.api.gateway.backup import Backup
 from vaultdb.cli import Setting, cli
-from vaultdb.cli.console import one_sentence
+from vaultdb.cli.console import report_errors
 from vaultdb.client.admin import ClusterAdmin
-from vaultdb.clock import wall_ms
 from vaultdb.cluster import preflight, record
-from vaultdb.cluster.members import Parts
+from vaultdb.cluster.launcher.children import EntryPoints
 from vaultdb.config import Config, LoggingSettings, NodeConfig, StorageSettings
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.peers.roster import parse
-from vaultdb.consensus.snapshots.store import ReceivedStates
+from vaultdb.consensus.snapshots.store import ReceivedSnapshots
 from vaultdb.errors import (
     AlreadyOwned,
     CorruptData,
@@ -56,22 +54,25 @@ from vaultdb.errors import (
     VaultError,
     WrongIdentity,
 )
-from vaultdb.kv.machine import Position
-from vaultdb.kv.retention import Rule
+from vaultdb.kv.machine import AppliedPosition
+from vaultdb.kv.retention import PrefixRule
 from vaultdb.kv.rows import formats
 from vaultdb.maintenance import backup, progress, recover, restore, verify
 from vaultdb.raft.membership import Membership
-from vaultdb.storage import inspection
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.layout import FORMAT_KEY
-from vaultdb.supervision import Supervision
-from vaultdb.supervisor import origin
+from vaultdb.runtime import checkpoint, disks, failpoints, logs, verified_backups
+from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest
+from vaultdb.runtime.clock import wall_ms
+from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.layout import FORMAT_KEY
+from vaultdb.storage.snapshots import inspection
+from vaultdb.supervisor import restore_note
 from vaultdb.supervisor.ownership import DataLock, restoring_dir
 from vaultdb.supervisor.supervisor import START_ORDER
 from vaultdb.wire import ipc
 
 KEYS = 500
-POSITION = Position(applied_index=40, revision=39, clock_ms=1_790_000_000_000)
+POSITION = AppliedPosition(applied_index=40, revision=39, clock_ms=1_790_000_000_000)
 
 
 def ignore(_more: int) -> None:
@@ -460,7 +461,7 @@ def damaged_before(original: Path, directory: Path) -> Path:
     return directory
 
 
-def checked(directory: Path) -> inspection.Inspection:
+def checked(directory: Path) -> inspection.DatabaseSummary:
     manifest = verify.load(directory)
     verify.check_files(directory, manifest, ignore)
     return verify.check_state(directory, manifest, ignore)
@@ -582,7 +583,7 @@ def test_every_node_gets_the_same_state_and_a_log_that_begins_there(original: Pa
         found = inspection.inspect(node.database_dir, ignore)
         assert found.position == POSITION._replace(revision=POSITION.revision + 1_000)
         assert found.keys == KEYS
-        with inspection.opened(node.database_dir) as engine:
+        with inspection.open_read_only(node.database_dir) as engine:
             assert engine.history.extent == (found.position.revision + 1, 0, 0), "a watch could resume across the jump"
         states.add(found.digest)
         assert not node.joins
@@ -633,7 +634,7 @@ def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Pa
     Planted bug: it answers with the state of the backup for revisions and times at which clients saw another one.
     """
     node = Node(tmp_path)
-    node.rule(Rule(b"risk/"))
+    node.rule(PrefixRule(b"risk/"))
     node.rest()
     switch_times(Desk(node.engine), 5_000_000, 0)
     node.write({b"risk/A": b"1"})
@@ -652,7 +653,9 @@ def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Pa
         assert desk.ask(ipc.VALUE, b"risk/A", b"risk/A\x00", revision).oldest == restored.revision + 1
         assert desk.ask(ipc.DIFFERENCES, b"risk/", b"risk0", last - 1, revision).rows == []
     time_ms = 5_000_000 + clock_ms
-    told = [desk.ask(ipc.MOMENT, b"risk/A", b"risk/A\x00", at) for at in (time_ms - 1, time_ms + 1, wall_ms())]
+    told = [
+        desk.ask(ipc.REVISION_AT_TIME, b"risk/A", b"risk/A\x00", at) for at in (time_ms - 1, time_ms + 1, wall_ms())
+    ]
     assert [[row[0] for row in one.rows] for one in told] == [[last - 1], [], [restored.revision]]
     assert told[1].next[0] == restored.revision
     engine.close()
@@ -666,7 +669,7 @@ def test_a_node_logs_once_who_restored_its_data(
     restore.restore(config, original, verify.load(original), 10, ignore)
     with capture_logs() as events:
         for _ in range(2):
-            origin.tell(config.node(0).data_dir)
+            restore_note.log_and_remove(config.node(0).data_dir)
     [event] = events
     assert (event["event"], event["component"], event["identity"]) == ("data restored", "audit", "ada")
     assert event["revision"] == POSITION.revision
@@ -716,7 +719,7 @@ def test_a_running_cluster_is_refused(original: Path, config: Config) -> None:
 
 
 def test_too_little_room_is_known_before_anything_is_made(original: Path, config: Config) -> None:
-    huge = dataclasses.replace(verify.load(original), files=(checkpoint.File("000001.sst", 1 << 60, "0" * 64),))
+    huge = dataclasses.replace(verify.load(original), files=(checkpoint.ManifestFile("000001.sst", 1 << 60, "0" * 64),))
     with pytest.raises(IoFailed, match="bytes free"):
         restore.restore(config, original, huge, 10, ignore)
     assert not config.data_path.exists()
@@ -756,17 +759,17 @@ def test_a_single_node_does_not_start_on_half_a_restore(config: Config) -> None:
     """Not even by the `node` command, which looks at nothing but its own directory."""
     restoring_dir(config.data_path).mkdir(parents=True)
 
-    def never(_node: NodeConfig, _supervision: Supervision) -> int:
+    def never(_node: NodeConfig, _supervision: SupervisorLink) -> int:
         raise AssertionError("it was started")
 
-    setting = Setting(config.data_path.parent / "c.toml", lambda: Parts(dict.fromkeys(START_ORDER, never), None))  # type: ignore[arg-type]
+    setting = Setting(config.data_path.parent / "c.toml", lambda: EntryPoints(dict.fromkeys(START_ORDER, never), None))  # type: ignore[arg-type]
     done = CliRunner().invoke(cli, ["node", "--id", "0"], obj=setting)
     assert done.exit_code == ExitCode.CONFIG
     assert "was interrupted; delete" in done.output
 
 
 def test_what_a_peer_brings_is_private_too(tmp_path: Path) -> None:
-    received_states = ReceivedStates(tmp_path / "received")
+    received_states = ReceivedSnapshots(tmp_path / "received")
     partial = received_states.begin(
         "1f-1", Manifest(cluster="c", node=0, index=1, revision=1, clock_ms=1), last_index=9
     )
@@ -778,7 +781,7 @@ def test_what_a_peer_brings_is_private_too(tmp_path: Path) -> None:
 
 def test_progress_is_a_line_now_and_then_where_there_is_no_terminal() -> None:
     output = io.StringIO()
-    with progress.shown("copy", 1_000_000, console=Console(file=output)) as advance:
+    with progress.display("copy", 1_000_000, console=Console(file=output)) as advance:
         for _ in range(1_000):
             advance(1_000)
     lines = output.getvalue().splitlines()
@@ -787,7 +790,7 @@ def test_progress_is_a_line_now_and_then_where_there_is_no_terminal() -> None:
 
 def test_progress_is_a_bar_on_a_terminal() -> None:
     output = io.StringIO()
-    with progress.shown("copy", 5, "keys", Console(file=output, force_terminal=True)) as advance:
+    with progress.display("copy", 5, "keys", Console(file=output, force_terminal=True)) as advance:
         advance(5)
     assert "5/5" in output.getvalue()
 
@@ -795,7 +798,7 @@ def test_progress_is_a_bar_on_a_terminal() -> None:
 @pytest.mark.parametrize("total", [0, 1])
 def test_progress_of_next_to_nothing(total: int) -> None:
     output = io.StringIO()
-    with progress.shown("copy", total, console=Console(file=output)) as advance:
+    with progress.display("copy", total, console=Console(file=output)) as advance:
         advance(total)
         advance(5)
     assert output.getvalue() == f"copy: 100 % of {total} B\n"
@@ -805,7 +808,7 @@ def test_progress_of_next_to_nothing(total: int) -> None:
 
 
 def command(config: Config, *arguments: str) -> Result:
-    def no_parts() -> Parts:
+    def no_parts() -> EntryPoints:
         raise AssertionError("nothing is to be started")
 
     runner = CliRunner()
@@ -826,13 +829,13 @@ def test_a_verified_backup_is_noted_for_the_nodes(source: Path, config: Config) 
     """Planted bugs: a damaged backup counts; files are left beside backups that no node looks at."""
     kept = ("--set", f"backup.target_dir={source.parent}")
     assert command(config, "backup", "verify", str(source)).exit_code == 0
-    assert backups.newest(source.parent) == (0, None)
+    assert verified_backups.newest(source.parent) == (0, None)
     flip(tables_of(source)[0])
     assert command(config, "backup", "verify", str(source), *kept).exit_code == 1
-    assert backups.newest(source.parent) == (0, None)
+    assert verified_backups.newest(source.parent) == (0, None)
     flip(tables_of(source)[0])
     assert command(config, "backup", "verify", str(source), *kept).exit_code == 0
-    assert backups.newest(source.parent) == (1_767_323_045_000, None)
+    assert verified_backups.newest(source.parent) == (1_767_323_045_000, None)
 
 
 def test_restore_tells_what_to_do_next(original: Path, config: Config) -> None:
@@ -903,12 +906,12 @@ def test_a_backup_that_was_damaged_here_is_not_blamed_on_its_node(
 def test_verify_reads_the_history_too(tmp_path: Path) -> None:
     """Caught: damage in it passed, and ended the restored nodes when they verified their data."""
     engine = Engine(tmp_path / "db", StorageSettings())
-    engine.write({b"k": (b"v", 1)}, Position(1, 1, 1))
+    engine.write({b"k": (b"v", 1)}, AppliedPosition(1, 1, 1))
     engine.flush()
     tables = set(tables_of(tmp_path / "db"))
     for revision in (2, 3):  # the first row lies in the block that is read when the database is opened
         value = random.Random(revision).randbytes(10_000)
-        engine.write({}, Position(revision, revision, 1), events=[(revision, 1, [b"k", value])])
+        engine.write({}, AppliedPosition(revision, revision, 1), events=[(revision, 1, [b"k", value])])
     engine.flush()
     engine.close()
     [history] = set(tables_of(tmp_path / "db")) - tables
@@ -969,7 +972,7 @@ def test_wrong_commands_are_one_sentence(config: Config, arguments: tuple[str, .
 
 
 def test_any_fault_of_the_system_is_one_sentence(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as ended, one_sentence():
+    with pytest.raises(SystemExit) as ended, report_errors():
         raise PermissionError(13, "Permission denied", "/root/b")
     assert ended.value.code == 1
     assert capsys.readouterr().err == "Error: /root/b: Permission denied\n"
@@ -1019,7 +1022,7 @@ def test_a_follower_that_has_caught_up_is_asked_first(
             raise Unavailable("no leader")
         return {"leader": leader, "members": rows}
 
-    monkeypatch.setattr(ClusterAdmin, "_exchange", answer)
+    monkeypatch.setattr(ClusterAdmin, "_request", answer)
     with pytest.raises(Unavailable, match="no node makes a backup now"):
         ClusterAdmin([("127.0.0.1", 100 + i) for i in range(3)], timeout_s=1).backup()
     assert asked == order
@@ -1032,6 +1035,6 @@ def test_a_token_that_is_refused_is_said_once(monkeypatch: pytest.MonkeyPatch) -
         raise Forbidden("no right")
 
     monkeypatch.setattr(ClusterAdmin, "_followers_first", lambda _: [("127.0.0.1", 100 + i) for i in range(3)])
-    monkeypatch.setattr(ClusterAdmin, "_exchange", refuse)
+    monkeypatch.setattr(ClusterAdmin, "_request", refuse)
     with pytest.raises(Forbidden, match=r"^no right$"):
         ClusterAdmin([("127.0.0.1", 100)], timeout_s=1).backup()

@@ -20,7 +20,7 @@ from tests.launcher.cli_under_test import parts
 from tests.launcher.conftest import LaunchedCluster
 from tests.launcher.fake_cluster import row
 from vaultdb import config
-from vaultdb.cli import Setting, cli, values
+from vaultdb.cli import Setting, cli, output
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cluster import logfiles, tables, view
 from vaultdb.errors import ExitCode
@@ -85,7 +85,7 @@ def looked_at(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving:
     nodes = []
     for i in range(3):
         answer = {"role": "leader" if i == 0 else "follower", "leader": {"id": "node0"}, "term": 3, **told}
-        nodes.append(view.NodeView(loaded.node(i), answer if i in serving else None, None))
+        nodes.append(view.ProbedNode(loaded.node(i), answer if i in serving else None, None))
     return view.ClusterView(nodes)
 
 
@@ -106,7 +106,7 @@ def test_a_quorum_is_one_of_the_voters(
 ) -> None:
     """Promise: `status` counts who has a vote: joined nodes too, removed ones and learners not."""
     seen = looked_at(cluster, members, *serving)
-    assert (seen.serves, seen.serves_but_for()) == (serves, serves_fully)
+    assert (seen.serves, seen.all_serve_except()) == (serves, serves_fully)
 
 
 def test_a_node_that_joined_may_lead(cluster: LaunchedCluster) -> None:
@@ -116,10 +116,10 @@ def test_a_node_that_joined_may_lead(cluster: LaunchedCluster) -> None:
     answer = {"role": "follower", "term": 4, "leader_id": 5, "leader": {"id": "extra"}}
     peers = [{"id": i, "connected": i != 1} for i in (0, 1, 2, 5)]
     answer["consensus"] = {"membership": {"members": rows}, "peers": peers}
-    seen = view.ClusterView([view.NodeView(loaded.node(i), answer, None) for i in range(3)])
-    assert (seen.leader_name, seen.serves, seen.serves_but_for()) == ("extra", True, True)
+    seen = view.ClusterView([view.ProbedNode(loaded.node(i), answer, None) for i in range(3)])
+    assert (seen.leader_name, seen.serves, seen.all_serve_except()) == ("extra", True, True)
     dead = answer | {"leader_id": 1, "leader": {"id": "node1"}}
-    seen = view.ClusterView([view.NodeView(loaded.node(i), dead if i != 1 else None, None) for i in range(3)])
+    seen = view.ClusterView([view.ProbedNode(loaded.node(i), dead if i != 1 else None, None) for i in range(3)])
     assert (seen.leader_name, seen.serves) == (None, False)
 
 
@@ -127,7 +127,7 @@ def test_a_leader_that_has_not_named_itself_yet_leads(cluster: LaunchedCluster) 
     """Planted bug: `start` ends with a traceback, because nobody follows the leader that it sees."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "leader", "term": 2, "consensus": {"membership": {"members": [row(0, "node0", 1)]}}}
-    seen = view.ClusterView([view.NodeView(loaded.node(0), answer, None)])
+    seen = view.ClusterView([view.ProbedNode(loaded.node(0), answer, None)])
     assert (seen.leader_name, [member["name"] for member in seen.members]) == ("node0", ["node0"])
 
 
@@ -135,11 +135,11 @@ def test_voters_are_missing_only_when_no_node_starts_any_more(cluster: LaunchedC
     """Planted bug: `start` gives up after three seconds on a node that reads a long log."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     membership = {"index": 1, "members": [row(i, f"node{i}", 1) for i in range(3)]}
-    first = view.NodeView(loaded.node(0), {"role": "follower", "consensus": {"membership": membership}}, None)
+    first = view.ProbedNode(loaded.node(0), {"role": "follower", "consensus": {"membership": membership}}, None)
     for answer in (None, {"role": "starting", "consensus": None}):
-        second = view.NodeView(loaded.node(1), answer, {"state": "running"})
+        second = view.ProbedNode(loaded.node(1), answer, {"state": "running"})
         assert not view.ClusterView([first, second]).lacks_quorum
-    assert view.ClusterView([first, view.NodeView(loaded.node(1), None, None)]).lacks_quorum
+    assert view.ClusterView([first, view.ProbedNode(loaded.node(1), None, None)]).lacks_quorum
 
 
 def test_addresses_of_ipv6_are_shown_whole(cluster: LaunchedCluster) -> None:
@@ -147,7 +147,7 @@ def test_addresses_of_ipv6_are_shown_whole(cluster: LaunchedCluster) -> None:
     loaded = config.load(cluster.directory / "config.toml", environment={})
     nodes = [dataclasses.replace(address, host="fd00::a:b:5") for address in loaded.nodes]
     changed = config.with_nodes(loaded, nodes, "here")
-    seen = view.ClusterView([view.NodeView(changed.node(0), None, None)])
+    seen = view.ClusterView([view.ProbedNode(changed.node(0), None, None)])
     members = {"leader": 0, "members": [row(0, "node0", 11000) | {"host": "fd00::a:b:5"}]}
     for table in (tables.endpoints(changed), tables.nodes(seen), tables.members(members)):
         console = Console(file=io.StringIO(), width=200)
@@ -164,13 +164,13 @@ def test_status_shows_how_much_of_a_snapshot_a_node_has(cluster: LaunchedCluster
     loaded = config.load(cluster.directory / "config.toml", environment={})
     transfer = {"role": "receiving", "peer": 0, "index": 9, "bytes_done": 432, "bytes_total": 1000, "since_ms": 1}
     answer = {"role": "follower", "leader_id": 0, "consensus": {"transfers": [transfer]}}
-    seen = view.NodeView(loaded.node(1), answer, None)
+    seen = view.ProbedNode(loaded.node(1), answer, None)
     console = Console(file=io.StringIO(), width=100)
     console.print(tables.nodes(view.ClusterView([seen])))
     assert "receiving a snapshot 43 %" in console.file.getvalue()  # type: ignore[attr-defined]
     assert seen.serves
     sending = {"role": "follower", "consensus": {"transfers": [transfer | {"role": "sending"}]}}
-    assert view.NodeView(loaded.node(1), sending, None).activity == "follower"
+    assert view.ProbedNode(loaded.node(1), sending, None).activity == "follower"
 
 
 def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: LaunchedCluster) -> None:
@@ -180,7 +180,9 @@ def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: Launched
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "pre-candidate", "term": 12, "commit_index": 1234567, "applied_index": 7}
     console = Console(width=80, file=io.StringIO())
-    console.print(tables.nodes(view.ClusterView([view.NodeView(loaded.node(0), answer, None, refusal="no quorum")])))
+    console.print(
+        tables.nodes(view.ClusterView([view.ProbedNode(loaded.node(0), answer, None, not_ready_reason="no quorum")]))
+    )
     shown = console.file.getvalue()  # type: ignore[attr-defined]
     for whole in (loaded.url_of(loaded.nodes[0]), "pre-candidate", "ready", "1234567"):
         assert whole in shown
@@ -256,7 +258,7 @@ def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: fl
     numbers = {"pid": 4_194_304, "uptime_s": seconds, "restarts": 1234, "rss_bytes": 9_999 << 20, "cpu_percent": 100.0}
     entry = {"name": "supervisor", "state": "starting", **numbers}
     console = Console(width=80, file=io.StringIO())
-    console.print(tables.processes(view.ClusterView([view.NodeView(node, None, None, None, [entry])])))
+    console.print(tables.processes(view.ClusterView([view.ProbedNode(node, None, None, None, [entry])])))
     lines = console.file.getvalue().splitlines()  # type: ignore[attr-defined]
     assert len(lines) == 3
     words = lines[2].replace("│", " ").split()
@@ -297,7 +299,7 @@ def test_a_terminal_shows_logs_for_people(cluster: LaunchedCluster, run: Run, mo
     line = json.dumps({**fields, "timestamp": "2026-12-21T13:21:59.950399Z"})
     path.write_text(f"{line}\nTraceback\n[1]\n")
     assert run("logs", "node1").stdout == f"{line}\nTraceback\n[1]\n"
-    monkeypatch.setattr(values, "is_terminal", lambda: True)
+    monkeypatch.setattr(output, "is_terminal", lambda: True)
     first, *others = run("logs", "node1").stdout.splitlines()
     assert first == "2026-12-21T13:21:59Z error   it burns  component=api peer=2 why=\\x1b[2J"
     assert others == ["Traceback", "[1]"]
@@ -335,7 +337,7 @@ def test_a_follower_goes_over_a_rotation(cluster: LaunchedCluster) -> None:
     """Half a line waits for its end; a file that became shorter is read from its start."""
     path = cluster.directory / "node0.log"
     path.write_text("old\n")
-    follower = logfiles.Follower(path)
+    follower = logfiles.LogFollower(path)
     with open(path, "a") as file:
         file.write("one\ntw")
     assert list(follower.new_lines()) == ["one"]

@@ -36,7 +36,7 @@ NOBODY = 65_534
 def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
     monkeypatch.setenv("XDG_CACHE_HOME", str(cluster.directory / "cache"))
-    monkeypatch.setattr(view, "PATIENCE_S", 30.0)
+    monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 30.0)
     monkeypatch.setattr(doctor, "sync_ms", lambda _: 1.0)
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
     return configuration.load(cluster.directory / "config.toml", environment={})
@@ -103,7 +103,7 @@ def test_what_is_wrong_is_named_with_its_cure(
     """Promise: only errors change the exit status."""
     monkeypatch.setattr(doctor, "sync_ms", lambda _: 250.0)
     monkeypatch.setattr(memory, "_limits", lambda _: iter([1 << 27]))
-    monkeypatch.setattr(open_files, "_OWN_FILES", 1 << 40)
+    monkeypatch.setattr(open_files, "_INTERNAL_FILES", 1 << 40)
     status, checks = examine()
     assert status == 0
     warnings = {name: check["text"] for name, check in checks.items() if check["verdict"] == "warning"}

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from tests.launcher.fake_cluster import FakeMembers, row
-from vaultdb import clock
 from vaultdb.cluster import view
-from vaultdb.cluster.growth import Growth, grow
-from vaultdb.cluster.view import ClusterView, NodeView
+from vaultdb.cluster.expansion import ClusterExpansion, add_node
+from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress
 from vaultdb.errors import ChangeRefused, Unavailable
+from vaultdb.runtime import clock
 
 NODES = tuple(
     NodeAddress(id=i, name=f"node{i}", host="127.0.0.1", http_port=100 + i, peer_port=200 + i, native_port=300 + i)
@@ -23,12 +23,12 @@ NODES = tuple(
 )
 
 
-def growth_in(directory: Path, cluster: FakeMembers, say: Callable[[str], None] = print) -> Growth:
+def growth_in(directory: Path, cluster: FakeMembers, say: Callable[[str], None] = print) -> ClusterExpansion:
     """All nodes have run in `directory`."""
     config = Config(nodes=NODES, data_dir=str(directory))
     for node in NODES:
         config.node(node.id).data_dir.mkdir(exist_ok=True)
-    return Growth([config.node(node.id) for node in NODES], cluster, say)
+    return ClusterExpansion([config.node(node.id) for node in NODES], cluster, say)
 
 
 def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
@@ -41,7 +41,7 @@ def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
             consensus = {"awaited_cluster_id": cluster.cluster_id}
         role = "waiting" if node.id in waiting else "leader" if node.id == 0 else "follower"
         answer = {"role": role, "leader": {"id": "node0"}, "leader_id": 0, "term": 3, "consensus": consensus}
-        nodes.append(NodeView(config.node(node.id), answer, None))
+        nodes.append(ProbedNode(config.node(node.id), answer, None))
     return ClusterView(nodes)
 
 
@@ -50,18 +50,18 @@ def test_they_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) ->
     cluster, said = FakeMembers(row(0, "node0", 100)), list[str]()
     growth = growth_in(tmp_path, cluster, said.append)
     for _ in range(2):
-        growth.tend(seen(cluster, [1, 2]))
+        growth.step(seen(cluster, [1, 2]))
         cluster.rows[-1]["caught_up"] = False
     assert [(change["change"], change["id"]) for change in cluster.asked] == [("add", 1), ("add", 2)]
-    assert growth.is_under_way(seen(cluster, []))
+    assert growth.is_in_progress(seen(cluster, []))
     for one in cluster.rows[1:]:
         one |= {"caught_up": one["id"] == 2, "incarnation": "00ff"}
-    growth.tend(seen(cluster, []))
+    growth.step(seen(cluster, []))
     assert cluster.asked[2:] == [{"change": "promote", "id": 2}]
     cluster.rows[1]["caught_up"] = True
-    growth.tend(seen(cluster, []))
-    growth.tend(seen(cluster, []))
-    assert not growth.is_under_way(seen(cluster, []))
+    growth.step(seen(cluster, []))
+    growth.step(seen(cluster, []))
+    assert not growth.is_in_progress(seen(cluster, []))
     assert [one["role"] for one in cluster.rows] == ["voter"] * 3
     assert len(said) == 4
 
@@ -72,9 +72,9 @@ def test_what_is_refused_is_tried_again_and_told_if_it_stays_so(tmp_path: Path) 
     for _ in range(25):
         view = seen(cluster, [1])
         cluster.failure = Unavailable("the leader has no time")
-        growth.tend(view)
+        growth.step(view)
     assert said == ["node1 cannot join the cluster yet: the leader has no time"]
-    growth.tend(seen(cluster, [1]))
+    growth.step(seen(cluster, [1]))
     assert [change["id"] for change in cluster.asked] == [1]
 
 
@@ -84,22 +84,22 @@ def test_one_that_is_refused_does_not_hold_up_the_others(tmp_path: Path) -> None
     growth = growth_in(tmp_path, cluster)
     looked = seen(cluster, [1, 2])
     cluster.failure = ChangeRefused("that address is taken")
-    growth.tend(looked)
-    growth.tend(looked)
+    growth.step(looked)
+    growth.step(looked)
     assert [change["id"] for change in cluster.asked] == [2]
 
 
 def test_one_that_was_added_before_a_stop_gets_its_vote_after_it(tmp_path: Path) -> None:
     """Planted bug: the launcher forgets whom it has added, and they never get a vote."""
     cluster = FakeMembers(row(0, "node0", 100))
-    growth_in(tmp_path, cluster).tend(seen(cluster, [1]))
+    growth_in(tmp_path, cluster).step(seen(cluster, [1]))
     cluster.rows[1] |= {"caught_up": True, "incarnation": "00ff"}
     growth = growth_in(tmp_path, cluster)
     for _ in range(2):
-        assert growth.is_under_way(seen(cluster, []))
-        growth.tend(seen(cluster, []))
+        assert growth.is_in_progress(seen(cluster, []))
+        growth.step(seen(cluster, []))
     assert cluster.asked[1:] == [{"change": "promote", "id": 1}]
-    assert not growth_in(tmp_path, cluster).is_under_way(seen(cluster, []))
+    assert not growth_in(tmp_path, cluster).is_in_progress(seen(cluster, []))
 
 
 def test_a_node_that_is_just_starting_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,9 +112,9 @@ def test_a_node_that_is_just_starting_is_waited_for(tmp_path: Path, monkeypatch:
             member |= {"caught_up": True, "incarnation": "00ff"}
         return next(looks, None) or seen(cluster, [] if len(cluster.rows) > 1 else [1])
 
-    monkeypatch.setattr(view, "look_at", look_at)
+    monkeypatch.setattr(view, "probe_cluster", look_at)
     monkeypatch.setattr(clock, "sleep_ms", lambda _ms: None)
-    grow(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
+    add_node(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
     assert [change["change"] for change in cluster.asked] == ["add", "promote"]
 
 
@@ -132,9 +132,9 @@ def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
             member |= {"caught_up": True, "incarnation": "00ff"}
         return next(looks, None) or seen(cluster, [] if len(cluster.rows) > 1 else [1])
 
-    monkeypatch.setattr(view, "look_at", look_at)
+    monkeypatch.setattr(view, "probe_cluster", look_at)
     monkeypatch.setattr(clock, "sleep_ms", lambda _ms: None)
-    grow(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
+    add_node(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
     assert [change["change"] for change in cluster.asked] == ["add", "promote"]
 
 
@@ -142,5 +142,5 @@ def test_a_learner_that_was_there_before_stays_one(tmp_path: Path) -> None:
     """An operator may have wanted it so."""
     cluster = FakeMembers(row(0, "node0", 100), row(1, "node1", 101, role="learner"))
     growth = growth_in(tmp_path, cluster)
-    growth.tend(seen(cluster, []))
+    growth.step(seen(cluster, []))
     assert cluster.asked == []

@@ -16,9 +16,9 @@ from tests.launcher.fake_nodes import FakeNode, membership, run_here
 from vaultdb import config as configuration
 from vaultdb.cli import Setting, cli
 from vaultdb.cluster import discovery, view
-from vaultdb.cluster.joining import Identity
+from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import Config, NodeAddress
-from vaultdb.typed import program
+from vaultdb.runtime.command_line import program
 
 Nodes = Callable[..., FakeNode]
 Run = Callable[..., Result]
@@ -29,7 +29,7 @@ def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
     """Three nodes on free ports; what is remembered and what runs has its place in the test's directory."""
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
     monkeypatch.setenv("XDG_CACHE_HOME", str(cluster.directory / "cache"))
-    monkeypatch.setattr(view, "PATIENCE_S", 30.0)
+    monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 30.0)
     return configuration.load(cluster.directory / "config.toml", environment={})
 
 
@@ -66,7 +66,7 @@ def others(*ids: int) -> list[NodeAddress]:
 
 def names(config: Config) -> dict[str, bool]:
     """Who is found, and whether it answers."""
-    return {one.node.name: one.answer is not None for one in discovery.look(config).nodes}
+    return {one.node.name: one.answer is not None for one in discovery.discover(config).nodes}
 
 
 def test_members_are_found_from_any_node(config: Config, start: Nodes) -> None:
@@ -94,7 +94,7 @@ def test_members_are_remembered_when_all_first_nodes_are_gone(config: Config, st
     assert names(config) == {"node1": True, "node5": True, "node6": True}
     first.close()
     assert names(config) == {"node1": False, "node5": True, "node6": True}
-    found, addresses = discovery.reach(config)
+    found, addresses = discovery.endpoints(config)
     assert set(addresses[:2]) == {(one.host, one.http_port) for one in joined}
     assert {one.name for one in found.nodes} >= {"node5", "node6"}
     for node in later:
@@ -105,7 +105,9 @@ def test_members_are_remembered_when_all_first_nodes_are_gone(config: Config, st
 def test_a_node_that_joined_here_belongs_to_this_machine(config: Config, start: Nodes, run: Run) -> None:
     """Promise: on a host that joined, where no node of the file is, `health` and `status` see its node."""
     (joined,) = others(5)
-    Identity(config.cluster.name, "ab" * 16, joined, (joined,)).write(config.data_path / "node5" / "identity.json")
+    JoinedIdentity(config.cluster.name, "ab" * 16, joined, (joined,)).write(
+        config.data_path / "node5" / "identity.json"
+    )
     here = discovery.with_joined(config)
     run_here(here, 5)
     start(joined, membership([joined]))
@@ -118,8 +120,8 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
     run_here(config, 1)
     wrong = replace(config.nodes[0], id=7, name="other")
     start(wrong, membership([wrong]))
-    seen = discovery.look(config).nodes[0]
-    assert (seen.answer, seen.silence) == (None, "other of the cluster 'local' answers at its address")
+    seen = discovery.discover(config).nodes[0]
+    assert (seen.answer, seen.error) == (None, "other of the cluster 'local' answers at its address")
 
 
 @pytest.mark.parametrize(
@@ -213,9 +215,9 @@ def test_nothing_here_to_judge(run: Run) -> None:
 
 def test_nodes_of_other_machines_are_asked_in_any_case(config: Config) -> None:
     """Promise: `status` works on a machine where no node runs."""
-    assert not discovery.may_be_elsewhere(config)
+    assert not discovery.may_run_elsewhere(config)
     far = [replace(one, host="vault.internal") for one in config.nodes]
-    assert discovery.may_be_elsewhere(configuration.with_nodes(config, far, "here"))
+    assert discovery.may_run_elsewhere(configuration.with_nodes(config, far, "here"))
 
 
 def test_what_needs_attention_is_shown_and_does_not_make_a_node_unwell(config: Config, start: Nodes, run: Run) -> None:

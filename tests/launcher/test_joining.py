@@ -114,7 +114,7 @@ def test_where_it_listens_is_remembered(config: Config, cluster: FakeMembers) ->
     assert joining.join(config, "extra", ports, cluster).listen_host == "0.0.0.0"
     found = discovery.with_joined(config)
     assert found.node(first.id).listen_host == "0.0.0.0"
-    kept = joining.Identity.read(first.identity_path)
+    kept = joining.JoinedIdentity.read(first.identity_path)
     assert kept is not None
     replace(kept, listen=None).write(first.identity_path)  # as `rebuild` does
     assert joining.join(config, "extra", {}, cluster).listen_host == "0.0.0.0"

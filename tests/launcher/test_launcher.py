@@ -22,11 +22,11 @@ from tests.launcher.conftest import PROJECT, ClusterFactory, LaunchedCluster
 from tests.processes import PATIENCE_S, set_the_clock, wait_until
 from vaultdb import config
 from vaultdb.cli import Setting, cli
-from vaultdb.clock import monotonic_ns
-from vaultdb.cluster import failures
-from vaultdb.cluster.members import Member
+from vaultdb.cluster.launcher import node_control
+from vaultdb.cluster.launcher.children import LaunchedNode
 from vaultdb.errors import ExitCode
-from vaultdb.supervisor.identity import Identity
+from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import DataLock
 
 pytestmark = pytest.mark.system
@@ -93,7 +93,7 @@ def test_detached_start_returns_when_the_cluster_serves(cluster: LaunchedCluster
     assert cluster.command("status").returncode == 0
     launcher = psutil.Process(cluster.supervisor_of("node0")).ppid()
     assert psutil.Process(launcher).terminal() is None
-    identity = Identity.of(launcher)
+    identity = ProcessIdentity.of(launcher)
     assert cluster.command("stop").returncode == 0
     assert not identity.is_alive()
     assert not cluster.living()
@@ -262,15 +262,15 @@ def test_kill_lists_every_process_of_the_node(cluster: LaunchedCluster, monkeypa
     node = config.load(cluster.directory / "config.toml", environment={}).node(1)
     supervisor = psutil.Process(cluster.supervisor_of("node1"))
     running = {supervisor.pid, *(child.pid for child in supervisor.children())}
-    signal_one = Identity.signal
+    signal_one = ProcessIdentity.signal
 
-    def signal_and_wait(self: Identity, number: signal.Signals) -> bool:
+    def signal_and_wait(self: ProcessIdentity, number: signal.Signals) -> bool:
         taken = signal_one(self, number)
         wait_until(lambda: not [child for child in cluster.living() if child.pid in running], "all of it is gone")
         return taken
 
-    monkeypatch.setattr(Identity, "signal", signal_and_wait)
-    assert {identity.pid for identity in failures.kill(node)} == running
+    monkeypatch.setattr(ProcessIdentity, "signal", signal_and_wait)
+    assert {identity.pid for identity in node_control.kill(node)} == running
     assert len(running) == 4
 
 
@@ -294,7 +294,7 @@ def test_the_cluster_is_found_after_the_clock_was_set(
     assert not cluster.living()
 
 
-@pytest.mark.parametrize("imported", ["vaultdb.errors", "vaultdb.cli", "rocksdict", "vaultdb.supervisor.mains"])
+@pytest.mark.parametrize("imported", ["vaultdb.errors", "vaultdb.cli", "rocksdict", "vaultdb.supervisor.entry_points"])
 def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster, imported: str) -> None:
     """From the launcher's first line on: exit status 130, or a clean stop once nodes are being started."""
     command = [sys.executable, "-X", "importtime", str(PROJECT / "launcher.py"), "start", "--config", "config.toml"]
@@ -310,7 +310,7 @@ def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster,
         assert any(line.split()[-1] == imported for line in launcher.stderr if line.strip()), "it was not imported"
         launcher.send_signal(signal.SIGINT)
         _, errors = launcher.communicate(timeout=PATIENCE_S)
-    assert launcher.returncode in ((0, 130) if imported == "vaultdb.supervisor.mains" else (130,)), errors[-500:]
+    assert launcher.returncode in ((0, 130) if imported == "vaultdb.supervisor.entry_points" else (130,)), errors[-500:]
     assert "Traceback" not in errors
 
 
@@ -352,11 +352,11 @@ def test_a_node_that_dies_is_started_again(cluster: LaunchedCluster) -> None:
 
 def test_a_killed_node_whose_processes_die_slowly_is_tried_again(cluster: LaunchedCluster) -> None:
     """Planted bug: the data is still in use when the node is started again, which is taken for its own decision."""
-    member = Member(config.load(cluster.directory / "config.toml", environment={}).node(1), {})
+    member = LaunchedNode(config.load(cluster.directory / "config.toml", environment={}).node(1), {})
     ends = []
     for exit_code in (-signal.SIGKILL, ExitCode.ALREADY_OWNED, ExitCode.CORRUPT_DATA):
         member.exit_code = exit_code
-        ends.append((member.plan_restart(monotonic_ns()), member.has_ended))
+        ends.append((member.schedule_restart(monotonic_ns()), member.has_ended))
         member.restart_at_ns = None
     assert ends == [(True, False), (True, False), (False, True)]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.processes import wait_until
 from vaultdb.cluster import preflight
 from vaultdb.config import Config, MonitorSettings, NodeAddress

@@ -12,12 +12,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from vaultdb import clock
-from vaultdb.cli import Setting, cli, reached
+from vaultdb.cli import Setting, cli, endpoint_cache
+from vaultdb.cli.endpoint_cache import ClusterEndpoints, DiscoveredNode
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.program import SECTIONS
-from vaultdb.cli.reached import Place, Way
-from vaultdb.supervisor.identity import Identity
+from vaultdb.runtime import clock
+from vaultdb.supervisor.identity import ProcessIdentity
 
 URL = "http://127.0.0.1:11000"
 OPTIONS = ClusterOptions("cluster.toml")
@@ -35,7 +35,9 @@ def test_the_list_of_commands_says_what_each_says_itself() -> None:
 
 def test_no_command_is_missing_from_the_list() -> None:
     """Planted: a module whose commands nobody can call."""
-    modules = [path.stem for path in Path(reached.__file__).parent.glob("*.py") if "\nCOMMANDS = " in path.read_text()]
+    modules = [
+        path.stem for path in Path(endpoint_cache.__file__).parent.glob("*.py") if "\nCOMMANDS = " in path.read_text()
+    ]
     listed = {module for section in SECTIONS.values() for module, _ in section.values()}
     assert listed == set(modules)
 
@@ -64,8 +66,8 @@ def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None
         yield
 
 
-def way(nodes: list[str]) -> Way:
-    return Way(nodes, cacert="ca.crt", cert=("a.crt", "a.key"), token_file="token")
+def way(nodes: list[str]) -> ClusterEndpoints:
+    return ClusterEndpoints(nodes, cacert="ca.crt", cert=("a.crt", "a.key"), token_file="token")
 
 
 @pytest.mark.usefixtures("_elsewhere")
@@ -73,34 +75,36 @@ def test_the_way_to_a_node_of_this_machine_is_known_while_its_supervisor_runs(
     supervisor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted: the address alone. Another cluster that then got the port would be written to."""
-    place = Place(URL, "127.0.0.1", Identity.of(supervisor.pid))
-    assert reached.recall(OPTIONS, None) is None
-    reached.remember([place], way([URL]), OPTIONS, None)
-    assert reached.recall(OPTIONS, None) == way([URL])
-    assert reached.recall(ClusterOptions("cluster.toml", "elsewhere"), None) is None
+    place = DiscoveredNode(URL, "127.0.0.1", ProcessIdentity.of(supervisor.pid))
+    assert endpoint_cache.load(OPTIONS, None) is None
+    endpoint_cache.save([place], way([URL]), OPTIONS, None)
+    assert endpoint_cache.load(OPTIONS, None) == way([URL])
+    assert endpoint_cache.load(ClusterOptions("cluster.toml", "elsewhere"), None) is None
     with monkeypatch.context() as changed:
         changed.setenv("VAULTDB_DATA_DIR", "elsewhere")
-        assert reached.recall(OPTIONS, None) is None
+        assert endpoint_cache.load(OPTIONS, None) is None
     supervisor.kill()
     os.waitid(os.P_PID, supervisor.pid, os.WEXITED | os.WNOWAIT)  # a zombie runs nothing either
-    assert reached.recall(OPTIONS, None) is None
+    assert endpoint_cache.load(OPTIONS, None) is None
 
 
 @pytest.mark.usefixtures("_elsewhere")
 def test_the_way_to_other_machines_is_known_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
-    near, far = Place(URL, "127.0.0.1", None), Place("http://vault0:11000", "vault0", None)
-    reached.remember([near, far], way([near.url, far.url]), OPTIONS, None)
-    assert reached.recall(OPTIONS, None) == way([far.url]), "who has the port here is not known"
+    near, far = DiscoveredNode(URL, "127.0.0.1", None), DiscoveredNode("http://vault0:11000", "vault0", None)
+    endpoint_cache.save([near, far], way([near.url, far.url]), OPTIONS, None)
+    assert endpoint_cache.load(OPTIONS, None) == way([far.url]), "who has the port here is not known"
     now_ms = clock.wall_ms()
     for moved_ms in (-1_000, 61_000):
         monkeypatch.setattr(clock, "wall_ms", lambda moved_ms=moved_ms: now_ms + moved_ms)
-        assert reached.recall(OPTIONS, None) is None
+        assert endpoint_cache.load(OPTIONS, None) is None
     monkeypatch.undo()
 
 
 @pytest.mark.usefixtures("_elsewhere")
 def test_a_changed_configuration_is_read_again() -> None:
-    reached.remember([Place("http://vault0:11000", "vault0", None)], way(["http://vault0:11000"]), OPTIONS, None)
-    assert reached.recall(OPTIONS, None) is not None
+    endpoint_cache.save(
+        [DiscoveredNode("http://vault0:11000", "vault0", None)], way(["http://vault0:11000"]), OPTIONS, None
+    )
+    assert endpoint_cache.load(OPTIONS, None) is not None
     Path("cluster.toml").write_text("# changed")
-    assert reached.recall(OPTIONS, None) is None
+    assert endpoint_cache.load(OPTIONS, None) is None

@@ -16,15 +16,15 @@ import pytest
 from tests.launcher.conftest import free_ports
 from tests.launcher.fake_cluster import Document, FakeMembers
 from tests.launcher.test_joining import as_row
-from vaultdb import failpoints
 from vaultdb.cluster import processes
-from vaultdb.cluster.joining import Identity
+from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import Config, NodeAddress
 from vaultdb.consensus.process import first_membership
 from vaultdb.errors import AlreadyOwned, Busy, ChangeRefused, IoFailed, Unavailable, Unknown, VaultError
 from vaultdb.maintenance import rebuild
 from vaultdb.maintenance.rebuild import Rebuild
 from vaultdb.raft.membership import NOBODY_YET
+from vaultdb.runtime import failpoints
 from vaultdb.supervisor.ownership import DataLock
 
 REMOVED = {"change": "remove", "id": 2}
@@ -108,7 +108,7 @@ def assert_rebuilt(config: Config, cluster: Members) -> None:
     assert (aside / "log" / "0000000000000001.log").read_bytes() == b"damaged"
     node = config.node(2)
     assert sorted(path.name for path in node.data_dir.iterdir()) == ["identity.json", "lock"]
-    identity = Identity.read(node.identity_path)
+    identity = JoinedIdentity.read(node.identity_path)
     assert identity is not None
     assert identity.me == node.me
     assert set(identity.members) == set(config.nodes)
@@ -171,7 +171,7 @@ def test_a_node_that_joined_gets_the_id_that_the_cluster_gives(config: Config, c
     cluster.rows.append(as_row(joined) | {"connected": False})
     run(config, cluster, "late")
     assert "id" not in cluster.asked[1]
-    identity = Identity.read(config.data_path / "late" / "identity.json")
+    identity = JoinedIdentity.read(config.data_path / "late" / "identity.json")
     assert identity is not None
     assert identity.me.id == 5
 

@@ -12,7 +12,7 @@ import pytest
 from vaultdb import config as configuration
 from vaultdb.cluster import record
 from vaultdb.config import Config
-from vaultdb.supervisor.identity import Identity
+from vaultdb.supervisor.identity import ProcessIdentity
 
 LOCAL = Path(__file__).parents[2] / "config" / "local.toml"
 
@@ -21,7 +21,7 @@ LOCAL = Path(__file__).parents[2] / "config" / "local.toml"
 def started(tmp_path: Path) -> Config:
     config = configuration.load(LOCAL, environment={}, data_dir=str(tmp_path / "data"))
     config.runtime_dir.mkdir(parents=True)
-    record.write(config, LOCAL, Identity.of(os.getpid()), time.time())
+    record.write(config, LOCAL, ProcessIdentity.of(os.getpid()), time.time())
     return config
 
 

@@ -19,29 +19,29 @@ from tests.launcher.survivors import CLUSTER_ID, FINGERPRINT, entry, leave, valu
 from tests.launcher.test_backup import Answer
 from tests.released import state
 from tests.released.releases import NAMES, RELEASES
-from vaultdb import checkpoint, failpoints
 from vaultdb import config as configuration
-from vaultdb.api.backup import Backup
-from vaultdb.checkpoint import Manifest
+from vaultdb.api.gateway.backup import Backup
 from vaultdb.cli import Setting, cli
-from vaultdb.cli.recover import CONFIRMATION
+from vaultdb.cli.admin.recover import CONFIRMATION
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import discovery, preflight, view
-from vaultdb.cluster.joining import Identity
-from vaultdb.cluster.members import Parts
-from vaultdb.cluster.view import ClusterView, NodeView
+from vaultdb.cluster.joining import JoinedIdentity
+from vaultdb.cluster.launcher.children import EntryPoints
+from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress, StorageSettings
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.peers.roster import parse
 from vaultdb.errors import WrongIdentity
 from vaultdb.kv.commands import put
-from vaultdb.kv.machine import Machine
+from vaultdb.kv.machine import StateMachine
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.messages import Entry
 from vaultdb.raft.state import HardState, Snapshot
-from vaultdb.storage.cache import Cache
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.store import CachedStore
+from vaultdb.runtime import checkpoint, failpoints
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.engine import Engine
 from vaultdb.supervisor.ownership import DataLock
 
 LOG = [entry(index) for index in range(1, 61)]
@@ -58,7 +58,7 @@ def config(tmp_path: Path) -> Config:
 
 
 def recover(config: Config, source: Path, *options: str, typed: str = CONFIRMATION) -> Result:
-    def no_parts() -> Parts:
+    def no_parts() -> EntryPoints:
         raise AssertionError("nothing is to be started")
 
     arguments = ["recover", "--from", str(source), *options]
@@ -109,7 +109,7 @@ def test_a_retry_of_a_write_of_the_old_cluster_is_answered_and_not_executed(conf
     source = leave(config, 3, LOG, applied=40)
     assert recover(config, source).exit_code == 0
     engine = Engine(source / "db", StorageSettings())
-    machine = Machine(CachedStore(engine, Cache(1 << 20)))
+    machine = StateMachine(CachedStore(engine, ValueCache(1 << 20)))
     for index in (7, 60):
         machine.begin(machine.applied_index + 1, 0)
         [answer] = machine.apply([[1, put([(b"%d" % index, b"of term 2")]), by_key(b"once-%d" % index, FINGERPRINT)]])
@@ -238,9 +238,9 @@ def test_wrong_directories_are_refused_in_one_sentence(config: Config, tmp_path:
     assert asides(config) == []
 
 
-def seen(config: Config, node: int, **consensus: Any) -> NodeView:
+def seen(config: Config, node: int, **consensus: Any) -> ProbedNode:
     membership = {"cluster_id": CLUSTER_ID, "index": 1, "members": []}
-    return NodeView(config.node(node), {"consensus": {"membership": membership, **consensus}}, None)
+    return ProbedNode(config.node(node), {"consensus": {"membership": membership, **consensus}}, None)
 
 
 def test_survivors_that_run_are_asked(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -248,8 +248,8 @@ def test_survivors_that_run_are_asked(config: Config, monkeypatch: pytest.Monkey
     whose node still runs.
     """
     source = leave(config, 3, LOG, applied=40)
-    views: list[NodeView] = []
-    monkeypatch.setattr(discovery, "look", lambda _config: ClusterView(views))
+    views: list[ProbedNode] = []
+    monkeypatch.setattr(discovery, "discover", lambda _config: ClusterView(views))
     views[:] = [seen(config, 4, last_term=2, stable_index=61)]
     refused = recover(config, source, "--yes")
     assert "node4 (running) has more: its last entry has term 2 and index 61" in refused.output
@@ -371,10 +371,10 @@ def test_a_node_that_joined_is_recovered_as_one(config: Config) -> None:
     joined = NodeAddress(7, "node7", "127.0.0.1", *free_ports(3))
     grown = configuration.with_nodes(config, (*config.nodes, joined), "test")
     source = leave(grown, 7, LOG, applied=40)
-    Identity(config.cluster.name, CLUSTER_ID, joined, grown.nodes).write(source / "identity.json")
+    JoinedIdentity(config.cluster.name, CLUSTER_ID, joined, grown.nodes).write(source / "identity.json")
     done = recover(config, source)
     assert done.exit_code == 0, done.output
-    identity = Identity.read(source / "identity.json")
+    identity = JoinedIdentity.read(source / "identity.json")
     assert identity is not None
     assert (identity.me, identity.members) == (joined, (joined,))
     assert identity.cluster_id not in ("", CLUSTER_ID)

@@ -14,7 +14,7 @@ import pytest
 
 from tests.launcher.conftest import LaunchedCluster
 from tests.processes import wait_until
-from vaultdb.service import Unit, unit_of
+from vaultdb.runtime.service import SystemdUnit, unit_of
 
 
 @pytest.fixture
@@ -107,15 +107,15 @@ def test_the_monitor_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
 @pytest.mark.parametrize(
     ("cgroup", "parent", "unit"),
     [
-        ("0::/system.slice/vaultdb.service\n", "systemd", Unit("vaultdb.service")),
-        ("1:name=systemd:/system.slice/v.service\n0::/\n", "systemd", Unit("v.service")),
-        ("0::/user.slice/user-7.slice/user@7.service/app.slice/v.service\n", "systemd", Unit("v.service", True)),
+        ("0::/system.slice/vaultdb.service\n", "systemd", SystemdUnit("vaultdb.service")),
+        ("1:name=systemd:/system.slice/v.service\n0::/\n", "systemd", SystemdUnit("v.service")),
+        ("0::/user.slice/user-7.slice/user@7.service/app.slice/v.service\n", "systemd", SystemdUnit("v.service", True)),
         ("0::/user.slice/user-7.slice/session-3.scope\n", "bash", None),
         ("0::/system.slice/ssh.service\n", "bash", None),
         ("0::/\n", "systemd", None),
     ],
 )
-def test_the_unit_of_a_process(tmp_path: Path, cgroup: str, parent: str, unit: Unit | None) -> None:
+def test_the_unit_of_a_process(tmp_path: Path, cgroup: str, parent: str, unit: SystemdUnit | None) -> None:
     """Promise: only what systemd itself started belongs to its unit."""
     for pid in ("1", "42"):
         (tmp_path / pid).mkdir()
@@ -127,5 +127,5 @@ def test_the_unit_of_a_process(tmp_path: Path, cgroup: str, parent: str, unit: U
 
 
 def test_commands_of_a_unit() -> None:
-    assert Unit("v.service").systemctl("start") == "systemctl start v.service"
-    assert Unit("v.service", is_users=True).journalctl == "journalctl --user -u v.service"
+    assert SystemdUnit("v.service").systemctl("start") == "systemctl start v.service"
+    assert SystemdUnit("v.service", is_users=True).journalctl == "journalctl --user -u v.service"

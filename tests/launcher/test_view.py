@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.health.seen import answer
+from tests.health.builders import answer
 from vaultdb.cluster import defaults, view
 from vaultdb.errors import ExitCode, Unavailable
 from vaultdb.supervisor import status
@@ -37,4 +37,4 @@ def test_an_old_failure_counts_only_for_a_node_that_is_down(
         raise Unavailable("there is no report") from (ConnectionRefusedError() if state == "down" else None)
 
     monkeypatch.setattr(view, "fetch", fetch)
-    assert view.look_at_node(node).has_lost_data == (state == "down")
+    assert view.probe_node(node).has_lost_data == (state == "down")

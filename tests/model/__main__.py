@@ -9,7 +9,7 @@ from collections import Counter
 import structlog
 
 from tests.model.run import NAMES, STEPS, Failure, run
-from vaultdb import clock
+from vaultdb.runtime import clock
 
 
 def main() -> int:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 from tests.model.model import Span
 from tests.model.world import Mismatch, World, expect
-from vaultdb import clock
 from vaultdb.errors import Compacted
+from vaultdb.runtime import clock
 
 
 class Watch:

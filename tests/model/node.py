@@ -6,10 +6,10 @@ import asyncio
 import socket
 from typing import cast
 
-from vaultdb.api.node.node import Node
-from vaultdb.api.resp.messages import Messages
-from vaultdb.api.resp.protocol import Connections
-from vaultdb.api.resp.session import Identity
+from vaultdb.api.model.node import Node
+from vaultdb.api.resp.connection import RedisConnections
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.api.resp.session import RedisServerIdentity
 from vaultdb.testing import MemoryNode
 
 HOST = "127.0.0.1"
@@ -28,20 +28,22 @@ class ListeningNode(MemoryNode):
             self._consensus.member["native_port"] = self.native_port
 
     async def _listen(self) -> None:
-        messages = Messages(self._api.revision, self._api.changes)
-        self._redis = Connections(cast(Node, self._api), messages, Identity("node0", "model", "0", 0, 1), 100, 600_000)
+        messages = PubSubBroker(self._api.revision, self._api.changes)
+        self._redis = RedisConnections(
+            cast(Node, self._api), messages, RedisServerIdentity("node0", "model", "0", 0, 1), 100, 600_000
+        )
         messages.on_change = lambda: None  # Storing the number of subscribers would add revisions at random moments.
         self._servers = [
             await self._loop.create_server(self._connections, sock=self._listeners[0]),
             await self._loop.create_server(self._redis, sock=self._listeners[1]),
         ]
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         for server in self._servers:
             server.close()
-        self._redis.leave()
-        self._redis.hang_up()
-        await self._redis.ended()
-        self._redis.messages.close()
-        self._redis.transactions.scripts.close()
-        await super()._end()
+        self._redis.begin_shutdown()
+        self._redis.abort_all()
+        await self._redis.wait_closed()
+        self._redis.broker.close()
+        self._redis.transactions.script_process.close()
+        await super()._shut_down()

@@ -14,18 +14,18 @@ from tests.model.readers import READERS
 from tests.model.run import Failure, run
 from tests.model.world import Mismatch
 from vaultdb import Client
-from vaultdb.api import past
-from vaultdb.api.resp.messages import Messages
-from vaultdb.api.resp.views import View
+from vaultdb.api.gateway import history
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.client.expressions import compare_of
-from vaultdb.client.mirrors import Copy
-from vaultdb.kv.transactions import Draft
-from vaultdb.storage.history import History
-from vaultdb.storage.past import Differences, _Changes
-from vaultdb.storage.past_kept import KeptRange
-from vaultdb.storage.past_moment import Moment
-from vaultdb.storage.purge import Purge
-from vaultdb.storage.removing import Removing
+from vaultdb.client.mirrors import MirrorState
+from vaultdb.kv.transactions import PendingTransaction
+from vaultdb.storage.db.event_history import EventHistory
+from vaultdb.storage.db.purge import PurgeRequest
+from vaultdb.storage.history.prune_job import PruneJob
+from vaultdb.storage.history.retained_search import RetainedRangeSearch
+from vaultdb.storage.history.search import DiffSearch, _ChangeCursor
+from vaultdb.storage.history.time_search import TimeSearch
 
 pytestmark = pytest.mark.sources
 
@@ -43,33 +43,33 @@ class Bug(NamedTuple):
 
 BUGS = {
     "a time gives values from up to a second later": Bug(
-        "get_at", Moment._search, "yield from self._search_last_second()", "pass"
+        "get_at", TimeSearch._search, "yield from self._search_last_second()", "pass"
     ),
     "a value that is not kept reads as missing": Bug(
-        "http_get_at", past._state_at, "if found.rows else", "if found.rows and type(found.rows[0][1]) is not int else"
+        "http_get_at", history._state_at, "if found.rows else", "if found.rows and type(found.rows[0][1]) is not int else"
     ),
-    "a rule keeps one change too few": Bug("get_at", Removing._goes, "== rule.count > 0", "== rule.count - 1 > 0"),
+    "a rule keeps one change too few": Bug("get_at", PruneJob._should_remove, "== rule.count > 0", "== rule.count - 1 > 0"),
     "the history keeps one revision too few": Bug(
-        "scan_at", History._trimmed, "revision - oldest >=", "revision - oldest + 1 >="
+        "scan_at", EventHistory._trimmed, "revision - oldest >=", "revision - oldest + 1 >="
     ),
-    "a purge leaves the values in the history": Bug("get_many_at", Purge.concerns, "return ", "return False and "),
-    "a resumed watch gets purged values": Bug("Watch", Purge.concerns, "return ", "return False and "),
-    "a purge leaves no trace": Bug("history", past._history, "in found.purges", "in ()"),
-    "messages appear as keys": Bug("diff", _Changes.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
-    "messages block an export": Bug("export", _Changes.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
-    "two unknown states count as equal": Bug("diff", KeptRange._difference, " and type(later) is not int", ""),
-    "a diff forgets ttls and leases": Bug("diff", Differences._row, "after = [*present]", "pass"),
-    "messages are sorted by channel": Bug("Subscriber", Messages._give, "zip(flat[::2], flat[1::2], strict=True)",
+    "a purge leaves the values in the history": Bug("get_many_at", PurgeRequest.affects, "return ", "return False and "),
+    "a resumed watch gets purged values": Bug("Watch", PurgeRequest.affects, "return ", "return False and "),
+    "a purge leaves no trace": Bug("history", history._history, "in found.purges", "in ()"),
+    "messages appear as keys": Bug("diff", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
+    "messages block an export": Bug("export", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
+    "two unknown states count as equal": Bug("diff", RetainedRangeSearch._difference, " and type(later) is not int", ""),
+    "a diff forgets ttls and leases": Bug("diff", DiffSearch._row, "after = [*present]", "pass"),
+    "messages are sorted by channel": Bug("Subscriber", PubSubBroker._deliver, "zip(flat[::2], flat[1::2], strict=True)",
         "sorted(zip(flat[::2], flat[1::2], strict=True))"),
-    "a revoked lease counts as expired": Bug("Keyspace", Messages._give, "by in (TTL_OVER, LEASE_ENDED)", "bool(by)"),
-    "a mirror keeps deleted keys": Bug("Mirror", Copy._follow, "self.values.pop(key, None)", "pass"),
-    "an increment drops the ttl": Bug("redis_keys", Draft.increment, "len(versioned) == 4", "False"),
+    "a revoked lease counts as expired": Bug("Keyspace", PubSubBroker._deliver, "by in (TTL_OVER, LEASE_ENDED)", "bool(by)"),
+    "a mirror keeps deleted keys": Bug("Mirror", MirrorState._follow, "self.values.pop(key, None)", "pass"),
+    "an increment drops the ttl": Bug("redis_keys", PendingTransaction.increment, "len(versioned) == 4", "False"),
     "a reverse scan runs forwards": Bug("scan", Client.scan, "limit, reverse, keys_only", "limit, False, keys_only"),
-    "tomorrow means now": Bug("future", past.Past._revisions_at, "time_ms > now_ms + _CLOCK_SKEW_MS_MAX", "False"),
+    "tomorrow means now": Bug("future", history.HistoryClient._revisions_at, "time_ms > now_ms + _CLOCK_SKEW_MS_MAX", "False"),
     "numbers are compared as text": Bug(
         "transaction", compare_of, 'what="number", operand=str(operand)', "operand=str(operand).encode()"
     ),
-    "a script does not delete": Bug("get", View.transaction, "ops.append([commands.DELETE, key])", "pass"),
+    "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append([commands.DELETE, key])", "pass"),
 }  # fmt: skip
 
 
@@ -91,7 +91,7 @@ def find(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> Failure:
 
 
 def test_a_node_that_refuses_all_reads_of_the_past_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    failure = find(Bug("get_at", past._check, "0 <= plan.revision < found.oldest - 1", "True"), monkeypatch)
+    failure = find(Bug("get_at", history._check, "0 <= plan.revision < found.oldest - 1", "True"), monkeypatch)
     assert "the node must still know this" in str(failure)
     assert "python -m tests.model --seed 1 --steps 200 --without get " in str(failure)
 

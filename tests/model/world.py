@@ -66,8 +66,8 @@ class World:
         self.note(f"history_revisions={history_revisions}, the client uses {'both ports' if is_native else 'HTTP'}")
         if self.chance(0.5):
             self.note("the client asks for pages of two rows")
-            stack.enter_context(patch("vaultdb.client.following._PAGE_KEYS_MAX", 2))
-            stack.enter_context(patch("vaultdb.client.past._PAGE_ROWS", 2))
+            stack.enter_context(patch("vaultdb.client._core.ranges._PAGE_KEYS_MAX", 2))
+            stack.enter_context(patch("vaultdb.client._core.history._PAGE_ROWS", 2))
         self.model = Model(history_revisions, _START_MS)
         self.node = stack.enter_context(
             ListeningNode(history_revisions=history_revisions, start_ms=_START_MS, announces_native_port=is_native)

@@ -15,7 +15,7 @@ from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from tests.resp.wire import Request
 from vaultdb import errors
 from vaultdb.client import Key, RetentionRule
-from vaultdb.client.requests import Comparison, Operation
+from vaultdb.client._core.requests import Comparison, Operation
 
 Write = Callable[[World], None]
 WRITES: dict[Write, int] = {}

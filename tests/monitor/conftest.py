@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.monitor.browser import browser, watched_page
 from tests.monitor.fakes import FakeCluster
 

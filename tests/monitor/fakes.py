@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from vaultdb.config import Config, MonitorSettings, NodeAddress
-from vaultdb.histograms import Histogram
+from vaultdb.runtime.histograms import Histogram
 
 
 def times(**milliseconds: Sequence[float]) -> dict[str, Any]:
@@ -19,7 +19,7 @@ def times(**milliseconds: Sequence[float]) -> dict[str, Any]:
     for name, several in milliseconds.items():
         for ms in several:
             histograms[name].observe(int(ms * 1_000_000))
-    return {name: histogram.figures() for name, histogram in histograms.items()}
+    return {name: histogram.snapshot() for name, histogram in histograms.items()}
 
 
 def process(name: str, pid: int | None, **changes: Any) -> dict[str, Any]:

@@ -17,9 +17,9 @@ from monitor.server import run
 from tests.monitor.fakes import configuration
 from tests.monitor.waiting import eventually
 from tests.processes import PATIENCE_S
-from vaultdb import logs
 from vaultdb.errors import Fatal
-from vaultdb.supervision import Supervision
+from vaultdb.runtime import logs
+from vaultdb.runtime.supervisor_link import SupervisorLink
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -97,8 +97,8 @@ class MonitorProcess:
 def main() -> int:
     beats, port, poll_ms, *http_ports = map(int, sys.argv[2:])
     config = configuration(http_ports, monitor_port=port, poll_ms=poll_ms, history_dir=sys.argv[1])
-    supervision = Supervision(beats, os.getppid())
-    supervision.arm()
+    supervision = SupervisorLink(beats, os.getppid())
+    supervision.install_signal_handlers()
     logs.configure(config.logging, process="monitor")
     try:
         return run(config, supervision)

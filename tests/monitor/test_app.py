@@ -14,9 +14,9 @@ from monitor.app import MonitorApp, load_page
 from monitor.collector import Collector
 from monitor.server import PAGE_DIRECTORY
 from tests.monitor.fakes import configuration, status
-from vaultdb.clock import NS_PER_S, monotonic_ns
-from vaultdb.health.cluster import Seen
-from vaultdb.health.reading import read_status
+from vaultdb.health.node_status import parse_status
+from vaultdb.health.observations import NodeObservation
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 Message = MutableMapping[str, Any]
 
@@ -64,8 +64,10 @@ class Stage:
         self.now_ns += NS_PER_S
         for i in range(5):
             address = self.collector.nodes[i].address
-            self.collector.take(Seen(address=address, status=read_status(status(i, term=term))), self.now_ns)
-        self.collector.turn(self.now_ns, self.now_ns // 1_000_000, sample=True)
+            self.collector.record_poll(
+                NodeObservation(address=address, status=parse_status(status(i, term=term))), self.now_ns
+            )
+        self.collector.finish_round(self.now_ns, self.now_ns // 1_000_000, sample=True)
         self.app.publish()
 
     async def get(self, target: str, **options: str) -> tuple[int, dict[str, str], bytes]:

@@ -11,10 +11,10 @@ from monitor import limits
 from monitor.collector import Collector, Contact
 from monitor.report import cluster_summary, report
 from tests.monitor.fakes import configuration, member, process, status, with_members
-from vaultdb.clock import NS_PER_MS
 from vaultdb.config import NodeAddress
-from vaultdb.health.cluster import Seen
-from vaultdb.health.reading import read_status
+from vaultdb.health.node_status import parse_status
+from vaultdb.health.observations import NodeObservation
+from vaultdb.runtime.clock import NS_PER_MS
 
 ELSEWHERE = "; its clients have to use another node"
 PORTS = [21001, 21002, 21003, 21004, 21005]
@@ -57,20 +57,22 @@ class Script:
             self.now_ms += every_ms
             now_ns = self.now_ms * NS_PER_MS
             for i, answer in self.answers.items():
-                self.collector.take(self.seen(i, answer), now_ns)
-            self.collector.turn(now_ns, 1_000_000 + self.now_ms, sample=True)
+                self.collector.record_poll(self.seen(i, answer), now_ns)
+            self.collector.finish_round(now_ns, 1_000_000 + self.now_ms, sample=True)
         return [event.news.text for event in self.collector.events.since(before)]
 
-    def seen(self, node_id: int, answer: dict[str, Any] | str) -> Seen:
+    def seen(self, node_id: int, answer: dict[str, Any] | str) -> NodeObservation:
         row = member(node_id)
         address = NodeAddress(**{name: value for name, value in row.items() if name != "role"})
         if isinstance(answer, str):
-            return Seen(address=address, silence=answer, is_down=answer == "refused")
+            return NodeObservation(address=address, error=answer, is_down=answer == "refused")
         gone = {i for i, told in self.answers.items() if isinstance(told, str) and not self.is_cut_off}
         peers = [
             peer | {"connected": peer["connected"] and peer["id"] not in gone} for peer in answer["consensus"]["peers"]
         ]
-        return Seen(address=address, status=read_status(answer | {"consensus": answer["consensus"] | {"peers": peers}}))
+        return NodeObservation(
+            address=address, status=parse_status(answer | {"consensus": answer["consensus"] | {"peers": peers}})
+        )
 
     def summary(self) -> dict[str, Any]:
         return cluster_summary(self.collector, self.now_ms * NS_PER_MS)
@@ -215,8 +217,8 @@ def test_a_monitor_without_a_valid_token_says_so(script: Script) -> None:
     """Planted: "no quorum"."""
     script.poll()
     for i in range(5):
-        refused = replace(script.seen(i, "requires a token"), wants_token=True)
-        script.collector.take(refused, script.now_ms * NS_PER_MS)
+        refused = replace(script.seen(i, "requires a token"), rejects_token=True)
+        script.collector.record_poll(refused, script.now_ms * NS_PER_MS)
     script.answers = {}
     script.poll()
     assert (script.summary()["condition"], script.summary()["headline"]) == (

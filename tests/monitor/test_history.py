@@ -4,33 +4,33 @@ from __future__ import annotations
 
 import pytest
 
-from monitor.history import DAY_MS, HOUR_MS, History, Sample, in_words
+from monitor.history import DAY_MS, HOUR_MS, ChartHistory, ChartSample, describe_availability
 from monitor.load import NO_LOAD
 
 BEGIN_MS = 1_798_700_400_000
 assert BEGIN_MS % (5 * 60_000) == 0
 
 
-def one(at_ms: int) -> Sample:
-    return Sample(1, at_ms, (0,), (1.0,), (1.0,), (0,))
+def one(at_ms: int) -> ChartSample:
+    return ChartSample(1, at_ms, (0,), (1.0,), (1.0,), (0,))
 
 
 class Watch:
     """Looks once a second, or as `every_ms` says."""
 
     def __init__(self) -> None:
-        self.history = History(1_000)
+        self.history = ChartHistory(1_000)
         self.now_ms = BEGIN_MS
 
     def see(self, ms: int, *, accepts: bool | None = True, every_ms: int = 1_000) -> None:
         """The cluster is like this for so long."""
         for _ in range(ms // every_ms):
-            self.history.look(self.now_ms, accepts=accepts)
+            self.history.record_availability(self.now_ms, accepts=accepts)
             self.now_ms += every_ms
-        self.history.look(self.now_ms, accepts=accepts)
+        self.history.record_availability(self.now_ms, accepts=accepts)
 
     def words(self) -> str:
-        return in_words(self.history.shares(self.now_ms)).removeprefix("Writes accepted: ")
+        return describe_availability(self.history.availability(self.now_ms)).removeprefix("Writes accepted: ")
 
 
 def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
@@ -38,7 +38,7 @@ def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
     watch.see(1_800_000)
     watch.see(36_000, accepts=False)
     watch.see(1_764_000)
-    hour, day, week = watch.history.shares(watch.now_ms)
+    hour, day, week = watch.history.availability(watch.now_ms)
     assert (hour.watched_ms, hour.accepted_ms) == (3_600_000, 3_564_000)
     assert (day.window_ms, day.watched_ms, week.accepted_ms) == (DAY_MS, 3_600_000, 3_564_000)
     assert watch.words() == "last hour 99 %"
@@ -51,10 +51,10 @@ def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> No
     watch.now_ms += HOUR_MS // 2
     watch.see(600_000, accepts=False)
     watch.see(600_000, accepts=None)
-    hour, *_ = watch.history.shares(watch.now_ms)
+    hour, *_ = watch.history.availability(watch.now_ms)
     assert (hour.watched_ms, hour.accepted) == (1_200_000, 0.5)
     assert watch.words().startswith("last hour 50 % (of 20m00s watched)")
-    assert in_words(History(1_000).shares(BEGIN_MS)).endswith("last hour not watched")
+    assert describe_availability(ChartHistory(1_000).availability(BEGIN_MS)).endswith("last hour not watched")
 
 
 def test_a_hundred_percent_means_always() -> None:
@@ -67,17 +67,19 @@ def test_a_hundred_percent_means_always() -> None:
 
 
 def test_slow_polls_fill_all_steps_between_them() -> None:
-    history = History(60_000)
+    history = ChartHistory(60_000)
     for minute in range(61):
-        history.look(BEGIN_MS + minute * 60_000, accepts=True)
+        history.record_availability(BEGIN_MS + minute * 60_000, accepts=True)
     assert {step.watched_ms for step in (*history.series[0].steps,)[:240]} == {15_000}
-    assert history.shares(BEGIN_MS + HOUR_MS)[0].watched_ms == HOUR_MS
+    assert history.availability(BEGIN_MS + HOUR_MS)[0].watched_ms == HOUR_MS
 
 
 def test_steps_have_the_mean_of_what_is_known() -> None:
-    history = History(1_000)
+    history = ChartHistory(1_000)
     for second in range(30):
-        history.measure(Sample(1, BEGIN_MS + second * 1_000, (0, 1), (100.0 + second, None), (7.0, 7.0), (0, 1)))
+        history.add_sample(
+            ChartSample(1, BEGIN_MS + second * 1_000, (0, 1), (100.0 + second, None), (7.0, 7.0), (0, 1))
+        )
     fine, coarse = history.series
     assert [step.sample((0, 1)).writes_per_s for step in fine.steps] == [(107, None), (122, None)]
     (mean,) = [step.sample((1, 7)) for step in coarse.steps]
@@ -85,12 +87,12 @@ def test_steps_have_the_mean_of_what_is_known() -> None:
 
 
 def test_the_size_is_bounded_and_a_clock_that_was_ahead_does_no_harm() -> None:
-    history = History(60_000)
+    history = ChartHistory(60_000)
     for hour in range(24 * 10):
-        history.measure(one(BEGIN_MS + hour * HOUR_MS))
+        history.add_sample(one(BEGIN_MS + hour * HOUR_MS))
     far = BEGIN_MS + 1_000 * DAY_MS
-    history.measure(one(far))
-    history.measure(one(BEGIN_MS + 240 * HOUR_MS))
+    history.add_sample(one(far))
+    history.add_sample(one(BEGIN_MS + 240 * HOUR_MS))
     for series in history.series:
         assert len(series.steps) <= series.kept_ms // series.step_ms + 1
         assert series.steps[-1].at_ms == BEGIN_MS + 240 * HOUR_MS
@@ -98,6 +100,6 @@ def test_the_size_is_bounded_and_a_clock_that_was_ahead_does_no_harm() -> None:
 
 @pytest.mark.parametrize(("age_ms", "step_ms"), [(HOUR_MS, 15_000), (DAY_MS, 300_000), (30 * DAY_MS, 300_000)])
 def test_a_chart_has_the_finest_steps_that_go_back_so_far(age_ms: int, step_ms: int) -> None:
-    history = History(1_000)
-    history.measure(one(BEGIN_MS))
+    history = ChartHistory(1_000)
+    history.add_sample(one(BEGIN_MS))
     assert history.since(BEGIN_MS - age_ms).step_ms == step_ms

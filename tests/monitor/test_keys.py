@@ -11,12 +11,12 @@ import pytest
 
 from monitor.app import MonitorApp
 from monitor.collector import Collector
-from monitor.logins import Logins
+from monitor.logins import LoginSessions
 from tests.monitor.fakes import FakeNode, configuration, status
 from tests.monitor.test_app import Message
-from vaultdb import tokens
 from vaultdb.config import SecuritySettings
-from vaultdb.health.asking import Answer, NodeClient
+from vaultdb.health.status_client import Answer, NodeClient
+from vaultdb.net import tokens
 
 VISITOR, OWN = "vault_visitor", "vault_own"
 SAME = {"host": "127.0.0.1:11100"}
@@ -37,7 +37,7 @@ class Visitor:
         config = configuration(list(ports))
         security = SecuritySettings(tokens=has_login, root_token_sha256=tokens.digest_of(OWN))
         config = replace(config, security=security, monitor=replace(config.monitor, writes=writes, host="watch.desk"))
-        self._logins = Logins(self._judge, has_tls=False) if has_login else None
+        self._logins = LoginSessions(self._judge, has_tls=False) if has_login else None
         self._app = MonitorApp(Collector(config), {}, self._logins)
 
     async def _judge(self, token: str) -> bool:
@@ -48,7 +48,7 @@ class Visitor:
 
     async def _ask(self, method: str, target: str, headers: dict[str, str]) -> tuple[int, dict[str, str], bytes]:
         if self._logins is not None and "cookie" not in headers:
-            headers["cookie"] = (await self._logins.begin(VISITOR)).decode().partition(";")[0]
+            headers["cookie"] = (await self._logins.log_in(VISITOR)).decode().partition(";")[0]
         sent: list[Message] = []
 
         async def receive() -> Message:

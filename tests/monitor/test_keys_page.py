@@ -10,16 +10,17 @@ from pathlib import Path
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.monitor.browser import WatchedPage
 from tests.monitor.process import MonitorProcess
-from vaultdb import Client, tokens
-from vaultdb.files.redis_client import Address, RedisClient
+from vaultdb import Client
+from vaultdb.files.redis_client import RedisAddress, RedisClient
+from vaultdb.net import tokens
 from vaultdb.testing.real_node import RealNode
 
 pytestmark = pytest.mark.system
 
-ROOT_TOKEN = tokens.drawn()
+ROOT_TOKEN = tokens.generate()
 MARKUP = '<img src="/x" onerror="document.title=1"><b>bold</b>'
 ODD = f"odd/{MARKUP}/../?a=b#c%2F&+ \u202egpj.exe\x00\x1b[31m"
 SHOWN = f"odd/{MARKUP}/../?a=b#c%2F&+ \\u{{202e}}gpj.exe\\u{{0}}\\u{{1b}}[31m"
@@ -31,7 +32,7 @@ class Desk:
     def __init__(self, cluster: LocalCluster) -> None:
         self.url = f"http://127.0.0.1:{cluster.monitor_port}"
         self.client = Client(f"http://127.0.0.1:{cluster.base_port}", token=ROOT_TOKEN)
-        self.redis = Address("127.0.0.1", cluster.ports(0)["native"], password=ROOT_TOKEN)
+        self.redis = RedisAddress("127.0.0.1", cluster.ports(0)["native"], password=ROOT_TOKEN)
         rights = {"name": "desk", "read": ["odd/", "orders/"], "write": ["orders/"], "may": ["metrics"]}
         headers = {"Authorization": f"Bearer {ROOT_TOKEN}"}
         made = cluster.request(0, "POST", "/auth/tokens", json.dumps(rights).encode(), headers)
@@ -74,7 +75,7 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
     desk.client.put_many(dict.fromkeys(names, b"1"))
     with RedisClient(desk.redis) as redis:
         for i in range(55):
-            redis.ask("SET", b"pages/039\xff%02d" % i, "binary")
+            redis.execute("SET", b"pages/039\xff%02d" % i, "binary")
     rows = page.locator(".keys-list tbody th")
 
     def turn(button: str, first: str) -> list[str]:

@@ -6,15 +6,15 @@ from typing import Any
 
 from monitor.load import NO_LOAD, LoadMeter, quantile_ms
 from tests.monitor.fakes import status, times
-from vaultdb.api.requests.results import Counters
-from vaultdb.clock import NS_PER_S
-from vaultdb.health.reading import NodeStatus, read_status
+from vaultdb.api.model.results import ApiCounters
+from vaultdb.health.node_status import NodeStatus, parse_status
+from vaultdb.runtime.clock import NS_PER_S
 
 
 def told(node_id: int, *, api: dict[str, Any], consensus: dict[str, Any] | None = None) -> NodeStatus:
     """A status with these histograms and counters."""
     now = status(node_id)
-    return read_status(now | {"api": now["api"] | api, "consensus": now["consensus"] | {"times": consensus or {}}})
+    return parse_status(now | {"api": now["api"] | api, "consensus": now["consensus"] | {"times": consensus or {}}})
 
 
 def test_latencies_are_those_of_the_last_seconds_on_all_nodes() -> None:
@@ -78,7 +78,7 @@ def test_quantiles() -> None:
 
 def test_what_a_node_calls_a_refusal() -> None:
     """Guards: the requests that were in order. A missing key or a condition that does not hold is none."""
-    counters = Counters()
+    counters = ApiCounters()
     for code in (200, 404, 412, 429, 500, 503, 504, 507):
         counters.count(code)
     assert (counters.unserved, counters.rejected) == (3, 5)

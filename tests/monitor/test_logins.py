@@ -12,13 +12,13 @@ import pytest
 from monitor import limits, logins
 from monitor.app import MonitorApp, load_page
 from monitor.collector import Collector
-from monitor.logins import Logins
-from monitor.server import PAGE_DIRECTORY, _judge
+from monitor.logins import LoginSessions
+from monitor.server import PAGE_DIRECTORY, _check_token
 from tests.monitor.fakes import configuration
 from tests.monitor.test_app import Message
-from vaultdb import tokens
-from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.config import SecuritySettings
+from vaultdb.net import tokens
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 
 class Page:
@@ -27,7 +27,7 @@ class Page:
     def __init__(self, *, has_tls: bool = False) -> None:
         self.valid: dict[str, bool | None] = {"vault_good": True}
         self.app = MonitorApp(
-            Collector(configuration([1001])), load_page(PAGE_DIRECTORY), Logins(self.judge, has_tls=has_tls)
+            Collector(configuration([1001])), load_page(PAGE_DIRECTORY), LoginSessions(self.judge, has_tls=has_tls)
         )
 
     async def judge(self, token: str) -> bool | None:
@@ -97,8 +97,8 @@ def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) 
     """Promise: the page is there when it is needed most. Planted bug: the nodes' silence is taken for a refusal."""
     settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of("vault_root"))
     down = Collector(replace(configuration([silent_port]), security=settings))
-    assert asyncio.run(_judge(down, "vault_root")) is True
-    assert asyncio.run(_judge(down, "vault_good")) is None
+    assert asyncio.run(_check_token(down, "vault_root")) is True
+    assert asyncio.run(_check_token(down, "vault_good")) is None
 
     async def story() -> None:
         page = Page()

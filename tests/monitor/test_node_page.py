@@ -8,7 +8,7 @@ from axe_playwright_python.sync_playwright import Axe
 from tests.monitor.browser import WatchedPage
 from tests.monitor.fakes import FakeCluster, link
 from tests.monitor.process import MonitorProcess
-from vaultdb.clock import wall_ms
+from vaultdb.runtime.clock import wall_ms
 
 MARKUP = '<img src="/x" onerror="document.title=1"><b>bold</b>'
 DAY_MS = 86_400_000

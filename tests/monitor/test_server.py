@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from monitor.own_token import OwnToken
 from monitor.server import run
+from monitor.token_source import TokenSource
 from tests.monitor.fakes import FakeCluster, FakeNode, configuration, status
 from tests.monitor.process import MonitorProcess
 from tests.monitor.waiting import eventually
-from vaultdb import tokens
 from vaultdb.errors import AddressTaken, ExitCode
-from vaultdb.supervision import Supervision
+from vaultdb.net import tokens
+from vaultdb.runtime.supervisor_link import SupervisorLink
 
 
 def test_taken_port_is_one_clear_sentence(free_port: int) -> None:
@@ -23,7 +23,7 @@ def test_taken_port_is_one_clear_sentence(free_port: int) -> None:
         socket.create_server(("127.0.0.1", free_port)),
         pytest.raises(AddressTaken, match=f"127.0.0.1:{free_port}") as e,
     ):
-        run(configuration([free_port + 1], monitor_port=free_port), Supervision(-1, 0))
+        run(configuration([free_port + 1], monitor_port=free_port), SupervisorLink(-1, 0))
     assert e.value.exit_code == ExitCode.ADDRESS_TAKEN
 
 
@@ -82,14 +82,14 @@ def test_the_last_token_stays_while_the_file_has_none(tmp_path: Path, monkeypatc
     file = tmp_path / "token"
     file.touch(0o600)
     file.write_text("vault_first\n")
-    held = OwnToken(str(file))
+    held = TokenSource(str(file))
     file.write_text("")
-    assert held.newest() == "vault_first"
+    assert held.current() == "vault_first"
     file.unlink()
-    assert held.newest() == "vault_first"
+    assert held.current() == "vault_first"
     file.touch(0o600)
     file.write_text("vault_second\n")
-    assert held.newest() == "vault_second"
+    assert held.current() == "vault_second"
 
 
 @pytest.mark.system

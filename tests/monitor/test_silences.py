@@ -14,32 +14,32 @@ import pytest
 from monitor import limits
 from monitor.app import MonitorApp, load_page
 from monitor.collector import Collector
-from monitor.memory import KEPT_MS
+from monitor.persistence import KEPT_MS
 from monitor.server import PAGE_DIRECTORY
-from monitor.silence_requests import SilenceRequests
+from monitor.silence_api import SilenceApi
 from monitor.silences import Silence, Silences
-from monitor.store import Store
+from monitor.store import MonitorStore
 from tests.monitor.alerts.messages import finding
 from tests.monitor.fakes import FakeNode, configuration, status
 from tests.monitor.test_app import Message
 from tests.monitor.test_collector import Script
-from vaultdb import tokens
-from vaultdb.clock import wall_ms
 from vaultdb.config import SecuritySettings
-from vaultdb.health import availability, machines
+from vaultdb.health.rules import availability, machines
+from vaultdb.net import tokens
+from vaultdb.runtime.clock import wall_ms
 
 HOUR_MS = 3_600_000
 JSON = {"content_type": "application/json"}
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
-    store = Store(tmp_path, KEPT_MS)
+def store(tmp_path: Path) -> Iterator[MonitorStore]:
+    store = MonitorStore(tmp_path, KEPT_MS)
     yield store
     store.close()
 
 
-def test_a_silence_covers_what_its_maintenance_causes(store: Store) -> None:
+def test_a_silence_covers_what_its_maintenance_causes(store: MonitorStore) -> None:
     """Planted: "Only 3 of 5 voters are up", because the two that are silenced are down."""
     script, silences = Script(), Silences(store)
     script.answers[3] = script.answers[4] = "refused"
@@ -49,7 +49,7 @@ def test_a_silence_covers_what_its_maintenance_causes(store: Store) -> None:
 
     def covered() -> list[bool]:
         found = [finding(node="node3"), finding(node="node4"), link, at_risk, finding("no_quorum", node="")]
-        return [silences.cover(one, script.collector.cluster) for one in found]
+        return [silences.covers(one, script.collector.cluster) for one in found]
 
     assert covered() == [False] * 5
     silences.begin(Silence("node3", wall_ms() + HOUR_MS), wall_ms())
@@ -60,32 +60,32 @@ def test_a_silence_covers_what_its_maintenance_causes(store: Store) -> None:
     assert covered() == [True] * 5
 
 
-def test_a_silence_ends_in_time_and_outlives_the_monitor(store: Store, tmp_path: Path) -> None:
+def test_a_silence_ends_in_time_and_outlives_the_monitor(store: MonitorStore, tmp_path: Path) -> None:
     now_ms = wall_ms()
     silences = Silences(store)
     silences.begin(Silence("node3", now_ms + HOUR_MS, "new disk"), now_ms)
     store.close()
-    later = Store(tmp_path, KEPT_MS)
+    later = MonitorStore(tmp_path, KEPT_MS)
     silences = Silences(later)
-    silences.turn(now_ms + HOUR_MS - 1)
+    silences.expire(now_ms + HOUR_MS - 1)
     assert [one.reason for one in silences.current] == ["new disk"]
-    silences.turn(now_ms + HOUR_MS)
+    silences.expire(now_ms + HOUR_MS)
     assert silences.current == []
-    assert [news.text for news in silences.news] == ["Alerts about node3 are sent again"]
+    assert [news.text for news in silences.pending_events] == ["Alerts about node3 are sent again"]
     later.close()
 
 
 class Door:
     """/api/silences of a monitor whose only node is `node`."""
 
-    def __init__(self, store: Store, node: FakeNode, *, root: str = "") -> None:
+    def __init__(self, store: MonitorStore, node: FakeNode, *, root: str = "") -> None:
         config = configuration([node.port])
         if root:
             security = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(root))
             config = replace(config, security=security)
         collector = Collector(config)
         self.silences = Silences(store)
-        requests = SilenceRequests(self.silences, collector, store)
+        requests = SilenceApi(self.silences, collector, store)
         self._app = MonitorApp(collector, load_page(PAGE_DIRECTORY), None, requests)
 
     def ask(self, method: str, body: object = None, **headers: str) -> tuple[int, Any]:
@@ -111,7 +111,7 @@ def node() -> Iterator[FakeNode]:
     node.stop()
 
 
-def test_silences_are_begun_listed_and_ended(store: Store, node: FakeNode) -> None:
+def test_silences_are_begun_listed_and_ended(store: MonitorStore, node: FakeNode) -> None:
     door = Door(store, node)
     code, told = door.ask("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
     assert (code, told["unsaved"]) == (200, None)
@@ -124,7 +124,7 @@ def test_silences_are_begun_listed_and_ended(store: Store, node: FakeNode) -> No
     assert door.ask("DELETE", {"node": "node0"}, **JSON)[0] == 404
 
 
-def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: Store, node: FakeNode) -> None:
+def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore, node: FakeNode) -> None:
     door, now_ms = Door(store, node), wall_ms()
     door.silences.begin(Silence("gone", now_ms + HOUR_MS), now_ms)
     assert [one["node"] for one in door.ask("GET")[1]["silences"]] == ["gone"]
@@ -143,7 +143,7 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: Store, node:
         ([], 400, "the request must be an object"),
     ],
 )
-def test_bad_orders_are_refused(store: Store, node: FakeNode, body: object, code: int, sentence: str) -> None:
+def test_bad_orders_are_refused(store: MonitorStore, node: FakeNode, body: object, code: int, sentence: str) -> None:
     door = Door(store, node)
     answered, problem = door.ask("POST", body, **JSON)
     assert (answered, problem["outcome"]) == (code, "rejected")
@@ -151,14 +151,14 @@ def test_bad_orders_are_refused(store: Store, node: FakeNode, body: object, code
     assert door.ask("GET")[1]["silences"] == []
 
 
-def test_a_page_of_another_site_cannot_silence_anything(store: Store, node: FakeNode) -> None:
+def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, node: FakeNode) -> None:
     assert Door(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, content_type="text/plain")[0] == 400
     for sign in ({"origin": "http://evil.example"}, {"sec_fetch_site": "same-origin"}):  # its name may lead here
         headers = JSON | sign | {"host": "evil.example"}
         assert Door(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
 
 
-def test_only_a_token_for_members_may_silence(store: Store, node: FakeNode) -> None:
+def test_only_a_token_for_members_may_silence(store: MonitorStore, node: FakeNode) -> None:
     """Planted: the token of a program that only reads figures hides an outage."""
     door, order = Door(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
     assert door.ask("GET")[0] == 401

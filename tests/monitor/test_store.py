@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from monitor import limits
-from monitor.store import Store
-from vaultdb.clock import wall_ms
+from monitor.store import MonitorStore
+from vaultdb.runtime.clock import wall_ms
 
 KEPT_MS = {"event": 1_000_000, "step": 1_000_000}
 WRITER = """
 import sys
 from pathlib import Path
 from monitor.store import Store
-from vaultdb.clock import wall_ms
+from vaultdb.runtime.clock import wall_ms
 store = Store(Path(sys.argv[1]), {"event": 1_000_000, "step": 1_000_000})
 for number in range(1_000_000):
     store.put("event", f"{number:09}", wall_ms(), number)
@@ -34,11 +34,11 @@ class Stores:
 
     def __init__(self, directory: Path) -> None:
         self.file = directory / "history.sqlite"
-        self._store: Store | None = None
+        self._store: MonitorStore | None = None
 
-    def next(self) -> Store:
+    def next(self) -> MonitorStore:
         self.close()
-        self._store = Store(self.file.parent, KEPT_MS)
+        self._store = MonitorStore(self.file.parent, KEPT_MS)
         return self._store
 
     def close(self) -> None:
@@ -138,7 +138,7 @@ def test_a_full_disk_only_delays_what_is_written(stores: Stores, monkeypatch: py
 def test_a_second_monitor_leaves_the_file_alone(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     first = stores.next()
-    second = Store(stores.file.parent, KEPT_MS)
+    second = MonitorStore(stores.file.parent, KEPT_MS)
     assert "locked" in second.fault
     second.put("event", "1", wall_ms(), "second")
     assert not second.save()
@@ -152,7 +152,7 @@ def test_a_file_that_was_locked_at_the_start_is_written_later(stores: Stores, mo
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     first = stores.next()
     first.put("event", "1", wall_ms(), "first")
-    second = Store(stores.file.parent, KEPT_MS)
+    second = MonitorStore(stores.file.parent, KEPT_MS)
     second.put("event", "2", wall_ms(), "second")
     assert not second.save()
     stores.close()
@@ -194,7 +194,7 @@ def test_others_cannot_read_the_file(stores: Stores) -> None:
 
 def test_a_place_that_cannot_be_written_is_no_end(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    store = Store(tmp_path / "file" / "history", KEPT_MS)
+    store = MonitorStore(tmp_path / "file" / "history", KEPT_MS)
     assert "file" in store.fault
     store.put("event", "1", wall_ms(), 1)
     assert not store.save()

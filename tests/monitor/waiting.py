@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from tests.processes import PATIENCE_S
-from vaultdb.clock import deadline_after_ms, ms_until, sleep_ms
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 T = TypeVar("T")
 

@@ -3,7 +3,7 @@
     with Machine(directory, "vault0", network, 0) as machine:
         machine.run("systemctl", "start", "some.service")
 
-boot.sh makes them. Needs root, cgroup2 and overlayfs beside what bench/network.py needs.
+boot.sh makes them. Needs root, cgroup2 and overlayfs beside what bench/harness/network.py needs.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import Self
 
 import psutil
 
-from bench import network
-from bench.network import Network
+from bench.harness import network
+from bench.harness.network import Network
 from tests.processes import wait_until
 
 _BOOT = Path(__file__).with_name("boot.sh")
@@ -48,7 +48,7 @@ def why_not() -> str | None:
         own.rmdir()
     except OSError as error:
         return f"no cgroup can be made: {error}"
-    return network.why_not()
+    return network.missing_requirement()
 
 
 def _cgroup() -> Path | None:

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from bench.network import Network
+from bench.harness.network import Network
 from tests.packaging.machines import Machine
 from tests.packaging.test_package import CONFIGURATION, LONG_S, package
 from tests.processes import wait_until
-from vaultdb.health.members import STARTS_MAX
+from vaultdb.health.rules.members import STARTS_MAX
 
 __all__ = ["package"]
 

@@ -12,9 +12,10 @@ import pytest
 import yaml
 
 from vaultdb import config
-from vaultdb.api.requests.routes import ROUTES
+from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.cli import Setting, cli
-from vaultdb.cluster import defaults, template
+from vaultdb.cluster import defaults
+from vaultdb.cluster.provisioning import template
 
 PROJECT = Path(__file__).parents[2]
 CONTAINER = PROJECT / "packaging" / "container"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import vaultdb
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import PROJECT, printed, programs
 from tests.packaging.environments import BUILD, PIP, Environment, copy_of_source, repository_of, run
 

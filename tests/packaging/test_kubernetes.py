@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 import yaml
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.processes import PATIENCE_S, wait_until
 
 PROJECT = Path(__file__).parents[2]

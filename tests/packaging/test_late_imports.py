@@ -8,7 +8,7 @@ from typing import IO
 
 import pytest
 
-from bench.nodes import SeparateNodes
+from bench.harness.nodes import StandaloneCluster
 
 pytestmark = pytest.mark.system
 
@@ -23,12 +23,12 @@ main()
 """
 
 
-class TellingNode(SeparateNodes):
+class TellingNode(StandaloneCluster):
     """One node, which writes down each module that it loads."""
 
-    def _begin(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+    def _spawn(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         _, _launcher, *arguments = command
-        return super()._begin(node, [sys.executable, "-c", _TELLING, *arguments], output)
+        return super()._spawn(node, [sys.executable, "-c", _TELLING, *arguments], output)
 
 
 def test_processes_load_no_package_after_their_fork() -> None:

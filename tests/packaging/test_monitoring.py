@@ -16,13 +16,13 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from bench.cluster import LocalCluster
-from bench.ports import free_ports
+from bench.harness.cluster import LocalCluster
+from bench.harness.ports import free_ports
 from tests.certificates import made_certificates
 from tests.documentation.pages import text_of
 from tests.documentation.test_pages import anchors
 from tests.processes import wait_until
-from vaultdb import tokens
+from vaultdb.net import tokens
 
 PROJECT = Path(__file__).parents[2]
 FILES = PROJECT / "packaging" / "monitoring"
@@ -107,7 +107,7 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the files of packaging/monitoring, an authority and a token."""
     directory: Path = tmp_path_factory.mktemp("keys")
     shutil.copytree(FILES, directory, dirs_exist_ok=True)
-    (directory / "scraper.token").write_text(tokens.drawn())
+    (directory / "scraper.token").write_text(tokens.generate())
     return directory
 
 

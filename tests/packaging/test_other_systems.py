@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.packaging.environments import PROJECT, run
 from tests.packaging.main_job import CLIENT, use_data_commands
 

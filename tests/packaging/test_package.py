@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.network import Network
+from bench.harness.network import Network
 from tests.packaging import machines
 from tests.packaging.machines import Machine
 from tests.processes import wait_until

@@ -66,7 +66,7 @@ def test_systemd_takes_the_unit_and_finds_it_confined(unit: str, analyze: str, t
 def test_what_a_restart_cannot_cure_is_not_restarted() -> None:
     """Planted bug: a code that the supervisor gives up at, and systemd starts again every second."""
     codes = {int(code) for code in only("vaultdb.service", "RestartPreventExitStatus").split()}
-    assert codes == {USAGE, *map(int, policy.INCURABLE)}
+    assert codes == {USAGE, *map(int, policy.PERMANENT_FAILURES)}
     table = re.findall(r"^\| (\d+) \|.*\| stops the node \|", page("failures.md"), re.MULTILINE)
     assert codes - {USAGE} == {int(code) for code in table}
     of_the_monitor = {int(code) for code in only("vaultdb-monitor.service", "RestartPreventExitStatus").split()}

@@ -13,7 +13,7 @@ from vaultdb.raft.messages import NO_ANSWER, HeartbeatResponse
 def led(**settings: Any) -> Cluster:
     cluster = Cluster(hurries_commits=False, **settings)
     cluster.elect(0)
-    cluster[0].tell_commit()
+    cluster[0].broadcast_commit()
     cluster.settle()
     assert not cluster[0].owes_commit
     return cluster
@@ -26,7 +26,7 @@ def test_who_will_hear_of_it_with_entries_is_owed_nothing() -> None:
     for payload in (b"x", b"y"):
         cluster.propose(0, payload)
         cluster.settle()
-    cluster[0].tell_commit()
+    cluster[0].broadcast_commit()
     cluster.settle()
     assert cluster[1].commit_index == cluster[0].commit_index == 3
     assert not cluster[0].owes_commit
@@ -41,7 +41,7 @@ def test_the_next_heartbeat_mends_a_lost_notice(*, leader_hears: bool) -> None:
     cluster = led()
     cluster.propose(0, b"x")
     cluster.settle()
-    cluster[0].tell_commit()
+    cluster[0].broadcast_commit()
     cluster.settle(only=lambda message: not tells_commit_only(message))
     assert {cluster[node].commit_index for node in (1, 2)} == {1}
     if not leader_hears:

@@ -13,12 +13,12 @@ from pathlib import Path
 import click
 from click.testing import CliRunner
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.released.command_runs import RUNS, STDIN, WITH_TOKENS
 from tests.released.documents import Document, differences, filled, in_the_end, shape_of, without_differences
-from vaultdb import tokens
 from vaultdb.cli import Setting, cli
 from vaultdb.errors import ExitCode
+from vaultdb.net import tokens
 
 _WORD = "1"
 """Taken by every option that takes any text or number."""
@@ -30,7 +30,7 @@ OF_DATA = ("del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch"
 @contextlib.contextmanager
 def with_tokens() -> Iterator[LocalCluster]:
     directory = Path(tempfile.mkdtemp(prefix="vdb"))
-    token, file = tokens.drawn(), directory / "root.token"
+    token, file = tokens.generate(), directory / "root.token"
     settings = {"tokens": "true", "root_token_sha256": tokens.digest_of(token), "token_file": str(file)}
     cluster = LocalCluster(1, directory=directory, settings={f"security.{name}": v for name, v in settings.items()})
     with tokens.new_file(file) as kept:

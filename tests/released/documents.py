@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from vaultdb import clock
+from vaultdb.runtime import clock
 
 Document = dict[str, Any]
 

@@ -9,9 +9,9 @@ from pathlib import Path
 SOURCE = Path(__file__).parents[2]
 FORMATS = {
     "log": "vaultdb/consensus/log/format.py",
-    "database": "vaultdb/storage/layout.py",
+    "database": "vaultdb/storage/db/layout.py",
     "commands": "vaultdb/kv/commands.py",
-    "checkpoints": "vaultdb/checkpoint.py",
+    "checkpoints": "vaultdb/runtime/checkpoint.py",
     "peers": "vaultdb/consensus/peers/format.py",
 }
 """Those of data and peers, by the names that a recording has for them."""

@@ -11,13 +11,13 @@ import json
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.processes import wait_until
 from tests.released import state
 from tests.released.documents import Document, text_of
 from tests.released.releases import HERE
-from vaultdb import tokens
-from vaultdb.files.redis_client import Address, RedisClient
+from vaultdb.files.redis_client import RedisAddress, RedisClient
+from vaultdb.net import tokens
 
 PAST = "past.json"
 FOLDERS = sorted(path.parent for path in HERE.glob(f"*/{PAST}"))
@@ -59,7 +59,7 @@ def wait_for_rules(cluster: LocalCluster, nodes: range) -> None:
 
 def record(release: Path) -> None:
     """Write both files into `release`."""
-    root = tokens.drawn()
+    root = tokens.generate()
     security = {"security.tokens": "true", "security.root_token_sha256": tokens.digest_of(root)}
     cluster = _Guarded(root, settings=security | SETTINGS)
     with cluster:
@@ -119,8 +119,8 @@ def _write(cluster: _Guarded) -> None:
     for price in range(30):
         ask("", "PUT", "/key/prices/a", b"%d" % price)
     ask("ada", "PUT", "/key/limits/renewed?ttl_ms=600000", b"lives")
-    with RedisClient(Address("127.0.0.1", cluster.ports(0)["native"], password=cluster.root)) as client:
-        assert client.ask("PEXPIRE", "limits/renewed", 300_000_000_000) == 1
+    with RedisClient(RedisAddress("127.0.0.1", cluster.ports(0)["native"], password=cluster.root)) as client:
+        assert client.execute("PEXPIRE", "limits/renewed", 300_000_000_000) == 1
     lease = ask("ada", "POST", "/lease", b'{"ttl_ms": 600000}')["lease"]
     ask("ada", "PUT", f"/key/locks/leased?lease={lease}", b"held")
     ask("desk7", "DELETE", f"/lease/{lease}")

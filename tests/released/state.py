@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from bench.cluster import LocalCluster, Reply
+from bench.harness.cluster import HttpReply, LocalCluster
 from tests.processes import PATIENCE_S
 from tests.released import formats
 from tests.released.documents import Document
 from vaultdb import __version__
-from vaultdb.cluster.joining import Identity
+from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import NodeAddress
 from vaultdb.errors import Unavailable
 
@@ -85,7 +85,7 @@ def _value(row: Document) -> bytes:
     return base64.b64decode(row["value_base64"]) if "value_base64" in row else str(row["value"]).encode()
 
 
-def write_once(cluster: LocalCluster, node: int, write: Document) -> Reply:
+def write_once(cluster: LocalCluster, node: int, write: Document) -> HttpReply:
     """Send the named write of `expected`."""
     headers = {"Idempotency-Key": write["key"]}
     return cluster.request(node, write["method"], write["path"], write["body"].encode(), headers)
@@ -124,7 +124,7 @@ def record(release: Path) -> None:
 
 def record_identity(release: Path) -> None:
     me, other = (NodeAddress(id, f"node{id}", "127.0.0.1", 11000 + id, 12000 + id, 13000 + id) for id in (5, 0))
-    Identity("local", "0123456789abcdef0123456789abcdef", me, (other, me)).write(release / IDENTITY)
+    JoinedIdentity("local", "0123456789abcdef0123456789abcdef", me, (other, me)).write(release / IDENTITY)
 
 
 def _written(cluster: LocalCluster) -> tuple[dict[str, bytes], Any]:
@@ -147,11 +147,11 @@ def _written(cluster: LocalCluster) -> tuple[dict[str, bytes], Any]:
     return keys | more | {"txn/done": b"yes", "once": b"1"}, answer
 
 
-def _posted(cluster: LocalCluster, path: str, document: Document) -> Reply:
+def _posted(cluster: LocalCluster, path: str, document: Document) -> HttpReply:
     return cluster.request(0, "POST", path, json.dumps(document).encode())
 
 
-def _done(reply: Reply) -> Reply:
+def _done(reply: HttpReply) -> HttpReply:
     if reply.status != 200:
         raise Unavailable(f"a write was answered {reply.status}: {reply.body.decode(errors='replace')}")
     return reply

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.released import state
 from tests.released.documents import Document, differences
 from tests.released.releases import NAMES, RELEASES
 from vaultdb.cli import Setting, cli
-from vaultdb.cluster.joining import Identity
+from vaultdb.cluster.joining import JoinedIdentity
 
 pytestmark = [
     pytest.mark.system,
@@ -51,7 +51,7 @@ def command(*arguments: str) -> str:
 
 def test_a_joined_node_knows_who_it_is(release: Path) -> None:
     written = json.loads((release / state.IDENTITY).read_text())
-    known = Identity.read(release / state.IDENTITY)
+    known = JoinedIdentity.read(release / state.IDENTITY)
     assert known is not None
     assert list(differences(written, json.loads(json.dumps(asdict(known))) | {"version": written["version"]})) == []
 

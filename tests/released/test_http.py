@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from bench.nodes import SeparateNodes
+from bench.harness.nodes import StandaloneCluster
 from tests.released import http_exchanges, redis_exchanges
 from tests.released.releases import HTTP, NAMES, REDIS, RELEASES, read
 from tests.released.worlds import WORLDS
@@ -25,7 +25,7 @@ class Trouble(NamedTuple):
     """A cluster in which nothing can be written, so it serves every test."""
 
     world: str
-    cluster: SeparateNodes
+    cluster: StandaloneCluster
 
 
 @pytest.fixture(scope="module", params=[world for world in WORLDS if world != ONE_NODE])
@@ -34,12 +34,12 @@ def trouble(request: pytest.FixtureRequest) -> Iterator[Trouble]:
         yield Trouble(request.param, cluster)
 
 
-def check_http(release: Path, world: str, cluster: SeparateNodes) -> None:
+def check_http(release: Path, world: str, cluster: StandaloneCluster) -> None:
     faults = list(http_exchanges.Client(cluster.base_port).faults(read(release, HTTP)[world]))
     assert not faults, "\n".join(faults)
 
 
-def check_redis(release: Path, world: str, cluster: SeparateNodes) -> None:
+def check_redis(release: Path, world: str, cluster: StandaloneCluster) -> None:
     with redis_exchanges.Client(cluster.ports(0)["native"]) as client:
         faults = list(client.faults(read(release, REDIS)[world]))
     assert not faults, "\n".join(faults)

@@ -8,19 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import ROOT, Reply
+from bench.harness.cluster import ROOT, HttpReply
 from tests.client.transports import know_no_ports, know_ports
 from tests.processes import wait_until
 from tests.released import state
 from tests.released.releases import RELEASES
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
-from vaultdb import Client, tokens
+from vaultdb import Client
+from vaultdb.net import tokens
 from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 OLDER = [release for release in RELEASES if state.expected(release)["formats"]["commands"] < COMMANDS_WITH_AUTHORS]
 pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("release", OLDER, ids=lambda one: one.name)]
 
-ROOT_TOKEN = tokens.drawn()
+ROOT_TOKEN = tokens.generate()
 LIMITS = "limits/"
 REASONS = ("`vaultdb cluster upgrade` switches it on", "runs an earlier release, which does not know this request")
 """The two refusals: that of a new node, and that of an old one. The command may ask either."""
@@ -52,7 +53,7 @@ class SecureNodes(MixedNodes):
         wait_until(lambda: self.leader() == node, f"node{node} leads")
 
 
-def done(reply: Reply) -> Reply:
+def done(reply: HttpReply) -> HttpReply:
     assert reply.status in (200, 201), reply
     return reply
 
@@ -63,7 +64,7 @@ def write_all_kinds(cluster: SecureNodes, node: int, name: str) -> None:
     token = done(cluster.request(node, "POST", "/auth/tokens", json.dumps(rights).encode())).json["token"]
     login = tokens.headers(token)
 
-    def ask(method: str, target: str, document: object = None, **headers: str) -> Reply:
+    def ask(method: str, target: str, document: object = None, **headers: str) -> HttpReply:
         body = None if document is None else json.dumps(document).encode()
         return done(cluster.request(node, method, target, body, {**login, **headers}))
 

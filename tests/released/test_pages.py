@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.documentation import tutorial
 from tests.documentation.workplace import Workplace
 from tests.released import pages

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.released import past, state
 from tests.released.documents import Document
 from tests.released.releases import read
-from vaultdb.api.requests.times import text_of, time_of
+from vaultdb.api.http.protocol.params import format_time, parse_time
 
 pytestmark = pytest.mark.system
 
@@ -41,11 +41,11 @@ def _check_times(cluster: LocalCluster, recorded: Document) -> None:
     answered = 0
     for key in ("limits/a", "limits/b", "locks/eod", "locks/leased"):
         changes = recorded["answers"][f"/history?key={key}&revision={recorded['revision']}"]
-        timed = [(time_of("", one["time"]) if "time" in one else 0, one.get("value")) for one in changes]
+        timed = [(parse_time("", one["time"]) if "time" in one else 0, one.get("value")) for one in changes]
         for asked_ms in {time_ms - before for time_ms, _ in timed if time_ms for before in (0, 1)}:
-            reply = cluster.request(1, "GET", f"/key/{key}?at={text_of(asked_ms)}")
+            reply = cluster.request(1, "GET", f"/key/{key}?at={format_time(asked_ms)}")
             if reply.status == 410:
-                assert asked_ms < time_of("", reply.json["oldest_time"])
+                assert asked_ms < parse_time("", reply.json["oldest_time"])
                 continue
             value = next((value for time_ms, value in timed if time_ms <= asked_ms), None)
             assert (reply.status, reply.json.get(key)) == (404 if value is None else 200, value), reply

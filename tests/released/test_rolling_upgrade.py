@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import pytest
 
-from bench.cluster import ROOT
-from bench.load import Writer, lost_writes, running
-from bench.nodes import SeparateNodes
+from bench.harness.cluster import ROOT
+from bench.harness.nodes import StandaloneCluster
+from bench.load.steady import Writer, lost_writes, running
 from tests.consensus.programs import NEWER
 from tests.processes import wait_until
 from tests.released import state
@@ -52,7 +52,7 @@ def refusal_of(release: Path) -> Refusal:
     return OF_THE_FIRST if release.name == "ac90281" else OF_OTHERS
 
 
-class MixedNodes(SeparateNodes):
+class MixedNodes(StandaloneCluster):
     """Each node runs the program that it was given last."""
 
     def __init__(self, nodes: int, program: Path, *, is_secure: bool = False) -> None:
@@ -92,7 +92,7 @@ class MixedNodes(SeparateNodes):
         """Exit status and last words of a program that ends by itself on the data of `node`, which is stopped."""
         self._programs[node] = program
         self.run(node)
-        return self._processes.pop(node).wait(60), self.last_words(node)
+        return self._processes.pop(node).wait(60), self.last_output(node)
 
 
 def check_out(release: Path, directory: Path) -> Path:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from bench.cluster import ROOT
+from bench.harness.cluster import ROOT
 from tests.processes import PATIENCE_S
 from tests.released import past
 from tests.released.releases import HERE

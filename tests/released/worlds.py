@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from bench.nodes import SeparateNodes
+from bench.harness.nodes import StandaloneCluster
 
 HISTORY_REVISIONS = "20"
 """So few that a watch from the beginning is too late, and more than any other watch of a recording goes back."""
@@ -21,23 +21,23 @@ RESERVE_BYTES = 1 << 44
 
 
 @contextmanager
-def one_node() -> Iterator[SeparateNodes]:
-    with SeparateNodes(1, settings={"storage.history_revisions": HISTORY_REVISIONS}) as cluster:
+def one_node() -> Iterator[StandaloneCluster]:
+    with StandaloneCluster(1, settings={"storage.history_revisions": HISTORY_REVISIONS}) as cluster:
         yield cluster
 
 
 @contextmanager
-def full_disk() -> Iterator[SeparateNodes]:
+def full_disk() -> Iterator[StandaloneCluster]:
     if shutil.disk_usage(tempfile.gettempdir()).free >= RESERVE_BYTES:
         pytest.skip("this disk has so much room that no setting makes it a full one")
-    with SeparateNodes(1, settings={"disk.reserve_bytes": str(RESERVE_BYTES)}) as cluster:
+    with StandaloneCluster(1, settings={"disk.reserve_bytes": str(RESERVE_BYTES)}) as cluster:
         yield cluster
 
 
 @contextmanager
-def no_leader() -> Iterator[SeparateNodes]:
+def no_leader() -> Iterator[StandaloneCluster]:
     """One node of three runs."""
-    nodes = SeparateNodes(3, settings={"api.leader_wait_ms": "100"})
+    nodes = StandaloneCluster(3, settings={"api.leader_wait_ms": "100"})
     try:
         nodes.run(0)
         nodes.wait_until_up([0])
@@ -47,9 +47,9 @@ def no_leader() -> Iterator[SeparateNodes]:
 
 
 @contextmanager
-def storage_hangs() -> Iterator[SeparateNodes]:
+def storage_hangs() -> Iterator[StandaloneCluster]:
     settings = {"api.request_timeout_ms": "300", "supervisor.silence_timeout_ms": "3600000"}
-    with SeparateNodes(1, settings=settings) as cluster:
+    with StandaloneCluster(1, settings=settings) as cluster:
         storage = cluster.pids(0)["storage"]
         os.kill(storage, signal.SIGSTOP)
         try:
@@ -58,7 +58,7 @@ def storage_hangs() -> Iterator[SeparateNodes]:
             os.kill(storage, signal.SIGCONT)
 
 
-WORLDS: dict[str, Callable[[], AbstractContextManager[SeparateNodes]]] = {
+WORLDS: dict[str, Callable[[], AbstractContextManager[StandaloneCluster]]] = {
     "one node": one_node,
     "full disk": full_disk,
     "no leader": no_leader,

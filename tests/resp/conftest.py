@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.resp.redis_server import find_valkey, redis_server
 
 

@@ -8,24 +8,24 @@ from typing import Any, TypeVar, cast
 
 from tests.api.conversation import Client
 from tests.api.keys import StoreKeys
-from vaultdb.api.node.node import Node
-from vaultdb.api.requests.cluster_requests import AdminRequest
-from vaultdb.api.requests.json_rows import Row
-from vaultdb.api.requests.range_requests import ScanPlan, WatchPlan
-from vaultdb.api.requests.ranges import Range
-from vaultdb.api.requests.results import ReadIndex
-from vaultdb.api.resp.messages import Messages
-from vaultdb.api.resp.protocol import Connections, RedisProtocol
-from vaultdb.api.resp.session import Identity
-from vaultdb.api.scans import Sheet
-from vaultdb.api.views import Page
-from vaultdb.api.watches.history import Changes
-from vaultdb.api.watches.stream import Form, WatchStream
+from vaultdb.api.gateway.scans.scanner import RangePage
+from vaultdb.api.gateway.scans.views import PageReply
+from vaultdb.api.gateway.watches.changes import ChangesReply
+from vaultdb.api.gateway.watches.stream import WatchEncoder, WatchStream
+from vaultdb.api.http.endpoints.cluster import AdminRequest
+from vaultdb.api.http.endpoints.scans import ScanSpec, WatchSpec
+from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.results import ReadIndex
+from vaultdb.api.resp.connection import RedisConnection, RedisConnections
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.api.resp.session import RedisServerIdentity
 from vaultdb.errors import Unavailable
 
 T = TypeVar("T")
 
-IDENTITY = Identity("node0", "local", "1.2.3", 13000, 5)
+IDENTITY = RedisServerIdentity("node0", "local", "1.2.3", 13000, 5)
 
 
 class FakeNode(StoreKeys):
@@ -41,14 +41,14 @@ class FakeNode(StoreKeys):
     async def log_time_ms(self) -> int:
         return self.store.clock_ms
 
-    async def keys(self, plan: ScanPlan) -> Page:
+    async def keys(self, plan: ScanSpec) -> PageReply:
         found = self._keys(plan)
         limit = plan.limit or len(found)
         rows: list[Row] = [(key, None, 1) for key in found[:limit]]
         more = len(found) > limit
-        return Page(1, 1, 0, rows, more, len(rows), found[limit] if more else b"")
+        return PageReply(1, 1, 0, rows, more, len(rows), found[limit] if more else b"")
 
-    async def sheet(self, plan: ScanPlan, shape: Callable[[list[Row]], list[T]]) -> Sheet[T]:
+    async def page(self, plan: ScanSpec, shape: Callable[[list[Row]], list[T]]) -> RangePage[T]:
         """`cursor` is the key with which the next page begins."""
         _, end = plan.range
         plan = plan if plan.cursor is None else plan._replace(range=Range(plan.cursor.encode(), end))
@@ -56,9 +56,9 @@ class FakeNode(StoreKeys):
         some = found[: plan.limit]
         rows = [(key, None if plan.keys_only else self.store.data[key][0], self.store.data[key][1]) for key in some]
         cursor = found[len(some)].decode() if len(some) < len(found) else None
-        return Sheet(self.store.revision, cursor, shape(rows))
+        return RangePage(self.store.revision, cursor, shape(rows))
 
-    async def watch(self, plan: WatchPlan, form: Form) -> WatchStream:
+    async def watch(self, plan: WatchSpec, form: WatchEncoder) -> WatchStream:
         raise Unavailable(f"no {plan} of {form} here: see tests/api/ranges.py for a node that has watches")
 
     async def admin(self, request: AdminRequest) -> dict[str, Any]:
@@ -70,39 +70,39 @@ class FakeNode(StoreKeys):
             "members": [{"id": 0}, {"id": 1, **fields}],
         }
 
-    async def rows(self, plan: ScanPlan) -> AsyncIterator[list[Row]]:
+    async def rows(self, plan: ScanSpec) -> AsyncIterator[list[Row]]:
         for key in self._keys(plan):
             yield [(key, *self.store.data[key][:2])]
 
-    async def count(self, plan: ScanPlan) -> tuple[Page, ReadIndex]:
-        return Page(1, 1, 0, [], False, len(self._keys(plan)), b""), ReadIndex(1, 0)
+    async def count(self, plan: ScanSpec) -> tuple[PageReply, ReadIndex]:
+        return PageReply(1, 1, 0, [], False, len(self._keys(plan)), b""), ReadIndex(1, 0)
 
-    def _keys(self, plan: ScanPlan) -> list[bytes]:
+    def _keys(self, plan: ScanSpec) -> list[bytes]:
         start, end = plan.range
         wanted = [key for key in self.store.data if key >= start and (not end or key < end)]
         return sorted(wanted, reverse=plan.reverse)
 
 
-def connections_of(node: FakeNode, connections_max: int = 10, name: str = IDENTITY.name) -> Connections:
+def connections_of(node: FakeNode, connections_max: int = 10, name: str = IDENTITY.name) -> RedisConnections:
     async def revision() -> int:
         return node.store.revision
 
-    async def ask(from_revision: int) -> Changes:
+    async def ask(from_revision: int) -> ChangesReply:
         while not (events := [event for event in node.store.memory.events if event[0] >= from_revision]):
             await asyncio.sleep(0)
-        return Changes(node.store.revision, node.oldest, [(*event, None)[:4] for event in events])
+        return ChangesReply(node.store.revision, node.oldest, [(*event, None)[:4] for event in events])
 
     identity = IDENTITY._replace(name=name)
-    return Connections(cast(Node, node), Messages(revision, ask), identity, connections_max, 1_000)
+    return RedisConnections(cast(Node, node), PubSubBroker(revision, ask), identity, connections_max, 1_000)
 
 
 class Connection:
     """A client's connection to a fake node, without a socket."""
 
-    def __init__(self, node: FakeNode | None = None, connections: Connections | None = None) -> None:
+    def __init__(self, node: FakeNode | None = None, connections: RedisConnections | None = None) -> None:
         """`connections` may be those of another node."""
         self.node = node or FakeNode()
         self.connections = connections or connections_of(self.node)
         self.client = Client()
-        self.protocol: RedisProtocol = self.connections()
+        self.protocol: RedisConnection = self.connections()
         self.protocol.connection_made(self.client)

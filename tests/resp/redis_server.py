@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.processes import wait_until
 from tests.resp.wire import Wire
 

@@ -9,8 +9,8 @@ import pytest
 
 from tests.processes import PATIENCE_S
 from tests.resp.node import FakeNode, connections_of
-from tests.resp.test_conversation import Client, scenario, turns
-from tests.resp.test_messages import subscribed
+from tests.resp.test_dispatcher import Client, scenario, turns
+from tests.resp.test_pubsub import subscribed
 from tests.resp.wire import encoded, replies_of
 from vaultdb.api.resp.commands import COMMANDS, server
 
@@ -24,7 +24,7 @@ def test_info_has_what_dashboards_read(monkeypatch: Any) -> None:
     """Promise: `redis-cli --stat` and redis_exporter show figures of this node. Without the right to read all keys
     their number is left out, and so it is within a transaction.
     """
-    monkeypatch.setattr(server, "_key_count", server.KeyCount())
+    monkeypatch.setattr(server, "_key_count", server.CachedKeyCount())
 
     async def run() -> None:
         connections = connections_of(FakeNode())

@@ -8,13 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vaultdb.api.resp.commands.hashes import type_of
-from vaultdb.kv.hashes import decoded, encoded
+from vaultdb.kv.hashes import decode_hash, encode_hash
 
 
 @given(fields=st.dictionaries(st.binary(max_size=6), st.binary(max_size=6), min_size=1))
 def test_every_field_comes_back(fields: dict[bytes, bytes]) -> None:
-    value = encoded(fields)
-    found = decoded(value)
+    value = encode_hash(fields)
+    found = decode_hash(value)
     assert found == fields
     assert list(found or ()) == list(fields)
     assert len(json.loads(value.decode())) == len(fields)
@@ -22,7 +22,7 @@ def test_every_field_comes_back(fields: dict[bytes, bytes]) -> None:
 
 def test_the_form_is_a_promise() -> None:
     """It is what is stored."""
-    assert encoded({b"bid": b"1", "é".encode(): b'"\n\xff'}) == '{"bid":"1","é":"\\"\\n\\udcff"}'.encode()
+    assert encode_hash({b"bid": b"1", "é".encode(): b'"\n\xff'}) == '{"bid":"1","é":"\\"\\n\\udcff"}'.encode()
 
 
 def test_other_values_are_no_hashes() -> None:

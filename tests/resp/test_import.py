@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 import redis
 
-from bench.cluster import LocalCluster
-from bench.ports import free_ports
+from bench.harness.cluster import LocalCluster
+from bench.harness.ports import free_ports
 from tests.certificates import made_certificates
 from tests.resp.redis_server import PROGRAM, redis_cluster, redis_server
 from vaultdb.errors import BadRequest, ConfigInvalid
 from vaultdb.files import redis_import
-from vaultdb.files.redis_client import Address, RedisClient, address_of
+from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")]
 
@@ -86,11 +86,11 @@ def test_what_cannot_be_copied_is_told(node: LocalCluster, source: redis.Redis, 
 
 def test_an_interrupted_import_goes_on(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
     """And a node that is not there is passed over."""
-    addresses = [Address("127.0.0.1", port) for port in (free_ports(1), node.ports(0)["native"])]
+    addresses = [RedisAddress("127.0.0.1", port) for port in (free_ports(1), node.ports(0)["native"])]
     cursors = [0]
     with RedisClient(address_of(url_of(source))[0]) as client:
         while len(cursors) == 1 or cursors[-1]:
-            writer = redis_import.Target(addresses)
+            writer = redis_import.ImportTarget(addresses)
             cursors.append(next(redis_import.copy(client, writer, cursor=cursors[-1])).cursor)
             writer.close()
     assert len(cursors) > 3
@@ -184,10 +184,10 @@ def test_it_goes_to_the_cluster_that_the_environment_names(
 
 
 def test_addresses(tmp_path: Path) -> None:
-    assert address_of("redis://me:p%40ss@[::1]:1/2") == (Address("::1", 1, 2, "me", "p@ss"), None)
-    assert address_of("redis://:secret@cache") == (Address("cache", 6379, 0, "", "secret"), None)
+    assert address_of("redis://me:p%40ss@[::1]:1/2") == (RedisAddress("::1", 1, 2, "me", "p@ss"), None)
+    assert address_of("redis://:secret@cache") == (RedisAddress("cache", 6379, 0, "", "secret"), None)
     address, trust = address_of("rediss://cache")
-    assert (address, trust is None) == (Address("cache", 6379), False)
+    assert (address, trust is None) == (RedisAddress("cache", 6379), False)
     for url in (
         "http://cache", "redis://", "redis://cache:x", "redis://cache/x", "cache:6379", "rediss://cache?a=b",
         "redis://cache?ssl_ca_certs=x",

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.resp.redis_server import PROGRAM, redis_server
 
 PYTHON = Path(sys.prefix) / "libraries" / "bin" / "python"

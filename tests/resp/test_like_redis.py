@@ -14,10 +14,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.resp.redis_server import PROGRAM, redis_server
 from tests.resp.wire import Request, Wire, encoded
-from vaultdb.clock import wall_ms
+from vaultdb.runtime.clock import wall_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")]
 

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import cast
 
-from tests.api.test_access import ROOT, Stage
+from tests.api.auth.test_access import ROOT, Stage
 from tests.resp.node import Connection, FakeNode, connections_of
 from tests.resp.wire import encoded, replies_of
 from vaultdb import limits
-from vaultdb.api.node.node import Node
-from vaultdb.api.requests import token_requests
-from vaultdb.clock import monotonic_ns
+from vaultdb.api.http.endpoints import auth
+from vaultdb.api.model.node import Node
+from vaultdb.runtime.clock import monotonic_ns
 
 _LATER_NS = 10**10
 
@@ -20,7 +20,7 @@ _LATER_NS = 10**10
 def connected(story: Callable[[Connection], Awaitable[None]]) -> None:
     async def tell() -> None:
         connections = connections_of(FakeNode())
-        connections.door = Stage().door
+        connections.authenticator = Stage().door
         await story(Connection(connections=connections))
 
     asyncio.run(tell())
@@ -61,7 +61,7 @@ def test_who_has_shown_a_token_may_be_idle() -> None:
 
 def test_a_large_command_needs_a_token_first() -> None:
     """Promise: nobody else fills the node's memory."""
-    large = encoded("SET", "a", "x" * (2 * limits.REDIS_STRANGER_BYTES_MAX))
+    large = encoded("SET", "a", "x" * (2 * limits.REDIS_UNAUTHENTICATED_BYTES_MAX))
 
     async def refused(connection: Connection) -> None:
         await ask(connection, large[:-100], b"unauthenticated bulk length")
@@ -82,9 +82,9 @@ def as_desk(rights: str, story: Callable[[Connection, FakeNode], Awaitable[None]
         stage = Stage()
         node = FakeNode(stage.store)
         stage.door._node = cast(Node, node)
-        made = await stage.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
+        made = await stage.order(auth.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
         connections = connections_of(node)
-        connections.door = stage.door
+        connections.authenticator = stage.door
         connection = Connection(connections=connections)
         await ask(connection, encoded("AUTH", made["token"]), b"+OK")
         await story(connection, node)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from vaultdb.api.resp.patterns import Pattern
+from vaultdb.api.resp.patterns import GlobPattern
 
 
 def matches(pattern: bytes, key: bytes) -> bool:
@@ -23,7 +23,7 @@ def matches(pattern: bytes, key: bytes) -> bool:
     key=st.lists(st.sampled_from([b"a", b"b", b"\n"]), max_size=8).map(b"".join),
 )
 def test_stars(pattern: bytes, key: bytes) -> None:
-    compiled = Pattern(pattern)
+    compiled = GlobPattern(pattern)
     assert compiled.matches(key) is matches(pattern, key)
     assert not compiled.matches(key) or key.startswith(compiled.prefix)
 
@@ -39,11 +39,11 @@ def test_groups_and_escapes() -> None:
         (b"[]a", b"", b"a"),
         (b"\\", b"\\", b""),
     ):
-        assert not yes or Pattern(pattern).matches(yes), pattern
-        assert not Pattern(pattern).matches(no), pattern
-    assert Pattern(b"user:\\*:?x").prefix == b"user:*:"
+        assert not yes or GlobPattern(pattern).matches(yes), pattern
+        assert not GlobPattern(pattern).matches(no), pattern
+    assert GlobPattern(b"user:\\*:?x").prefix == b"user:*:"
 
 
 def test_a_pattern_of_many_stars_takes_no_time() -> None:
     """Catches: trying every way to share a key among the stars would take for ever."""
-    assert not Pattern(b"*a" * 200 + b"*b").matches(b"a" * 4_096)
+    assert not GlobPattern(b"*a" * 200 + b"*b").matches(b"a" * 4_096)

@@ -11,7 +11,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import blocks
 from tests.processes import PATIENCE_S
 

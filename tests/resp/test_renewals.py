@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.resp.node import FakeNode
-from tests.resp.test_conversation import Client, scenario
-from vaultdb.api.scripts.jobs import SCRIPT, Done, Job
-from vaultdb.api.scripts.running import Runner
+from tests.resp.test_dispatcher import Client, scenario
+from vaultdb.api.resp.lua.executor import JobExecutor
+from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, ScriptJob
 from vaultdb.kv import commands
 from vaultdb.versions import FIRST, NEWEST
 
@@ -91,9 +91,9 @@ def test_a_transaction_that_watches_the_key_notices() -> None:
 
 def test_scripts_do_the_same() -> None:
     script = b"return redis.call('PEXPIRE', KEYS[1], 70)"
-    done = Runner().carry_out(
-        Job([[SCRIPT, script, b"1", b"a"]], {b"a": [b"v", 3]}, 0, None, 2, {}, 1, NEWEST.commands)
+    done = JobExecutor().execute(
+        ScriptJob([[SCRIPT, script, b"1", b"a"]], {b"a": [b"v", 3]}, 0, None, 2, {}, 1, NEWEST.commands)
     )
-    assert isinstance(done, Done)
+    assert isinstance(done, JobDone)
     compare = [b"a", commands.STATE, commands.EQUAL, [3]]
     assert done.command == [commands.TXN, [compare], [[commands.EXPIRE, b"a", 70]], []]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.ports import free_ports
+from bench.harness.ports import free_ports
 from tests.api.server import ApiServer
 from tests.processes import wait_until
 from tests.resp.node import FakeNode, connections_of

@@ -7,7 +7,7 @@ import multiprocessing
 import signal
 from pathlib import Path
 
-from bench import results
+from bench.harness import results
 from tests.simulation import runner
 from tests.simulation.bugs.finding import find_all
 from tests.simulation.elections import measure

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from tests.simulation.node import Member
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.messages import TimeoutNow, VoteResponse
+from vaultdb.runtime.clock import NS_PER_MS
 
 if TYPE_CHECKING:
     from tests.simulation.nemesis import Nemesis, Surroundings

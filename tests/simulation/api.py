@@ -7,11 +7,11 @@ from typing import Any, NamedTuple, Protocol
 
 from tests.simulation.checkers import Ledger
 from tests.simulation.world import NodeClock, World
-from vaultdb.api.node.reads import LEASE_QUESTIONS_NS
-from vaultdb.clock import NS_PER_MS, NS_PER_US
+from vaultdb.api.gateway.reads import LEASE_RENEWAL_NS
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
-from vaultdb.wire.lease import Lease
+from vaultdb.wire.lease import SharedLeaderLease
 
 _LOCAL_MS = (0.05, 0.5)
 """From one process of a node to the next."""
@@ -48,7 +48,13 @@ class SimulatedApi:
     """One life of the process. Nobody hears of what was asked of an earlier one."""
 
     def __init__(
-        self, node: int, world: World, clock: NodeClock, ledger: Ledger, neighbours: Neighbours, lease: Lease | None
+        self,
+        node: int,
+        world: World,
+        clock: NodeClock,
+        ledger: Ledger,
+        neighbours: Neighbours,
+        lease: SharedLeaderLease | None,
     ) -> None:
         self._node = node
         self._world = world
@@ -77,7 +83,7 @@ class SimulatedApi:
                 self._pending[self._batches] = Pending(ipc.READ_INDEX, key, done)
                 self._read_storage(self._batches, key, index)
                 return
-        self._asks_at_ns = now_ns + LEASE_QUESTIONS_NS
+        self._asks_at_ns = now_ns + LEASE_RENEWAL_NS
         self._ask(ipc.READ_INDEX, key, done, timeout_ms, -1)
 
     def administer(self, operation: str, argument: Any, *, timeout_ms: float, done: Done) -> None:

@@ -11,13 +11,13 @@ from typing import Any, Protocol
 
 from tests.simulation.disk import Disk
 from tests.simulation.world import CLOCK_PERMILLE_MAX
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.log import RaftLog
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import AppendResponse, EntryKind, NodeId, VoteRequest, VoteResponse
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.quorum import has_quorum
 from vaultdb.raft.state import Ready, Role
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire.codec import unpack
 
 

@@ -12,8 +12,8 @@ from tests.simulation.history import Operation, Swap, Witness
 from tests.simulation.plan import Plan
 from tests.simulation.storage import swap
 from tests.simulation.world import World
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime.clock import NS_PER_MS
 
 _TRIES_MAX = 5
 _RETRY_MS = (10.0, 150.0)

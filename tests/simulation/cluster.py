@@ -33,10 +33,10 @@ from tests.simulation.node import Member
 from tests.simulation.plan import Plan
 from tests.simulation.snapshots import Transfers
 from tests.simulation.world import TRACE_LINES, World
-from vaultdb.clock import NS_PER_MS
 from vaultdb.config import ApiSettings, Config, NodeAddress, NodeConfig, RaftSettings
 from vaultdb.raft.messages import NodeId
 from vaultdb.raft.state import RaftConfig, lease_us_max
+from vaultdb.runtime.clock import NS_PER_MS
 
 LEADER_WAIT_MS = 700
 REQUEST_TIMEOUT_MS = 2_000

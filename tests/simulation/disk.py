@@ -12,12 +12,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from tests.simulation.world import NodeClock, World
-from vaultdb.clock import NS_PER_MS
 from vaultdb.consensus.log.memberships import MembershipHistory
-from vaultdb.consensus.log.writer import Completion, Write
+from vaultdb.consensus.log.writer import Completion, LogWrite
 from vaultdb.raft.membership import Membership, decode
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind
 from vaultdb.raft.state import HardState, RestoredState, Snapshot
+from vaultdb.runtime.clock import NS_PER_MS
 
 
 class LogImage:
@@ -64,7 +64,7 @@ class LogImage:
         self.found = []
         self.memberships = MembershipHistory(snapshot.index, snapshot.membership)
 
-    def take(self, write: Write) -> None:
+    def take(self, write: LogWrite) -> None:
         if write.snapshot is not None:
             self.restart(write.snapshot)
         self.write(write.entries)
@@ -108,7 +108,7 @@ class Disk:
             image.memberships.all(),
         )
 
-    def apply(self, write: Write) -> None:
+    def apply(self, write: LogWrite) -> None:
         if write.hard_state is not None:
             self.hard_state = write.hard_state
         self.notes = write.notes or self.notes
@@ -165,7 +165,7 @@ class SimulatedLog:
         """It never holds so much that any of it goes for its size."""
         return self.base_index
 
-    def written(self, writes: list[Write]) -> None:
+    def written(self, writes: list[LogWrite]) -> None:
         for write in writes:
             self._image.take(write)
 
@@ -191,8 +191,8 @@ class SimulatedWriter:
         self._disk = disk
         self._sync_ns = sync_ns
         self._finished = finished
-        self._waiting: list[Write] = []
-        self._running: list[Write] = []
+        self._waiting: list[LogWrite] = []
+        self._running: list[LogWrite] = []
         self._since_ns = 0
         self._is_overdue = False
         self._is_dead = False
@@ -203,7 +203,7 @@ class SimulatedWriter:
     def pending(self) -> int:
         return len(self._waiting) + len(self._running)
 
-    def submit(self, write: Write) -> None:
+    def submit(self, write: LogWrite) -> None:
         self._waiting.append(write)
 
     def finish_turn(self) -> list[Completion]:

@@ -18,8 +18,8 @@ from tests.simulation.liveness import Liveness
 from tests.simulation.plan import Plan
 from tests.simulation.runner import quiet
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS, NS_PER_S
 from vaultdb.config import load
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 ROUND_TRIPS_MS = (0.5, 20.0, 100.0, 150.0)
 CONFIGURATIONS = ("local", "production")

@@ -12,8 +12,8 @@ from tests.simulation.clients import Client
 from tests.simulation.history import Operation
 from tests.simulation.node import Member
 from tests.simulation.world import World
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.messages import NOBODY, NodeId
+from vaultdb.runtime.clock import NS_PER_MS
 
 CONVERGENCE_MS = 9_000
 """Fifteen of the longest election timeouts: terms and split votes cost a few."""

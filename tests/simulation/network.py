@@ -11,15 +11,15 @@ from typing import Any, Protocol
 
 from tests.simulation.plan import LATE_MS_MAX, Plan
 from tests.simulation.world import World
-from vaultdb.consensus.peers.addresses import Addresses
-from vaultdb.consensus.peers.format import Frame, Hello, Item, Sender, Spoken
+from vaultdb.consensus.peers.addresses import PeerAddresses
+from vaultdb.consensus.peers.format import Hello, PeerFrame, PeerItem, Sender, VersionAnnouncement
 from vaultdb.raft.messages import KINDS, NodeId, TimeoutNow
 
 Link = tuple[NodeId, NodeId]
 """(from, to)."""
 
 _RAFT = frozenset(KINDS)
-_GREETINGS = frozenset({Spoken, Hello})
+_GREETINGS = frozenset({VersionAnnouncement, Hello})
 """With which a connection begins."""
 _LATE_ORDER = 0.5
 """That an order to stand arrives once more, much later."""
@@ -43,7 +43,7 @@ class Endpoint(Protocol):
     wanted: set[NodeId]
     """Whom it tries to be connected to."""
 
-    def arrived(self, frame: Frame) -> None: ...
+    def arrived(self, frame: PeerFrame) -> None: ...
 
     def connection_changed(self, peer: NodeId, *, connected: bool) -> None: ...
 
@@ -60,7 +60,7 @@ class Network:
         self._epochs: dict[Link, int] = {}
         """Grows when a connection breaks: what was on it is lost."""
         self._last_arrival_ns: dict[Link, int] = {}
-        self._held: dict[Link, list[tuple[tuple[int, int], Sender, Sequence[Item]]]] = {}
+        self._held: dict[Link, list[tuple[tuple[int, int], Sender, Sequence[PeerItem]]]] = {}
         """Frames that wait for a link to let them pass, with the connection that they belong to."""
         self.on_sent: Callable[[NodeId, Any], None] = lambda _src, _item: None
         self.on_late_order: Callable[[], None] = lambda: None
@@ -152,7 +152,7 @@ class Network:
     def is_queue_full(self) -> bool:
         return self.is_hostile and self._world.chance(self._plan.full_queue)
 
-    def transmit(self, link: Link, sender: Sender, items: Sequence[Item]) -> None:
+    def transmit(self, link: Link, sender: Sender, items: Sequence[PeerItem]) -> None:
         """Send `items` in one frame; on a network that is no FIFO, Raft's messages travel apart."""
         if self._plan.is_fifo or not self.is_hostile:
             self._send_in_order(link, sender, items)
@@ -164,7 +164,7 @@ class Network:
         if others:
             self._send_in_order(link, sender, others)
 
-    def _send_in_order(self, link: Link, sender: Sender, items: Sequence[Item]) -> None:
+    def _send_in_order(self, link: Link, sender: Sender, items: Sequence[PeerItem]) -> None:
         """A frame of a connection. Where nothing passes it is sent again and again, until the connection breaks; only
         the first frame of a connection cannot be lost otherwise.
         """
@@ -178,7 +178,7 @@ class Network:
             self._noted("sent", link, items)
             self._pass_on(link, key, sender, items)
 
-    def _pass_on(self, link: Link, key: tuple[int, int], sender: Sender, items: Sequence[Item]) -> None:
+    def _pass_on(self, link: Link, key: tuple[int, int], sender: Sender, items: Sequence[PeerItem]) -> None:
         arrival_ns = max(self._world.now_ns + self._delay_ns(), self._last_arrival_ns.get(link, 0) + 1)
         self._last_arrival_ns[link] = arrival_ns
         self._world.at(arrival_ns, self._deliver, link, key, sender, items)
@@ -189,7 +189,7 @@ class Network:
                 if key == (self._epochs.get(link, 0), self.endpoints[link[1]].life):
                     self._pass_on(link, key, sender, items)
 
-    def _send_anyhow(self, link: Link, sender: Sender, item: Item) -> None:
+    def _send_anyhow(self, link: Link, sender: Sender, item: PeerItem) -> None:
         if link in self.blocked or self._is_lost((item,)):
             self._noted("lost", link, (item,))
             return
@@ -203,12 +203,12 @@ class Network:
         self.on_late_order()
         self._deliver(link, None, sender, (order,))
 
-    def _is_lost(self, items: Sequence[Item]) -> bool:
+    def _is_lost(self, items: Sequence[PeerItem]) -> bool:
         lost = self.is_hostile and self._world.chance(self._plan.loss)
         self.lost_total += len(items) * lost
         return lost
 
-    def _noted(self, what: str, link: Link, items: Sequence[Item]) -> None:
+    def _noted(self, what: str, link: Link, items: Sequence[PeerItem]) -> None:
         self.sent_total += len(items)
         for item in items:
             self.on_sent(link[0], item)
@@ -221,7 +221,7 @@ class Network:
             return self._world.between_ms(1.0, LATE_MS_MAX)
         return self._world.between_ms(*self._plan.delay_ms)
 
-    def _deliver(self, link: Link, key: tuple[int, int] | None, sender: Sender, items: Sequence[Item]) -> None:
+    def _deliver(self, link: Link, key: tuple[int, int] | None, sender: Sender, items: Sequence[PeerItem]) -> None:
         node = self.endpoints[link[1]]
         if not node.is_up or (key is not None and key != (self._epochs.get(link, 0), node.life)):
             return
@@ -229,7 +229,7 @@ class Network:
             if key is not None:
                 self._held.setdefault(link, []).append((key, sender, items))
             return
-        node.arrived(Frame(sender, link[1], list(items)))
+        node.arrived(PeerFrame(sender, link[1], list(items)))
 
 
 class SimulatedPeers:
@@ -238,8 +238,8 @@ class SimulatedPeers:
     def __init__(self, network: Network, me: Endpoint) -> None:
         self._network = network
         self._me = me
-        self._outgoing: dict[NodeId, list[Item]] = {}
-        self._addresses: Mapping[NodeId, Addresses] = {}
+        self._outgoing: dict[NodeId, list[PeerItem]] = {}
+        self._addresses: Mapping[NodeId, PeerAddresses] = {}
         me.wanted = set()
 
     @property
@@ -253,10 +253,10 @@ class SimulatedPeers:
     def packets(self, _peer: NodeId) -> None:
         """They are not counted here."""
 
-    def reached_at(self, peer: NodeId) -> Addresses:
+    def reached_at(self, peer: NodeId) -> PeerAddresses:
         return self._addresses[peer] if peer in self._me.connected else ()
 
-    def set_members(self, addresses: Mapping[NodeId, Addresses], sender: Sender) -> None:
+    def set_members(self, addresses: Mapping[NodeId, PeerAddresses], sender: Sender) -> None:
         me, self._addresses = self._me, addresses
         me.sender = sender
         before, me.wanted = me.wanted, {*addresses} & self._network.endpoints.keys()
@@ -266,12 +266,12 @@ class SimulatedPeers:
         for peer in sorted(me.wanted - before):
             self._network.connect_soon((me.id, peer))
 
-    def send(self, peer: NodeId, item: Item) -> None:
+    def send(self, peer: NodeId, item: PeerItem) -> None:
         if peer in self._me.connected:
             self._outgoing.setdefault(peer, []).append(item)
 
-    def flush(self) -> Mapping[NodeId, list[Item]]:
-        dropped: dict[NodeId, list[Item]] = {}
+    def flush(self) -> Mapping[NodeId, list[PeerItem]]:
+        dropped: dict[NodeId, list[PeerItem]] = {}
         outgoing, self._outgoing = self._outgoing, {}
         for peer, items in outgoing.items():
             if type(items[0]) not in _GREETINGS and self._network.is_queue_full():

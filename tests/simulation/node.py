@@ -18,18 +18,18 @@ from tests.simulation.pace import Pace
 from tests.simulation.snapshots import Snapshots
 from tests.simulation.storage import State, Storage
 from tests.simulation.world import CLOCK_PERMILLE_MAX, CLOCK_PERMILLE_MIN, NodeClock
-from vaultdb.clock import NS_PER_MS, NS_PER_US
 from vaultdb.config import NodeConfig
-from vaultdb.consensus.driver import Drawn, Driver
-from vaultdb.consensus.interfaces import Interfaces
-from vaultdb.consensus.peers.format import Frame, Sender
+from vaultdb.consensus.driver import Driver, RandomIds
+from vaultdb.consensus.interfaces import DriverInterfaces
+from vaultdb.consensus.peers.format import PeerFrame, Sender
 from vaultdb.consensus.process import first_membership, raft_config
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import InstallSnapshot, NodeId
 from vaultdb.raft.state import Role
-from vaultdb.supervision import BEAT_INTERVAL_MS
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
+from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS
 from vaultdb.wire import ipc
-from vaultdb.wire.lease import Lease
+from vaultdb.wire.lease import SharedLeaderLease
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -83,7 +83,7 @@ class Member:
         )
         self._shared = bytearray(_SHARED_BYTES)
         """Not cleared by `crash`: as if consensus alone had died, and its api went on."""
-        self._shown = Lease(self._shared)
+        self._shown = SharedLeaderLease(self._shared)
         self.new_disk()
         self.connected: set[NodeId] = set()
         self.life = 0
@@ -112,7 +112,7 @@ class Member:
         self.is_up = True
         self.paused_until_ns = 0
         self.connected = set()
-        self._frames: list[Frame] = []
+        self._frames: list[PeerFrame] = []
         self._connection_changes: list[tuple[NodeId, bool]] = []
         self._from_local: list[tuple[bytes, list[Any]]] = []
         self._between_turns: list[Callable[[], None]] = []
@@ -132,7 +132,7 @@ class Member:
         rng, node = self.world.rng, self.node
         self.log = SimulatedLog(self.disk)
         self.writer = SimulatedWriter(self.world, self.clock, self.disk, self.pace.sync_ns, self._wake_soon)
-        lease = Lease(self._shared)
+        lease = SharedLeaderLease(self._shared)
         shown = self._shown if self.plan.shares_leases else None
         self.api = SimulatedApi(self.id, self.world, self.clock, self.cluster.checks.ledger, self, shown)
         self.snapshots = Snapshots(self.cluster.transfers, self)
@@ -143,7 +143,7 @@ class Member:
             node,
             self.raft,
             self.log,  # type: ignore[arg-type]
-            Interfaces(
+            DriverInterfaces(
                 self.writer,
                 SimulatedPeers(self.cluster.network, self),
                 self.api,
@@ -151,10 +151,10 @@ class Member:
                 self.snapshots,
                 self.snapshots,
                 RoomyDisk(),
-                is_read=lambda: self.cluster.is_read,
+                has_recent_reads=lambda: self.cluster.is_read,
                 lease=lease,
             ),
-            Drawn(
+            RandomIds(
                 instance_id=rng.getrandbits(62),
                 first_number=rng.getrandbits(62),
                 new_cluster_id=f"{rng.getrandbits(128):032x}",
@@ -181,7 +181,7 @@ class Member:
 
     # What arrives.
 
-    def arrived(self, frame: Frame) -> None:
+    def arrived(self, frame: PeerFrame) -> None:
         self._frames.append(frame)
         self._wake_soon()
 
@@ -201,7 +201,7 @@ class Member:
         self._between_turns.append(action)
         self._wake_soon()
 
-    def snapshot_arrived(self, frame: Frame, message: InstallSnapshot, state: State) -> None:
+    def snapshot_arrived(self, frame: PeerFrame, message: InstallSnapshot, state: State) -> None:
         self.received[message.index] = state
         self.arrived(frame)
 
@@ -276,7 +276,7 @@ class Member:
         yield 1
         now_ns = self.clock.now_ns()
         yield 2
-        driver.pass_ticks(self._ticks_passed(now_ns))
+        driver.advance_ticks(self._ticks_passed(now_ns))
         yield 3
         changes, self._connection_changes = self._connection_changes, []
         for peer, connected in changes:
@@ -294,7 +294,7 @@ class Member:
         boot_ns = self.clock.now_ns()
         self.raft.time_was_read()
         yield 7
-        driver.turn(now_ns, now_ns // NS_PER_MS, boot_ns)
+        driver.run_once(now_ns, now_ns // NS_PER_MS, boot_ns)
         self._turned()
 
     def _take_local(self, now_ns: int) -> None:
@@ -331,7 +331,7 @@ class Member:
         due_ns = self._ticked_ns + self.driver.ticks_until_due() * self._tick_ns
         if self.driver.wakes_at_ns is not None:
             due_ns = min(due_ns, self.driver.wakes_at_ns)
-        longest_ms = _WAITING_POLL_MS if self.driver.is_waiting else BEAT_INTERVAL_MS
+        longest_ms = _WAITING_POLL_MS if self.driver.is_waiting else HEARTBEAT_INTERVAL_MS
         return min(due_ns, self.clock.now_ns() + min(longest_ms * NS_PER_MS, self._ticks_max * self._tick_ns))
 
     @property

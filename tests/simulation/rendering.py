@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import Any
 
 from tests.raft.rendering import message_text, ready_lines
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.messages import KINDS, Append, Entry, EntryKind
 from vaultdb.raft.state import Ready
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire.codec import unpack
 
 _RAFT = frozenset(KINDS)

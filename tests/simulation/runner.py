@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 import structlog
 
-from bench.results import Result
+from bench.harness.results import CampaignResult
 from tests.simulation import rendering
 from tests.simulation.cluster import Cluster, SimulationFailed, run_seed
-from vaultdb.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _PROGRESS_NS = 10 * NS_PER_S
 _FAILURES_SHOWN = 3
@@ -62,7 +62,7 @@ def outcomes(first: int, seeds: int | None, limit_ns: int | None = None) -> Iter
                 yield future.result()
 
 
-def run_many(first: int, seeds: int | None, minutes: float | None) -> Result:
+def run_many(first: int, seeds: int | None, minutes: float | None) -> CampaignResult:
     """Run `seeds` seeds, or as many as fit in `minutes`. A run whose histories were too long to be decided is at fault
     too: it proves too little.
     """
@@ -92,7 +92,7 @@ def run_many(first: int, seeds: int | None, minutes: float | None) -> Result:
     }
     if figures["undecided_keys"] * _UNDECIDED_ONE_IN > figures["keys"]:
         faults.append(f"more than one history in {_UNDECIDED_ONE_IN} was too long to be decided")
-    return Result(found, faults, first)
+    return CampaignResult(found, faults, first)
 
 
 def _summary(done: int, failed: int, figures: Counter[str], elapsed_ns: int) -> str:

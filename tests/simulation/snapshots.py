@@ -8,7 +8,7 @@ from typing import Protocol
 from tests.consensus.cluster import NoSnapshots
 from tests.simulation.storage import State, Storage
 from tests.simulation.world import World
-from vaultdb.consensus.peers.format import Frame, Sender
+from vaultdb.consensus.peers.format import PeerFrame, Sender
 from vaultdb.raft.messages import InstallSnapshot, NodeId
 
 _MAKING_MS = (1.0, 60.0)
@@ -44,7 +44,7 @@ class Party(Protocol):
 
     def install_received(self, first: int, last: int) -> bool: ...
 
-    def snapshot_arrived(self, frame: Frame, message: InstallSnapshot, state: State) -> None: ...
+    def snapshot_arrived(self, frame: PeerFrame, message: InstallSnapshot, state: State) -> None: ...
 
 
 class Transfers:
@@ -58,7 +58,7 @@ class Transfers:
         self._is_passable = is_passable
         self.is_hostile = True
 
-    def make(
+    def prepare(
         self, party: Party, peer: NodeId, made: Callable[[NodeId], None], failed: Callable[[NodeId], None]
     ) -> None:
         action = failed if self._fails() else made
@@ -86,7 +86,7 @@ class Transfers:
     ) -> None:
         receiver = self._parties[message.dst]
         if receiver.is_up and self._is_passable(message.src, message.dst) and not self._fails():
-            receiver.snapshot_arrived(Frame(sender, message.dst, [message]), message, state)
+            receiver.snapshot_arrived(PeerFrame(sender, message.dst, [message]), message, state)
         else:
             self._if_alive(party, life, failed, message.dst)
 
@@ -96,7 +96,7 @@ class Transfers:
 
 
 class Snapshots(NoSnapshots):
-    """The driver's `Snapshots` and `Received`, in one life of its node."""
+    """The driver's `Snapshots` and `SnapshotReceiving`, in one life of its node."""
 
     def __init__(self, transfers: Transfers, party: Party) -> None:
         self._transfers = transfers
@@ -107,11 +107,11 @@ class Snapshots(NoSnapshots):
     def install(self, first: int, last: int) -> bool:
         return self._party.install_received(first, last)
 
-    def make(self, peer: NodeId) -> bool:
-        self._transfers.make(self._party, peer, self._made, self._failed)
+    def prepare(self, peer: NodeId) -> bool:
+        self._transfers.prepare(self._party, peer, self._made, self._failed)
         return True
 
-    def carry(self, message: InstallSnapshot) -> bool:
+    def send(self, message: InstallSnapshot) -> bool:
         self._transfers.send(self._party, message, self._offered[message.dst], self._failed)
         return True
 

@@ -58,7 +58,7 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
     waits, decisions = GroupCommit.waits, Counter[bool]()
 
     def with_slow_turns(self: GroupCommit, *arguments: Any) -> bool:
-        self.took(group_commit.WAIT_NS_MAX)
+        self.record_duration(group_commit.WAIT_NS_MAX)
         decision = waits(self, *arguments)
         decisions[decision] += 1
         return decision

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from vaultdb.clock import NS_PER_MS, NS_PER_S
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 TRACE_LINES = 200
 CLOCK_PERMILLE_MIN, CLOCK_PERMILLE_MAX = 900, 1100

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.storage.databases import SMALL, plenty_of_room
-from vaultdb.clock import monotonic_ns
 from vaultdb.kv import commands
-from vaultdb.kv.machine import Changes, Machine, Position
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.flusher import Flusher
+from vaultdb.kv.machine import AppliedPosition, Changes, StateMachine
+from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.flusher import Flusher
 
 
 def requests_of(index: int) -> list[list[Any]]:
@@ -38,7 +38,7 @@ def requests_of(index: int) -> list[list[Any]]:
 class SplittingEngine(Engine):
     """The planted bug."""
 
-    def write(self, changes: Changes, position: Position, *_unused: Any) -> None:
+    def write(self, changes: Changes, position: AppliedPosition, *_unused: Any) -> None:
         before = self.position()
         super().write({}, position)
         if position.applied_index % 5 == 0:
@@ -53,7 +53,7 @@ class SplittingEngine(Engine):
 def main() -> None:
     directory = Path(sys.argv[1])
     engine = (SplittingEngine if "split" in sys.argv[2:] else Engine)(directory, SMALL)
-    machine = Machine(engine)
+    machine = StateMachine(engine)
     flusher = Flusher(engine, SMALL, plenty_of_room(directory))
     while True:
         for _ in range(random.Random(machine.applied_index).randint(1, 5)):

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any
 
 from vaultdb import limits
-from vaultdb.checkpoint import Manifest, seal
 from vaultdb.config import StorageSettings
-from vaultdb.kv.machine import Machine
-from vaultdb.storage.applier import Applier
-from vaultdb.storage.counters import Counters
-from vaultdb.storage.disk_space import DiskSpace
-from vaultdb.storage.engine import Engine
+from vaultdb.kv.machine import StateMachine
+from vaultdb.runtime.checkpoint import Manifest, seal
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
 from vaultdb.wire.codec import pack
 
 SMALL = StorageSettings(
@@ -41,15 +41,15 @@ def apply_all(applier: Applier, first_index: int, entries: list[bytes]) -> None:
     """And write it: an applier leaves a rest when its turn has taken some time, as on a busy machine."""
     assert applier.apply(first_index, entries)
     applier.write()
-    while applier.has_rest:
-        applier.go_on()
+    while applier.has_backlog:
+        applier.apply_backlog()
         applier.write()
 
 
 def received_state(directory: Path, entries: list[bytes], *, scratch: Path) -> Manifest:
     """The state after `entries`, sealed in `directory`, as if it had come from a peer."""
     engine = open_engine(scratch)
-    apply_all(Applier(Machine(engine), 0, Counters()), 1, entries)
+    apply_all(Applier(StateMachine(engine), 0, StorageCounters()), 1, entries)
     directory.parent.mkdir(parents=True, exist_ok=True)
     index, revision, clock_ms = engine.checkpoint(directory)
     engine.close()

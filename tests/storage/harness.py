@@ -14,7 +14,8 @@ import psutil
 import pytest
 import zmq
 
-from vaultdb import clock, config, failpoints, limits
+from vaultdb import config, limits
+from vaultdb.runtime import clock, failpoints
 from vaultdb.supervisor.ownership import make_private_dir
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
@@ -121,11 +122,11 @@ class Consensus:
         self.raw(pack([kind, *arguments]))
 
     def checkpoint_made(self) -> list[Any]:
-        """What follows the kind, instance_id and batch of the next CHECKPOINT_IS; reports are passed over."""
+        """What follows the kind, instance_id and batch of the next CHECKPOINT_REPLY; reports are passed over."""
         while True:
             _, payload = receive(self.socket, "the answer to a checkpoint", self._life)
             kind, _, _, *rest = unpack(payload)
-            if kind == ipc.CHECKPOINT_IS:
+            if kind == ipc.CHECKPOINT_REPLY:
                 return list(rest)
 
     def expect_subscription(self) -> list[int]:
@@ -191,7 +192,7 @@ class Api:
 
     def status(self) -> dict[str, Any]:
         batch = self.ask(ipc.STATUS)
-        answered, status = self.expect(ipc.STATUS_IS)
+        answered, status = self.expect(ipc.STATUS_REPLY)
         assert answered == batch
         assert isinstance(status, dict)
         return status
@@ -199,7 +200,7 @@ class Api:
     def digest(self) -> list[Any]:
         """[applied_index, revision, keys, hexdigest]."""
         batch = self.ask(ipc.DIGEST)
-        answered, *rest = self.expect(ipc.DIGEST_IS)
+        answered, *rest = self.expect(ipc.DIGEST_REPLY)
         assert answered == batch
         return rest
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 import os
 import sys
 
-from vaultdb import config, logs
+from vaultdb import config
 from vaultdb.errors import Fatal
+from vaultdb.runtime import logs
+from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.storage import process
-from vaultdb.supervision import Supervision
 
 
 def main() -> int:
     node = config.load(sys.argv[1], environment={}).node(0)
-    supervision = Supervision(os.open(os.devnull, os.O_WRONLY), os.getppid())
-    supervision.arm()
+    supervision = SupervisorLink(os.open(os.devnull, os.O_WRONLY), os.getppid())
+    supervision.install_signal_handlers()
     logs.configure(node.config.logging, process="storage")
     try:
         return process.run(node, supervision)

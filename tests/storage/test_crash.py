@@ -12,7 +12,7 @@ import pytest
 from tests.kv.memory_store import MemoryStore
 from tests.storage.crashing_child import requests_of
 from tests.storage.databases import open_engine
-from vaultdb.kv.machine import Machine, Position
+from vaultdb.kv.machine import AppliedPosition, StateMachine
 
 PROJECT = Path(__file__).parents[2]
 KEYS = [b"key%03d" % number for number in range(300)]
@@ -44,7 +44,7 @@ def run_until_killed(directory: Path, entries: int, *arguments: str) -> tuple[in
     return said
 
 
-def inconsistency(directory: Path, model: tuple[Machine, MemoryStore]) -> str | None:
+def inconsistency(directory: Path, model: tuple[StateMachine, MemoryStore]) -> str | None:
     """Open what the crash left, bring the model to the index that it names, and say what differs; None if nothing."""
     machine, store = model
     engine = open_engine(directory)
@@ -72,9 +72,9 @@ def inconsistency(directory: Path, model: tuple[Machine, MemoryStore]) -> str | 
     return None
 
 
-def new_model() -> tuple[Machine, MemoryStore]:
+def new_model() -> tuple[StateMachine, MemoryStore]:
     store = MemoryStore()
-    return Machine(store), store
+    return StateMachine(store), store
 
 
 @pytest.mark.system
@@ -95,7 +95,7 @@ def test_after_kill_9_data_index_and_revision_are_of_one_state(tmp_path: Path) -
         )
         went_back |= back_at < applied
     assert went_back, "no crash lost anything unflushed: too gentle to mean anything"
-    assert model[1].position() > Position(1_000, 1_000, 0), "too little happened for this test to mean anything"
+    assert model[1].position() > AppliedPosition(1_000, 1_000, 0), "too little happened for this test to mean anything"
 
 
 @pytest.mark.system

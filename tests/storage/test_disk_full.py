@@ -18,11 +18,11 @@ from tests.storage.harness import StorageNode
 from vaultdb import limits
 from vaultdb.errors import CorruptData, ExitCode, IoFailed
 from vaultdb.kv import commands
-from vaultdb.kv.machine import DONE, Machine, Position
-from vaultdb.storage.applier import Applier
-from vaultdb.storage.counters import Counters
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.health import TURN_BYTES_MAX, Health
+from vaultdb.kv.machine import DONE, AppliedPosition, StateMachine
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.apply.throttle import ITERATION_BYTES_MAX, WriteThrottle
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.process import StorageProcess
 from vaultdb.wire import ipc
 
@@ -45,7 +45,7 @@ class Failing(Engine):
         return self.failed
 
     @property
-    def holds_back_writes(self) -> bool:
+    def would_stall_writes(self) -> bool:
         return self.holds_back
 
     @property
@@ -56,15 +56,15 @@ class Failing(Engine):
 def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None:
     engine = Failing(tmp_path / "db", SMALL)
     disk_space = FullDisk(tmp_path, 1_000)
-    health = Health(engine, disk_space)
-    health.look(0)
-    assert health.takes_writes
+    health = WriteThrottle(engine, disk_space)
+    health.update(0)
+    assert health.accepts_writes
     engine.holds_back = True
-    health.look(0)
-    assert not health.takes_writes
+    health.update(0)
+    assert not health.accepts_writes
     engine.holds_back, engine.failed = False, True
     health.look(0)
-    assert not health.takes_writes
+    assert not health.accepts_writes
     disk_space.free = 1_000
     with pytest.raises(IoFailed, match="opened anew"):
         health.look(0)
@@ -74,19 +74,19 @@ def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None
 def test_entries_are_taken_in_small_bites_while_rocksdb_slows_writes_down(tmp_path: Path) -> None:
     """Planted bug: taking none, until the compaction has ended; what was committed meanwhile is answered with 504."""
     engine = Failing(tmp_path / "db", SMALL)
-    health = Health(engine, plenty_of_room(tmp_path))
-    health.look(0)
-    assert (health.takes_writes, health.turn_bytes_max) == (True, TURN_BYTES_MAX)
+    health = WriteThrottle(engine, plenty_of_room(tmp_path))
+    health.update(0)
+    assert (health.accepts_writes, health.iteration_bytes_max) == (True, ITERATION_BYTES_MAX)
     engine.bytes_per_s = 16 * limits.MIB
-    health.look(0)
-    assert health.takes_writes
-    assert 100 * limits.KIB < health.turn_bytes_max < 150 * limits.KIB, "a sleep of some 8 ms"
+    health.update(0)
+    assert health.accepts_writes
+    assert 100 * limits.KIB < health.iteration_bytes_max < 150 * limits.KIB, "a sleep of some 8 ms"
     engine.bytes_per_s = 100 * limits.KIB
-    health.look(0)
-    assert not health.takes_writes, "one message of entries may take seconds"
+    health.update(0)
+    assert not health.accepts_writes, "one message of entries may take seconds"
     engine.bytes_per_s = None
     health.look(0)
-    assert (health.takes_writes, health.turn_bytes_max) == (True, TURN_BYTES_MAX)
+    assert (health.accepts_writes, health.iteration_bytes_max) == (True, ITERATION_BYTES_MAX)
     engine.close()
 
 
@@ -100,25 +100,25 @@ def test_damage_that_a_compaction_meets_is_named(tmp_path: Path) -> None:
             flip_byte(damaged, damaged.stat().st_size // 2)
         with contextlib.suppress(CorruptData):  # a compaction may have met it already
             engine.write(
-                {b"%d" % number: (source.randbytes(100), index) for number in range(500)}, Position(index, 1, 1)
+                {b"%d" % number: (source.randbytes(100), index) for number in range(500)}, AppliedPosition(index, 1, 1)
             )
             engine.flush()
     wait_until(lambda: engine.has_failed_in_background, "the compaction has met it")
     disk_space = FullDisk(tmp_path, 1_000)
-    health = Health(engine, disk_space)
-    health.look(0)
+    health = WriteThrottle(engine, disk_space)
+    health.update(0)
     disk_space.free = 1_000
     with pytest.raises(CorruptData, match=damaged.name):
-        health.look(0)
+        health.update(0)
     with pytest.raises(CorruptData):
         engine.close()
 
 
 def test_a_healthy_database_takes_writes(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
-    health = Health(engine, plenty_of_room(tmp_path))
-    health.look(0)
-    assert health.takes_writes
+    health = WriteThrottle(engine, plenty_of_room(tmp_path))
+    health.update(0)
+    assert health.accepts_writes
     engine.close()
 
 
@@ -132,7 +132,7 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
         def is_so() -> object:
-            storage.turn()
+            storage.run_once()
             return condition()
 
         wait_until(is_so, what)
@@ -170,8 +170,8 @@ class Refusing(Engine):
 def test_what_a_full_disk_refuses_is_applied_later_and_answered_once(tmp_path: Path) -> None:
     """Planted bug: results that are kept; the command is answered for the write that failed, and for the other."""
     engine = Refusing(tmp_path / "db", SMALL)
-    machine = Machine(engine)
-    applier = Applier(machine, 0, Counters())
+    machine = StateMachine(engine)
+    applier = Applier(machine, 0, StorageCounters())
     payloads = [entry(commands.put([(b"k", b"%d" % number)]), request=number) for number in (1, 2)]
     applier.apply(1, payloads[:1])
     assert applier.write() == {1: [[1, DONE, 1, 1]]}
@@ -245,7 +245,7 @@ def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNo
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
         def is_so() -> object:
-            storage.turn()
+            storage.run_once()
             return condition()
 
         wait_until(is_so, what)
@@ -291,7 +291,7 @@ def test_below_the_reserve_nothing_is_flushed_and_reads_go_on(node: StorageNode,
     node.consensus.stream(6, entries(6, 5))
     wait_until(lambda: node.api.status()["applied_index"] == 10, "entries are applied, as long as they come")
     batch = node.api.ask(ipc.CHECKPOINT, "backup-1")
-    assert node.api.expect(ipc.CHECKPOINT_IS) == [
+    assert node.api.expect(ipc.CHECKPOINT_REPLY) == [
         batch, False, f"less than {RESERVE_BYTES} bytes are free on the disk", 0, 0
     ]  # fmt: skip
     status = node.api.status()

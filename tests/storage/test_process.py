@@ -226,7 +226,7 @@ def test_requests_are_served_while_a_digest_is_computed(node: StorageNode) -> No
     read = node.api.read(b"00000000")
     assert node.api.values(read) == [6, 6, [[b"v", 1]]], "the answer to the read does not wait for the scan"
     node.consensus.stream(7, [of_another_node(put(b"00000000", b"w"))])
-    answered, applied, revision, keys, _ = node.api.expect(ipc.DIGEST_IS)
+    answered, applied, revision, keys, _ = node.api.expect(ipc.DIGEST_REPLY)
     assert (answered, applied, revision, keys) == (digest, 6, 6, 60_000)
 
 
@@ -253,7 +253,7 @@ def test_garbage_is_counted_and_dropped(node: StorageNode) -> None:
         [b"\xc1"],
         [pack([ipc.ENTRIES, node.consensus.subscriber, 1, ["text"]])],
         [pack([ipc.ENTRIES, node.consensus.subscriber, "first", []])],
-        [pack([ipc.STATUS_IS, 1, 1, {}])],
+        [pack([ipc.STATUS_REPLY, 1, 1, {}])],
         [pack([ipc.ENTRIES, node.consensus.subscriber, 1, [b""]]), b""],
     ]
     for frames in streams:

@@ -11,18 +11,18 @@ import pytest
 
 from tests.processes import wait_until
 from tests.storage.databases import apply_all, entry, open_engine, received_state
+from tests.storage.db.test_event_history import everything
 from tests.storage.harness import API_INSTANCE, PATIENCE_MS, StorageNode, in_ms
-from tests.storage.test_digest import digest_of
-from tests.storage.test_history import everything
+from tests.storage.integrity.test_digest import digest_of
 from vaultdb import limits
-from vaultdb.clock import monotonic_ns
 from vaultdb.config import StorageSettings
 from vaultdb.kv import commands
-from vaultdb.kv.machine import Machine
+from vaultdb.kv.machine import StateMachine
+from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.storage import process as process_module
-from vaultdb.storage.applier import Applier
-from vaultdb.storage.counters import Counters
-from vaultdb.storage.engine import Engine
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.process import StorageProcess
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
@@ -64,7 +64,7 @@ def page(node: StorageNode, batch: int) -> list[Any]:
 
 
 def history(node: StorageNode, first: int, deadline_ns: int | None = None, bytes_max: int = 1 << 20) -> int:
-    return node.api.ask(ipc.HISTORY, first, bytes_max, deadline_ns or in_ms(PATIENCE_MS))
+    return node.api.ask(ipc.POLL_CHANGES, first, bytes_max, deadline_ns or in_ms(PATIENCE_MS))
 
 
 def changes(node: StorageNode, batch: int) -> list[Any]:
@@ -93,10 +93,10 @@ def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNo
 @pytest.mark.system
 def test_a_question_about_the_past_waits_for_its_index(node: StorageNode) -> None:
     node.start()
-    waiting = node.api.ask(ipc.PAST, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
+    waiting = node.api.ask(ipc.HISTORY_QUERY, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
     apply(node, 1, others(put(b"a", b"1")))
     apply(node, 2, others(put(b"a", b"2")))
-    assert node.api.expect(ipc.PAST_IS) == [waiting, 2, 2, 1, [[b"a", [b"1", 1], [b"2", 2]]], None, []]
+    assert node.api.expect(ipc.HISTORY_REPLY) == [waiting, 2, 2, 1, [[b"a", [b"1", 1], [b"2", 2]]], None, []]
 
 
 @pytest.mark.system
@@ -242,7 +242,7 @@ def test_consensus_is_told_at_once_when_something_is_due_sooner(
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
         def is_so() -> object:
-            storage.turn()
+            storage.run_once()
             return condition()
 
         wait_until(is_so, what)
@@ -255,7 +255,7 @@ def test_consensus_is_told_at_once_when_something_is_due_sooner(
     def applied(index: int, *of: commands.Command, stamp_ms: int) -> None:
         node.consensus.stream(index, [others(*of, stamp_ms=stamp_ms)])
         turn_until(lambda: engine.position().applied_index == index, f"entry {index} is applied")
-        storage.turn()
+        storage.run_once()
 
     try:
         assert told(ipc.SUBSCRIBE) == [0, 0]
@@ -280,8 +280,8 @@ def test_consensus_is_told_at_once_when_something_is_due_sooner(
 def grouped(path: Path, entries: list[bytes], sizes: Callable[[], int]) -> Engine:
     """A replica that has written after so many entries each time."""
     engine = open_engine(path)
-    machine = Machine(engine)
-    applier = Applier(machine, 0, Counters())
+    machine = StateMachine(engine)
+    applier = Applier(machine, 0, StorageCounters())
     at = 0
     while at < len(entries):
         some = entries[at : at + sizes()]

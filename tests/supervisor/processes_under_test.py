@@ -14,11 +14,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from vaultdb import clock, config
+from vaultdb import config
 from vaultdb.config import NodeConfig
 from vaultdb.errors import CorruptData, ExitCode, IoFailed
-from vaultdb.supervision import Supervision
-from vaultdb.supervisor.processes import LastWords, exit_with_outcome_of
+from vaultdb.runtime import clock
+from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.supervisor.processes import ExitMessage, exit_with_outcome_of
 from vaultdb.supervisor.slot import ProcessMain
 from vaultdb.supervisor.supervisor import START_ORDER, run
 
@@ -32,9 +33,9 @@ def note(directory: Path, *words: object) -> None:
     os.close(fd)
 
 
-def work(supervision: Supervision) -> None:
+def work(supervision: SupervisorLink) -> None:
     while not supervision.stopping:
-        supervision.beat()
+        supervision.heartbeat()
         clock.sleep_ms(TURN_MS)
 
 
@@ -48,7 +49,7 @@ def pipes_of_this_process() -> int:
     return sum(link.startswith("pipe:") for link in links)
 
 
-def steady(directory: Path, name: str, node: NodeConfig, supervision: Supervision) -> int:
+def steady(directory: Path, name: str, node: NodeConfig, supervision: SupervisorLink) -> int:
     """Works until it is told to stop."""
     note(directory, name, "pipes", pipes_of_this_process())
     (node.runtime_dir / name).touch()  # as a socket would stand there
@@ -57,7 +58,7 @@ def steady(directory: Path, name: str, node: NodeConfig, supervision: Supervisio
     return ExitCode.CLEAN
 
 
-def silent_while_alone(directory: Path, name: str, node: NodeConfig, supervision: Supervision) -> int:
+def silent_while_alone(directory: Path, name: str, node: NodeConfig, supervision: SupervisorLink) -> int:
     """Waits without a beat, which alone could tell it that it is orphaned: only the kernel can end it."""
     while not supervision.stopping:
         clock.sleep_ms(TURN_MS)
@@ -65,55 +66,55 @@ def silent_while_alone(directory: Path, name: str, node: NodeConfig, supervision
     return ExitCode.CLEAN
 
 
-def fails(exit_code: int, directory: Path, name: str, _node: NodeConfig, supervision: Supervision) -> int:
-    supervision.beat()
+def fails(exit_code: int, directory: Path, name: str, _node: NodeConfig, supervision: SupervisorLink) -> int:
+    supervision.heartbeat()
     note(directory, name, "fails")
     return exit_code
 
 
-def corrupt(directory: Path, name: str, node: NodeConfig, _supervision: Supervision) -> int:
+def corrupt(directory: Path, name: str, node: NodeConfig, _supervision: SupervisorLink) -> int:
     note(directory, name, "corrupt")
     raise CorruptData(f"record 17 of {node.name} is damaged")
 
 
-def disk_full(directory: Path, name: str, node: NodeConfig, _supervision: Supervision) -> int:
+def disk_full(directory: Path, name: str, node: NodeConfig, _supervision: SupervisorLink) -> int:
     note(directory, name, "disk_full")
     raise IoFailed(f"{node.data_dir}: No space left on device")
 
 
-def disk_fails(directory: Path, name: str, _node: NodeConfig, _supervision: Supervision) -> int:
+def disk_fails(directory: Path, name: str, _node: NodeConfig, _supervision: SupervisorLink) -> int:
     """In a call that nothing guards."""
     note(directory, name, "disk_fails")
     raise OSError(errno.EIO, os.strerror(errno.EIO))
 
 
-def bug(directory: Path, name: str, _node: NodeConfig, _supervision: Supervision) -> int:
+def bug(directory: Path, name: str, _node: NodeConfig, _supervision: SupervisorLink) -> int:
     note(directory, name, "bug")
     raise ZeroDivisionError("a planted bug")
 
 
-def stubborn(directory: Path, name: str, _node: NodeConfig, supervision: Supervision) -> int:
+def stubborn(directory: Path, name: str, _node: NodeConfig, supervision: SupervisorLink) -> int:
     """Never stops by itself."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     note(directory, name, "stubborn")
     while True:
-        supervision.beat()
+        supervision.heartbeat()
         clock.sleep_ms(TURN_MS)
 
 
-def hangs(directory: Path, name: str, _node: NodeConfig, supervision: Supervision) -> int:
+def hangs(directory: Path, name: str, _node: NodeConfig, supervision: SupervisorLink) -> int:
     """Reads what never comes, as from a disk that does not answer."""
     pipe = directory / f"{name}.pipe"
     if pipe.exists():  # it did so before
         work(supervision)
         return ExitCode.CLEAN
     os.mkfifo(pipe)
-    supervision.beat()
+    supervision.heartbeat()
     os.read(os.open(pipe, os.O_RDWR), 1)
     return ExitCode.BROKEN_INVARIANT
 
 
-BEHAVIOURS: dict[str, Callable[[Path, str, NodeConfig, Supervision], int]] = {
+BEHAVIOURS: dict[str, Callable[[Path, str, NodeConfig, SupervisorLink], int]] = {
     "steady": steady,
     "silent": silent_while_alone,
     "disk_full": disk_full,
@@ -131,7 +132,7 @@ def mains(directory: Path, behaviours: dict[str, str]) -> dict[str, ProcessMain]
     def main_of(name: str) -> ProcessMain:
         behaviour = BEHAVIOURS[behaviours.get(name, "steady")]
 
-        def main(node: NodeConfig, supervision: Supervision) -> int:
+        def main(node: NodeConfig, supervision: SupervisorLink) -> int:
             note(directory, name, "started", os.getpid(), clock.monotonic_ns())
             return behaviour(directory, name, node, supervision)
 
@@ -147,7 +148,7 @@ def script(arguments: list[str]) -> None:
     behaviours = dict(pair.split("=") for pair in pairs)
     exit_with_outcome_of(
         lambda: run(node, mains(Path(directory), behaviours)),
-        LastWords(),
+        ExitMessage(),
         loaded.logging,
         {"node": node.name, "process": "supervisor"},
     )

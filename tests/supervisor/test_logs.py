@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from vaultdb import logs
 from vaultdb.config import LoggingSettings
-from vaultdb.logs import LineSink
-from vaultdb.supervision import SHARED_BYTES, Supervision, heed_log_level
+from vaultdb.runtime import logs
+from vaultdb.runtime.logs import LineSink
+from vaultdb.runtime.supervisor_link import SHARED_BYTES, SupervisorLink, apply_log_level
 
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no /dev/full")
@@ -52,15 +52,15 @@ def test_an_ordered_level_reaches_all_processes_until_the_node_is_restarted(capf
     log = logs.logger("test")
     heartbeats, heartbeat_fd = os.pipe()
     with mmap.mmap(-1, SHARED_BYTES) as shared, mmap.mmap(-1, SHARED_BYTES) as of_next_start:
-        Supervision(heartbeat_fd, os.getppid(), shared).order_log_level("debug")
+        SupervisorLink(heartbeat_fd, os.getppid(), shared).set_log_level("debug")
         log.debug("by who was told")
-        for heed in (Supervision(heartbeat_fd, os.getppid(), shared).beat, lambda: heed_log_level(shared)):
+        for heed in (SupervisorLink(heartbeat_fd, os.getppid(), shared).heartbeat, lambda: apply_log_level(shared)):
             logs.configure(LoggingSettings())
             log.debug("before")
             heed()
             log.debug("after")
         logs.configure(LoggingSettings())
-        heed_log_level(of_next_start)
+        apply_log_level(of_next_start)
         log.debug("next start")
     os.close(heartbeats)
     os.close(heartbeat_fd)

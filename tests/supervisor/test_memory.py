@@ -10,7 +10,7 @@ from vaultdb import config
 from vaultdb.cluster import defaults
 from vaultdb.config import Config
 from vaultdb.limits import GIB, MIB
-from vaultdb.supervisor.memory import fitted
+from vaultdb.supervisor.memory import fit_to_memory
 
 
 def caches(loaded: Config) -> int:
@@ -40,11 +40,11 @@ def test_caches_take_half_of_what_the_cgroup_allows(cgroup: str, file: str, tmp_
     production = config.load(defaults.PRODUCTION, environment={})
     assert caches(production) > GIB
     for nodes in (1, 4):
-        found = fitted(production, nodes, tmp_path)
+        found = fit_to_memory(production, nodes, tmp_path)
         assert GIB // 2 // nodes - 4 <= caches(found) <= GIB // 2 // nodes
         assert found.api.cache_bytes > found.storage.block_cache_bytes > found.storage.memtable_bytes > MIB
     unbounded = config.load(defaults.PRODUCTION, environment={}, overrides=["supervisor.caches_percent=0"])
-    assert fitted(unbounded, 1, tmp_path) == unbounded
+    assert fit_to_memory(unbounded, 1, tmp_path) == unbounded
 
 
 @pytest.mark.parametrize("limit", ["max", str(64 * GIB), None])
@@ -53,14 +53,16 @@ def test_caches_that_fit_stay_as_they_are(limit: str | None, tmp_path: Path) -> 
     if limit is not None:
         write(tmp_path / "sys/fs/cgroup/memory.max", limit)
     production = config.load(defaults.PRODUCTION, environment={})
-    assert fitted(production, 1, tmp_path) == production
-    assert fitted(production, 1, tmp_path / "nothing") == production
+    assert fit_to_memory(production, 1, tmp_path) == production
+    assert fit_to_memory(production, 1, tmp_path / "nothing") == production
 
 
 def test_caches_take_half_of_a_small_machine(tmp_path: Path) -> None:
     """Planted bug: only a cgroup has a limit."""
     write(tmp_path / "proc/meminfo", f"MemTotal:       {GIB // 1024} kB\nMemFree:        5 kB")
-    assert GIB // 2 - 4 <= caches(fitted(config.load(defaults.PRODUCTION, environment={}), 1, tmp_path)) <= GIB // 2
+    assert (
+        GIB // 2 - 4 <= caches(fit_to_memory(config.load(defaults.PRODUCTION, environment={}), 1, tmp_path)) <= GIB // 2
+    )
 
 
 @pytest.mark.parametrize(
@@ -80,6 +82,6 @@ def test_the_cache_of_the_api_follows_the_machine_unless_its_size_is_set(
     memory_gib: int, nodes: int, settings: list[str], expected_mib: int, tmp_path: Path
 ) -> None:
     write(tmp_path / "proc/meminfo", f"MemTotal:       {memory_gib * GIB // 1024} kB")
-    found = fitted(config.load(defaults.LOCAL, environment={}, overrides=settings), nodes, tmp_path)
+    found = fit_to_memory(config.load(defaults.LOCAL, environment={}, overrides=settings), nodes, tmp_path)
     assert found.api.cache_bytes == expected_mib * MIB
-    assert fitted(found, 1, tmp_path) == found
+    assert fit_to_memory(found, 1, tmp_path) == found

@@ -18,7 +18,7 @@ import pytest
 from tests.processes import set_the_clock, wait_until
 from vaultdb.errors import AlreadyOwned, ConfigInvalid, IoFailed
 from vaultdb.supervisor import ownership, status
-from vaultdb.supervisor.identity import Identity
+from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import (
     DataLock,
     check_space,
@@ -41,10 +41,10 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
 @pytest.mark.system
 def test_a_stranger_with_a_reused_pid_is_not_signalled(stranger: subprocess.Popen[bytes]) -> None:
     """A stale record names a pid that now is somebody else's. Planted bug: comparing the pid only."""
-    now = Identity.of(stranger.pid)
+    now = ProcessIdentity.of(stranger.pid)
     earlier = replace(now, start=f"{(now.start or '').partition('/')[0]}/1")
     other_boot = replace(now, start=f"00000000-0000-0000-0000-000000000000/{(now.start or '').partition('/')[2]}")
-    released = Identity(stranger.pid, now.create_time - 60)
+    released = ProcessIdentity(stranger.pid, now.create_time - 60)
     for stale in (earlier, other_boot, released):
         assert not stale.is_alive()
         assert not stale.signal(signal.SIGKILL)
@@ -53,7 +53,7 @@ def test_a_stranger_with_a_reused_pid_is_not_signalled(stranger: subprocess.Pope
 
 @pytest.mark.system
 def test_the_process_itself_is_signalled(stranger: subprocess.Popen[bytes]) -> None:
-    identity = Identity.of(stranger.pid)
+    identity = ProcessIdentity.of(stranger.pid)
     assert identity.is_alive()
     assert identity.signal(signal.SIGKILL)
     wait_until(lambda: not identity.is_alive(), "a zombie is not alive")
@@ -70,9 +70,9 @@ def test_a_process_is_itself_after_the_clock_was_set(
     """
     if not Path("/proc/sys/kernel/random/boot_id").exists():
         pytest.skip("this system tells creation times only")
-    written = json.loads(json.dumps(Identity.of(stranger.pid).record()))
+    written = json.loads(json.dumps(ProcessIdentity.of(stranger.pid).record()))
     set_the_clock(monkeypatch, seconds=3_600)
-    identity = Identity.parse(written)
+    identity = ProcessIdentity.parse(written)
     assert identity is not None
     assert identity.is_alive()
     assert identity.signal(signal.SIGKILL)
@@ -81,7 +81,7 @@ def test_a_process_is_itself_after_the_clock_was_set(
 @pytest.mark.system
 def test_a_record_of_a_version_without_ticks_names_its_process(stranger: subprocess.Popen[bytes]) -> None:
     """A cluster that a released version started is stopped by this one."""
-    identity = Identity.parse({"pid": stranger.pid, "create_time": psutil.Process(stranger.pid).create_time()})
+    identity = ProcessIdentity.parse({"pid": stranger.pid, "create_time": psutil.Process(stranger.pid).create_time()})
     assert identity is not None
     assert identity.is_alive()
 
@@ -99,7 +99,7 @@ def test_without_handles_the_pid_is_signalled(
         raise OSError(refusal, os.strerror(refusal))
 
     monkeypatch.setattr(os, "pidfd_open", refuse, raising=False)
-    identity = Identity.of(stranger.pid)
+    identity = ProcessIdentity.of(stranger.pid)
     assert not replace(identity, create_time=0.0, start=None).signal(signal.SIGKILL)
     assert stranger.poll() is None
     assert identity.signal(signal.SIGKILL)
@@ -112,7 +112,7 @@ def test_without_handles_the_pid_is_signalled(
 )
 def test_a_damaged_record_is_nobody(record: object) -> None:
     """Signalling pid -1 would reach every process of the user."""
-    assert Identity.parse(record) is None
+    assert ProcessIdentity.parse(record) is None
 
 
 def test_the_lock_has_one_owner_and_names_it(tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ def test_the_lock_has_one_owner_and_names_it(tmp_path: Path) -> None:
 def test_a_stale_lock_file_with_a_live_stranger_does_not_hinder(tmp_path: Path) -> None:
     """The lock is the kernel's, not the file: what a dead owner wrote neither blocks nor is believed."""
     path = tmp_path / "lock"
-    path.write_text(json.dumps(Identity.of(os.getpid()).record()))
+    path.write_text(json.dumps(ProcessIdentity.of(os.getpid()).record()))
     assert lock_holder(path) is None
     DataLock.acquire(path).release()
 

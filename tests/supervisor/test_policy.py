@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from vaultdb.clock import NS_PER_MS
 from vaultdb.config import SupervisorSettings
 from vaultdb.errors import ExitCode
-from vaultdb.supervisor.policy import INCURABLE, GiveUp, Restart, RestartPolicy, describe
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.supervisor.policy import PERMANENT_FAILURES, GiveUp, Restart, RestartPolicy, describe
 
 SETTINGS = SupervisorSettings(backoff_min_ms=20, backoff_max_ms=100, crash_loop_restarts=5, crash_loop_window_ms=10_000)
 
@@ -33,7 +33,7 @@ def test_exit_code_decides(exit_code: int) -> None:
 
 
 def test_incurable_codes_are_named_once() -> None:
-    assert {ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG} == INCURABLE
+    assert {ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG} == PERMANENT_FAILURES
 
 
 def test_back_off_doubles_up_to_its_maximum() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from vaultdb.errors import ExitCode
 from vaultdb.supervisor import starts
-from vaultdb.supervisor.starts import FILE_NAME, STARTS_MAX, Starts
+from vaultdb.supervisor.starts import FILE_NAME, STARTS_MAX, StartHistory
 
 MINUTE_MS = 60_000
 
@@ -31,36 +31,36 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return made
 
 
-def start(directory: Path, boot: str | None = "monday") -> Starts:
-    made = Starts(directory, boot)
+def start(directory: Path, boot: str | None = "monday") -> StartHistory:
+    made = StartHistory(directory, boot)
     made.started()
     made.wait()
     return made
 
 
 def test_a_node_that_is_killed_again_and_again_says_so(tmp_path: Path, clock: Clock) -> None:
-    assert start(tmp_path).figures() == {"last_hour": 1, "last_end": None}
+    assert start(tmp_path).stats() == {"last_hour": 1, "last_end": None}
     for _ in range(7):
         clock.now_ms += 20_000
         last = start(tmp_path)
-    assert last.figures() == {"last_hour": 8, "last_end": "SIGKILL"}
+    assert last.stats() == {"last_hour": 8, "last_end": "SIGKILL"}
     clock.now_ms += 59 * MINUTE_MS
-    assert last.figures()["last_hour"] == 3
+    assert last.stats()["last_hour"] == 3
     clock.now_ms += MINUTE_MS
-    assert last.figures() == {"last_hour": 0, "last_end": "SIGKILL"}
+    assert last.stats() == {"last_hour": 0, "last_end": "SIGKILL"}
 
 
 def test_the_end_of_the_machine_is_not_that_of_the_node(tmp_path: Path) -> None:
     start(tmp_path)
-    assert start(tmp_path, boot="tuesday").figures()["last_end"] == "the machine went down"
+    assert start(tmp_path, boot="tuesday").stats()["last_end"] == "the machine went down"
 
 
 def test_a_node_that_ended_by_itself_noted_why(tmp_path: Path) -> None:
     start(tmp_path).node_ended(ExitCode.CLEAN)
     second = start(tmp_path)
-    assert second.figures() == {"last_hour": 2, "last_end": "stopped"}
+    assert second.stats() == {"last_hour": 2, "last_end": "stopped"}
     second.node_ended(ExitCode.CORRUPT_DATA)
-    assert start(tmp_path).figures()["last_end"] == "exit code 65 (CORRUPT_DATA)"
+    assert start(tmp_path).stats()["last_end"] == "exit code 65 (CORRUPT_DATA)"
 
 
 def test_processes_count_when_they_are_started_again(tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ def test_processes_count_when_they_are_started_again(tmp_path: Path) -> None:
     for _ in range(2):
         node.process_ended(-signal.SIGSEGV)
         node.started()
-    assert node.figures() == {"last_hour": 3, "last_end": "SIGSEGV"}
+    assert node.stats() == {"last_hour": 3, "last_end": "SIGSEGV"}
 
 
 @pytest.mark.usefixtures("clock")
@@ -77,14 +77,14 @@ def test_the_record_is_bounded(tmp_path: Path) -> None:
     for _ in range(2 * STARTS_MAX):
         node.started()
     node.wait()
-    assert node.figures()["last_hour"] == STARTS_MAX
+    assert node.stats()["last_hour"] == STARTS_MAX
     assert (tmp_path / FILE_NAME).stat().st_size < 20 * STARTS_MAX
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"started_ms": 3, "last_end": 4}', '{"started_ms": ["x", null]}'])
 def test_a_damaged_record_is_begun_anew(tmp_path: Path, text: str) -> None:
     (tmp_path / FILE_NAME).write_text(text)
-    assert start(tmp_path).figures() == {"last_hour": 1, "last_end": None}
+    assert start(tmp_path).stats() == {"last_hour": 1, "last_end": None}
 
 
 def test_a_disk_that_hangs_holds_nobody_up(tmp_path: Path) -> None:
@@ -95,7 +95,7 @@ def test_a_disk_that_hangs_holds_nobody_up(tmp_path: Path) -> None:
     for _ in range(3):
         node.process_ended(-signal.SIGKILL)
         node.started()
-    assert node.figures() == {"last_hour": 4, "last_end": "SIGKILL"}
+    assert node.stats() == {"last_hour": 4, "last_end": "SIGKILL"}
     os.close(os.open(hanging, os.O_RDONLY | os.O_NONBLOCK))
 
 
@@ -111,4 +111,4 @@ def test_a_system_without_threads_left_costs_a_record_only(tmp_path: Path, monke
         node.process_ended(-signal.SIGKILL)
     node.started()
     node.node_ended(ExitCode.CLEAN)
-    assert start(tmp_path).figures() == {"last_hour": 3, "last_end": "stopped"}
+    assert start(tmp_path).stats() == {"last_hour": 3, "last_end": "stopped"}

@@ -16,8 +16,8 @@ import pytest
 
 from tests.processes import PATIENCE_S, wait_until
 from tests.supervisor.conftest import NodeFactory, RunningNode
-from vaultdb.clock import sleep_ms
 from vaultdb.errors import ExitCode
+from vaultdb.runtime.clock import sleep_ms
 from vaultdb.supervisor.open_files import OPEN_FILES_MAX
 from vaultdb.supervisor.supervisor import STOP_ORDER
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.monitor.browser import browser, watched_page
 
 __all__ = ["browser", "cluster", "fresh_cluster", "is_secure", "watched_page"]

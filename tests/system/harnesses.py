@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from bench import results
-from bench.cluster import ROOT
-from bench.isolation import SKIPPED
-from bench.results import Result
+from bench.harness import results
+from bench.harness.cluster import ROOT
+from bench.harness.isolation import SKIPPED
+from bench.harness.results import CampaignResult
 from tests.processes import PATIENCE_S
 
 
@@ -35,7 +35,7 @@ def run_harness(module: str, *arguments: str) -> str:
     return output
 
 
-def measure(module: str, *arguments: str) -> Result:
+def measure(module: str, *arguments: str) -> CampaignResult:
     """What it found, once it ended with 0: without a fault."""
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
         file = Path(directory) / "result.json"

@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from bench.encryption import CURVE, TLS, EncryptedCluster
+from bench.perf.encryption import CURVE, TLS, EncryptedCluster
 from tests.monitor.alerts.receivers import WebReceiver
 from tests.processes import PATIENCE_S, wait_until
-from vaultdb import tokens
-from vaultdb.cluster.authority import Authority
+from vaultdb.cluster.provisioning.authority import CertificateAuthority
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.net import tokens
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -36,7 +36,7 @@ class Site(EncryptedCluster):
         self.settings.extend(["--set", f"backup.target_dir={self.backups}"])
         if is_secure:
             file = self.directory / "keys/token"
-            digest = tokens.root_of(file)
+            digest = tokens.ensure_root_token(file)
             self.settings.extend(["--set", "security.tokens=true", "--set", f"security.token_file={file}"])
             self.settings.extend(["--set", f'security.root_token_sha256="{digest}"'])
             self.token = file.read_text().strip()
@@ -187,7 +187,9 @@ def test_a_node_that_joined_is_not_left_to_the_launcher(site: Site) -> None:
 @pytest.mark.long
 def test_advice_about_certificates_and_tokens(secure_site: Site) -> None:
     site, keys = secure_site, secure_site.directory / "keys"
-    Authority.read(keys / "ca.crt").issue(keys / "node1.crt", keys / "node1.key", "node1", [site.host], days=5)
+    CertificateAuthority.read(keys / "ca.crt").issue(
+        keys / "node1.crt", keys / "node1.key", "node1", [site.host], days=5
+    )
     site.start()
     site.follow(site.advice("certificate"))
     wait_until(lambda: site.findings(None) == [], "the certificate is renewed")
@@ -197,7 +199,7 @@ def test_advice_about_certificates_and_tokens(secure_site: Site) -> None:
     site.launch("token", "create", "monitor", "--may", "metrics")
     wrong = site.directory / "monitor-token"
     wrong.touch(0o600)
-    wrong.write_text(tokens.drawn())
+    wrong.write_text(tokens.generate())
     port = site.monitor_port + 1
     own = ["--set", f"monitor.port={port}", "--set", f"monitor.history_dir={site.directory}/second"]
     with contextlib.ExitStack() as cleanup:

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import LocalCluster
-from bench.load import Writer, lost_writes, running
+from bench.harness.cluster import LocalCluster
+from bench.load.steady import Writer, lost_writes, running
 from tests.processes import wait_until
 from vaultdb.errors import Unavailable, Unknown
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster
-from bench.load import Writer, lost_writes, running
-from bench.nodes import SeparateNodes
+from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.nodes import StandaloneCluster
+from bench.load.steady import Writer, lost_writes, running
 from tests.system.test_five_nodes import wait_until
 
 pytestmark = pytest.mark.system
@@ -237,7 +237,7 @@ def test_a_wiped_node_of_a_restored_cluster_is_rebuilt(
 @pytest.mark.long
 def test_a_node_without_a_launcher_is_rebuilt_too(tmp_path: Path, is_secure: bool) -> None:
     """As in production: the command stops it, and tells who keeps it to start it again, by the same command as ever."""
-    with SeparateNodes(NODES, is_secure=is_secure) as cluster:
+    with StandaloneCluster(NODES, is_secure=is_secure) as cluster:
         assert cluster.put(0, "k", "v").status == 200
         victim = next(node for node in range(NODES) if node != cluster.leader())
         command = cluster.command("rebuild", f"node{victim}")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from bench.budget import Budget
-from bench.cluster import LocalCluster
-from vaultdb.wire.applied import is_supported
+from bench.harness.cluster import LocalCluster
+from bench.perf.request_cost import RequestCostMeter
+from vaultdb.wire.applied_table import is_supported
 
 pytestmark = pytest.mark.system
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.system
 def test_a_read_of_a_value_that_was_read_before_wakes_the_api_alone() -> None:
     """Planted bug: a cache that is always a miss."""
     with LocalCluster(3) as cluster:
-        works = Budget(cluster).of("get stale", 300)
+        works = RequestCostMeter(cluster).measure("get stale", 300)
     assert works["asked: storage"].switches < 0.5
     assert works["asked: consensus"].switches < 0.5
 
@@ -27,7 +27,7 @@ def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
     Planted bug: storage tells the api of every step.
     """
     with LocalCluster(3) as cluster:
-        works = Budget(cluster).of("put", 300)
+        works = RequestCostMeter(cluster).measure("put", 300)
     assert works["leader: api"].switches < 0.5
     assert works["others: api"].switches < 0.5
 
@@ -36,6 +36,6 @@ def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
 def test_requests_that_come_together_share_their_wake_ups(operation: str) -> None:
     """Planted bug: each of them is a message of its own to the node's other processes."""
     with LocalCluster(3) as cluster:
-        works = Budget(cluster).of(operation, 480)
+        works = RequestCostMeter(cluster).measure(operation, 480)
     assert works["asked: api"].switches < 1
     assert works["asked: storage"].switches < 1

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from bench.encryption import TLS, EncryptedCluster
+from bench.perf.encryption import TLS, EncryptedCluster
 from tests.processes import PATIENCE_S
-from vaultdb import tokens
-from vaultdb.tls import Trust, connection
+from vaultdb.net import tokens
+from vaultdb.net.tls import Trust, connection
 
 pytestmark = pytest.mark.system
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[EncryptedCluster]:
     made = EncryptedCluster(1, TLS)
-    root = tokens.root_of(made.directory / "root.token")
+    root = tokens.ensure_root_token(made.directory / "root.token")
     settings = {"client_certs": "optional", "tokens": "true", "root_token_sha256": root}
     settings["token_file"] = str(made.directory / "root.token")
     made.settings.extend(part for name, value in settings.items() for part in ("--set", f"security.{name}={value}"))

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from bench.cluster import LocalCluster
-from bench.lossy_proxy import LossyProxy, served
+from bench.harness.cluster import LocalCluster
+from bench.harness.lossy_proxy import LossyProxy, served
 from tests.processes import wait_until
 from tests.system.test_examples import VOID, addresses, cluster, leader_killed, lossy, until
 from vaultdb import AsyncClient, Client
@@ -42,7 +42,7 @@ def losing(cluster: LocalCluster, way: str, share: float) -> Iterator[tuple[list
 
 @pytest.mark.parametrize("way", ["http", "native"])
 def test_increments_are_exact_without_a_line_of_retry_code(cluster: LocalCluster, way: str) -> None:
-    """Planted in vaultdb/client/core.py: another name for each try, and the sum is too high."""
+    """Planted in vaultdb/client/_core/executor.py: another name for each try, and the sum is too high."""
     with (
         losing(cluster, way, 0.3) as (nodes, droppers),
         leader_killed(cluster) as over,

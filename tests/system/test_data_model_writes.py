@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import LocalCluster, Reply
+from bench.harness.cluster import HttpReply, LocalCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
 
 pytestmark = pytest.mark.system
 
@@ -30,7 +30,7 @@ def three() -> Iterator[LocalCluster]:
     assert running.processes() == [], "processes outlived the stop of the cluster"
 
 
-def post(cluster: LocalCluster, node: int, path: str, document: Any = None, **headers: str) -> Reply:
+def post(cluster: LocalCluster, node: int, path: str, document: Any = None, **headers: str) -> HttpReply:
     body = None if document is None else json.dumps(document).encode()
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return cluster.request(node, "POST", path, body, named)
@@ -65,7 +65,7 @@ def test_one_of_fifty_writers_with_the_same_if_match_wins(three: LocalCluster) -
     revision = three.put(0, "race", "0").json["revision"]
     for round_ in range(5):
 
-        def write(writer: int, revision: int = revision) -> Reply:
+        def write(writer: int, revision: int = revision) -> HttpReply:
             return three.request(writer % NODES, "PUT", "/key/race", b"%d" % writer, {"If-Match": f'"{revision}"'})
 
         replies = in_parallel(50, write)

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster
+from bench.harness.cluster import ROOT, LocalCluster
 from vaultdb.demo.prices import trading_days
 
 pytestmark = pytest.mark.system
@@ -29,7 +29,7 @@ def test_demo_on_a_running_cluster_exits_zero_and_says_what_it_verified(fresh_cl
 def test_demo_notices_a_wrong_price(fresh_cluster: LocalCluster) -> None:
     """The verification can fail: here the data set of the demo has one price that was never written."""
     script = (
-        "import sys; from vaultdb import cli; from vaultdb.demo.story import Demo; whole = Demo._verify\n"
+        "import sys; from vaultdb import cli; from vaultdb.demo.scenario import Demo; whole = Demo._verify\n"
         "def verify(self):\n"
         "    self._days[7].prices['AAPL'] = '999.0'\n"
         "    return whole(self)\n"

@@ -1,4 +1,4 @@
-"""Faults of the disk under real nodes: a short run of bench/disk_faults.py."""
+"""Faults of the disk under real nodes: a short run of bench/faults/disk_faults.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.system.harnesses import measure, run_harness
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-HARNESS = "bench.disk_faults"
+HARNESS = "bench.faults.disk_faults"
 COMMON = ("--untimed", "--nodes", "3", "--only")
 
 

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster
+from bench.harness.cluster import ROOT, LocalCluster
 from tests.processes import PATIENCE_S
 from tests.system.test_five_nodes import wait_until
 from vaultdb import limits
-from vaultdb.clock import sleep_ms
 from vaultdb.errors import ExitCode
+from vaultdb.runtime.clock import sleep_ms
 
 pytestmark = pytest.mark.system
 

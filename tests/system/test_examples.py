@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster, kill_now
-from bench.lossy_proxy import LossyProxy, served
+from bench.harness.cluster import ROOT, LocalCluster, kill_now
+from bench.harness.lossy_proxy import LossyProxy, served
 from examples import market_data
 from examples.order_book import Exchange, NotPossible, Order, OrderBook, State, work
 from examples.positions import OverLimit, Positions
@@ -28,7 +28,7 @@ from examples.vault_locks import Election, FencedResource, Lock, Lost
 from tests.processes import wait_until
 from vaultdb import Client
 from vaultdb.client import TEXT
-from vaultdb.clock import deadline_after_ms, ms_until
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 pytestmark = pytest.mark.system
 

@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from bench.cluster import LocalCluster, kill_now
+from bench.harness.cluster import LocalCluster, kill_now
 from tests.processes import PATIENCE_S
-from vaultdb.clock import deadline_after_ms, ms_until
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 pytestmark = pytest.mark.system
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.cluster import LocalCluster
-from bench.nodes import SeparateNodes
+from bench.harness.cluster import LocalCluster
+from bench.harness.nodes import StandaloneCluster
 from tests.processes import wait_until
 
 pytestmark = pytest.mark.system
@@ -96,7 +96,7 @@ def test_other_nodes_than_those_with_the_data_are_not_started_alone(five: LocalC
 @pytest.mark.long
 def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> None:
     """The one that has data serves, the others say what to do, and a majority of empty ones founds nothing."""
-    cluster = SeparateNodes(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)
+    cluster = StandaloneCluster(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)
     try:
         cluster.run(0, "--config", str(cluster.config_path), "--id", "0")
         cluster.run(1, "--config", str(cluster.config_path), "--id", "1")

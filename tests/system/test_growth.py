@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench import growth
+from bench.perf import scaling
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -14,6 +14,6 @@ FACTOR_MAX = 3.0
 
 def test_nothing_grows_faster_than_the_work() -> None:
     """Promise: processor time and memory for a unit of work do not depend on how much of it there is."""
-    for found in growth.measure(0.1):
-        assert found.large.unit_us < FACTOR_MAX * found.usual.unit_us, found.told()
-        assert found.large.grown_mb < growth.memory_mb_max(found.usual), found.told()
+    for found in scaling.measure(0.1):
+        assert found.large.unit_us < FACTOR_MAX * found.usual.unit_us, found.table_row()
+        assert found.large.grown_mb < scaling.memory_mb_max(found.usual), found.table_row()

@@ -8,11 +8,11 @@ from functools import partial
 
 import pytest
 
-from bench import network
-from bench.hosts import Hosts
+from bench.harness import network
+from bench.harness.hosts import HostCluster
 from tests.system.test_five_nodes import wait_until
-from vaultdb.clock import sleep_ms
 from vaultdb.errors import Unavailable
+from vaultdb.runtime.clock import sleep_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -27,23 +27,23 @@ BETWEEN_WRITES_MS = 200
 
 @pytest.fixture(scope="module", autouse=True)
 def _needs_network() -> None:
-    if reason := network.why_not():
+    if reason := network.missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Hosts]:
+def shared() -> Iterator[HostCluster]:
     """Three hosts; each test leaves them healthy."""
-    with Hosts(3) as cluster:
+    with HostCluster(3) as cluster:
         yield cluster
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
 
 
-def is_written(cluster: Hosts, node: int) -> bool:
+def is_written(cluster: HostCluster, node: int) -> bool:
     return cluster.put(node, "key", "value").status == 200
 
 
-def test_nodes_serve_soon_after_their_packets_were_lost_for_long(shared: Hosts) -> None:
+def test_nodes_serve_soon_after_their_packets_were_lost_for_long(shared: HostCluster) -> None:
     """Planted bug: leaving it to the kernel when a lost connection is tried again."""
     shared.network.cut()
     sleep_ms(OUTAGE_MS)
@@ -52,11 +52,11 @@ def test_nodes_serve_soon_after_their_packets_were_lost_for_long(shared: Hosts) 
         wait_until(partial(is_written, shared, node), f"a write through node{node}", SOON_MS)
 
 
-def test_a_dead_node_and_a_silent_dns_server_hold_up_no_write(shared: Hosts) -> None:
+def test_a_dead_node_and_a_silent_dns_server_hold_up_no_write(shared: HostCluster) -> None:
     """Planted bug: giving names to ZeroMQ, which looks them up where heartbeats wait."""
     dead = shared.leader()
     alive = [node for node in range(shared.nodes) if node != dead]
-    shared.forget_names()
+    shared.clear_etc_hosts()
     shared.kill(dead)
     shared.leader(but=dead, among=alive)
     for turn in range(WRITES):
@@ -64,12 +64,12 @@ def test_a_dead_node_and_a_silent_dns_server_hold_up_no_write(shared: Hosts) -> 
         assert reply.status == 200, reply.body
         sleep_ms(BETWEEN_WRITES_MS)
     for node in range(shared.nodes):
-        shared.know_names(node)
+        shared.write_etc_hosts(node)
     shared.restart(dead)
     wait_until(partial(is_written, shared, dead), f"a write through node{dead}")
 
 
-def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: Hosts) -> None:
+def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: HostCluster) -> None:
     """There another node listens, and takes the connection. Planted bug: being content with that."""
     right = shared.config_of(0).read_text(encoding="utf-8")
     wrong = shared.config_text(range(shared.nodes), {2: shared.ports(1)["peer"]})
@@ -88,24 +88,24 @@ def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: Hosts) -> N
 
 def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it() -> None:
     """Planted bug: ending as if the port were taken, which nobody restarts."""
-    with Hosts(3) as cluster:
+    with HostCluster(3) as cluster:
         cluster.stop()
-        cluster.forget_names()
+        cluster.clear_etc_hosts()
         for node in range(cluster.nodes):
             cluster.run(node)
         for node in range(cluster.nodes):
             wait_until(partial(says, cluster, node, "waits until it can listen"), f"a line of node{node}", LONG_MS)
         for node in range(cluster.nodes):
-            cluster.know_names(node)
+            cluster.write_etc_hosts(node)
         cluster.wait_until_up(range(cluster.nodes))
         wait_until(partial(is_written, cluster, 0), "a write", LONG_MS)
 
 
 def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere() -> None:
     """As Debian's /etc/hosts has it. Planted bug: listening where nobody can reach the node, and saying "serving"."""
-    with Hosts(3) as cluster:
+    with HostCluster(3) as cluster:
         cluster.terminate(0)
-        cluster.know_names(0, vault0="127.0.1.1")
+        cluster.write_etc_hosts(0, vault0="127.0.1.1")
         with pytest.raises(Unavailable, match="set `listen`"):
             cluster.restart(0)
         text = cluster.config_of(0).read_text(encoding="utf-8")
@@ -115,19 +115,19 @@ def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere
         wait_until(partial(is_written, cluster, 0), "a write through node0", LONG_MS)
 
 
-def leads(cluster: Hosts, node: int) -> bool:
+def leads(cluster: HostCluster, node: int) -> bool:
     """Asks for it, too."""
     cluster.request(node, "POST", "/cluster/leader", json.dumps({"id": node}).encode())
     return bool(cluster.status(node)["role"] == "leader")
 
 
-def holds(cluster: Hosts, node: int, value: str) -> bool:
+def holds(cluster: HostCluster, node: int, value: str) -> bool:
     return cluster.get(node, "key", "stale") == value
 
 
-def has_faults(cluster: Hosts, node: int, count: int) -> bool:
+def has_faults(cluster: HostCluster, node: int, count: int) -> bool:
     return len(cluster.full_status(node)["consensus"]["address_faults"]) == count
 
 
-def says(cluster: Hosts, node: int, words: str) -> bool:
-    return words in cluster.last_words(node)
+def says(cluster: HostCluster, node: int, words: str) -> bool:
+    return words in cluster.last_output(node)

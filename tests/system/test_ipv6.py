@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 from tests.ipv6 import needs_ipv6
 from tests.monitor.browser import WatchedPage
 from tests.processes import PATIENCE_S, wait_until

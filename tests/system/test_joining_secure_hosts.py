@@ -8,10 +8,10 @@ from functools import partial
 
 import pytest
 
-from bench import network
-from bench.secure_hosts import SecureHosts
+from bench.harness import network
+from bench.harness.secure_hosts import SecureHostCluster
 from tests.processes import wait_until
-from vaultdb import tokens
+from vaultdb.net import tokens
 
 pytestmark = pytest.mark.system
 
@@ -19,15 +19,15 @@ NEW = 3
 
 
 @pytest.fixture
-def cluster() -> Iterator[SecureHosts]:
+def cluster() -> Iterator[SecureHostCluster]:
     """Three nodes, and a host for another."""
-    if reason := network.why_not():
+    if reason := network.missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
-    with SecureHosts(4, founders=3) as running:
+    with SecureHostCluster(4, founders=3) as running:
         yield running
 
 
-def test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed(cluster: SecureHosts) -> None:
+def test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed(cluster: SecureHostCluster) -> None:
     before = [(cluster.host_directory(node) / "keys/peers").read_text() for node in cluster.founders]
     host = cluster.network.address(NEW)
     token = _join(cluster)
@@ -41,7 +41,7 @@ def test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed(cluster:
     assert "login refused" in _log(cluster, 1)
 
     cluster.terminate(NEW)
-    cluster.let_in(NEW, token)
+    cluster.start_joining(NEW, token)
     wait_until(partial(_is_ready, cluster, NEW), "node3 is back without a valid token")
 
     cluster.terminate(NEW)
@@ -51,7 +51,7 @@ def test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed(cluster:
         wait_until(partial(_has_turned_away, cluster, node, key), f"node{node} turns node3 away")
 
 
-def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: SecureHosts) -> None:
+def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: SecureHostCluster) -> None:
     """Its own log and file know nothing of that node: the others tell. Planted bug: they do not."""
     cluster.terminate(2)
     _join(cluster)
@@ -64,29 +64,29 @@ def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: Se
     assert cluster.request(2, "GET", "/cluster/members").json["leader"] == NEW
 
 
-def _join(cluster: SecureHosts) -> str:
+def _join(cluster: SecureHostCluster) -> str:
     """As docs/security.md has it. Return the token once the new node has the data."""
     host = cluster.network.address(NEW)
-    cluster.copy(cluster.administer("config", "keys", "node3", "--host", host, "--config", "production.toml"), NEW)
-    with cluster.at_clients():
+    cluster.copy_keys(cluster.administer("config", "keys", "node3", "--host", host, "--config", "production.toml"), NEW)
+    with cluster.on_client_host():
         token = cluster.administer("token", "create", "node3", "--may", "join", "--config", "production.toml").strip()
-    cluster.let_in(NEW, token)
+    cluster.start_joining(NEW, token)
     wait_until(partial(_is_ready, cluster, NEW), "node3 has the data")
     return token
 
 
-def _public_keys(cluster: SecureHosts) -> dict[int, list[str]]:
+def _public_keys(cluster: SecureHostCluster) -> dict[int, list[str]]:
     return {row["id"]: row["public_keys"] for row in cluster.request(0, "GET", "/cluster/members").json["members"]}
 
 
-def _has_turned_away(cluster: SecureHosts, node: int, key: str) -> bool:
+def _has_turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
     return any("was turned away" in line and key in line for line in _log(cluster, node).splitlines())
 
 
-def _log(cluster: SecureHosts, node: int) -> str:
+def _log(cluster: SecureHostCluster, node: int) -> str:
     return (cluster.directory / f"node{node}.err").read_text(encoding="utf-8", errors="replace")
 
 
-def _is_ready(cluster: SecureHosts, node: int) -> bool:
+def _is_ready(cluster: SecureHostCluster, node: int) -> bool:
     """Also when nobody answers yet."""
     return cluster._is_up(node) and cluster.request(node, "GET", "/health/ready").status == 200

@@ -1,4 +1,4 @@
-"""What clients see when something happens to the leader: short runs of bench/leader_faults.py."""
+"""What clients see when something happens to the leader: short runs of bench/faults/leader_faults.py."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ def test_writes_and_reads_go_on(faults: tuple[str, ...]) -> None:
     them.
     """
     arguments = ("--faults", *faults, "--rounds", "2", "--reads", "100")
-    found = measure("bench.leader_faults", *arguments).figures
+    found = measure("bench.faults.leader_faults", *arguments).figures
     assert found["writes_acknowledged"] > 300
     assert found["reads"] > 300

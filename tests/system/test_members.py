@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.load import Writer, lost_writes, running
-from bench.members import FOUNDERS, NODES, Administrator, grow, hand_over, shrink, stop_cleanly
-from bench.nodes import SeparateNodes
+from bench.faults.membership import FOUNDERS, NODES, Administrator, grow, hand_over, shrink, stop_cleanly
+from bench.harness.nodes import StandaloneCluster
+from bench.load.steady import Writer, lost_writes, running
 from tests.system.test_five_nodes import wait_until
-from vaultdb.clock import monotonic_ns, sleep_ms
+from vaultdb.runtime.clock import monotonic_ns, sleep_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -22,7 +22,7 @@ ELECTION_TIMEOUT_MS = 600
 @pytest.fixture
 def three(is_secure: bool) -> Iterator[Administrator]:
     """Three nodes, with places for two more, and a writer that the test runs."""
-    with SeparateNodes(NODES, founders=FOUNDERS, is_secure=is_secure) as cluster:
+    with StandaloneCluster(NODES, founders=FOUNDERS, is_secure=is_secure) as cluster:
         yield Administrator(cluster, Writer(cluster, RATE, cluster.founders))
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
 
@@ -31,11 +31,11 @@ def assert_nothing_lost(admin: Administrator) -> None:
     writer = admin.writer
     assert len(writer.acknowledged) > 100, f"only {len(writer.acknowledged)} writes: the run is void"
     assert not writer.given_up
-    lost = lost_writes(admin.cluster, writer, admin.present)
+    lost = lost_writes(admin.cluster, writer, admin.active_nodes)
     assert not lost, f"{len(lost)} of {len(writer.acknowledged)} acknowledged writes are lost: {lost[:5]}"
-    ids = [admin.id_of(node) for node in admin.present]
-    assert ids == admin.present, "these tests count on ids in the order of joining"
-    admin.cluster.digests(among=admin.present)
+    ids = [admin.id_of(node) for node in admin.active_nodes]
+    assert ids == admin.active_nodes, "these tests count on ids in the order of joining"
+    admin.cluster.digests(among=admin.active_nodes)
 
 
 def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administrator) -> None:
@@ -52,7 +52,7 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administ
     assert document["joint"] is False
     assert document["committed"] is True
     assert len(document["members"]) == FOUNDERS
-    assert admin.voters() == sorted(admin.present)
+    assert admin.voters() == sorted(admin.active_nodes)
     assert_nothing_lost(admin)
 
 
@@ -61,7 +61,7 @@ def test_a_learner_without_a_process_is_not_promoted(three: Administrator) -> No
     admin = three
     ports = {f"{kind}_port": port for kind, port in admin.cluster.ports(3).items()}
     admin.change([{"change": "add", "name": "node3", "host": "127.0.0.1", **ports}])
-    refused = admin.ask(0, "POST", "/cluster/members", {"change": "promote", "id": admin.id_of(3)})
+    refused = admin.request(0, "POST", "/cluster/members", {"change": "promote", "id": admin.id_of(3)})
     assert refused.status == 409, refused
     assert refused.json["outcome"] == "rejected", refused
     assert "node 3" in refused.json["detail"], refused
@@ -95,7 +95,7 @@ def is_calm(admin: Administrator) -> bool:
     return before == (admin.leader(), admin.term())
 
 
-def is_admitted(cluster: SeparateNodes, node: int) -> bool | None:
+def is_admitted(cluster: StandaloneCluster, node: int) -> bool | None:
     """None while its consensus process does not answer."""
     admitted: bool | None = (cluster.status(node)["consensus"] or {}).get("admitted")
     return admitted
@@ -135,7 +135,7 @@ def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrato
     shutil.rmtree(cluster.data_of(wiped))
     cluster.restart(wiped)
     assert_it_does_not_vote(admin, wiped)
-    lost = lost_writes(cluster, admin.writer, admin.present)
+    lost = lost_writes(cluster, admin.writer, admin.active_nodes)
     assert not lost
 
     admin.remove(wiped)
@@ -144,7 +144,7 @@ def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrato
     admin.join(wiped)
     admin.promote([wiped])
     assert is_admitted(cluster, wiped) is True
-    cluster.digests(among=admin.present)
+    cluster.digests(among=admin.active_nodes)
 
 
 def test_an_old_copy_of_a_disk_does_not_vote(three: Administrator) -> None:
@@ -172,5 +172,5 @@ def test_an_old_copy_of_a_disk_does_not_vote(three: Administrator) -> None:
     pids = cluster.pids(node)
     assert_it_does_not_vote(admin, node)
     assert cluster.pids(node) == pids, "a process of the node died and was started again"
-    lost = lost_writes(cluster, admin.writer, admin.present)
+    lost = lost_writes(cluster, admin.writer, admin.active_nodes)
     assert not lost

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.cluster import LocalCluster, kill_now
+from bench.harness.cluster import LocalCluster, kill_now
 from tests.monitor.browser import WatchedPage
 
 pytestmark = [pytest.mark.system, pytest.mark.long]

@@ -15,11 +15,11 @@ import pytest
 
 from bench.chaos.faults import FAULTS, Scene
 from bench.chaos.nemesis import Nemesis
-from bench.chaos.nodes import MEMBERS, why_not
 from bench.chaos.site import Site
+from bench.harness.machines import MEMBERS, missing_requirement
 from tests.processes import wait_until
-from vaultdb.clock import wall_ms
 from vaultdb.errors import ExitCode, Unavailable, Unknown
+from vaultdb.runtime.clock import wall_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -29,7 +29,7 @@ PATIENCE_S = 120.0
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Site]:
-    if reason := why_not():
+    if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
     with Site() as running:
         yield running
@@ -63,7 +63,7 @@ def tended(site: Site, condition: Callable[[], object], what: str) -> None:
 def roles(site: Site) -> dict[int, str]:
     """As the leader knows them."""
     leader = site.leader_now()
-    seen = None if leader is None else site.glance(leader)
+    seen = None if leader is None else site.probe(leader)
     membership = (seen or {}).get("consensus", {}).get("membership", {"members": []})
     return {row["id"]: row["role"] for row in membership["members"]}
 
@@ -78,7 +78,7 @@ def states(site: Site, node: int) -> set[str]:
 
 def connected(site: Site, node: int) -> set[int]:
     """The peers that the node hears."""
-    seen = site.glance(node)
+    seen = site.probe(node)
     return {peer["id"] for peer in seen["consensus"]["peers"] if peer["connected"]} if seen else set()
 
 
@@ -159,7 +159,7 @@ def test_bridge(site: Site) -> None:
 
 
 def test_lost_packets(site: Site) -> None:
-    """That a share of the packets is lost is shown in tests/bench/test_network.py."""
+    """That a share of the packets is lost is shown in tests/bench/harness/test_network.py."""
     with hit(site, "lost-packets", 1):
         assert {link for link, percent in site.network.losses if percent < 100} == {
             link for other in (0, 2, 3, 4) for link in ((1, other), (other, 1))
@@ -172,7 +172,7 @@ def test_lost_packets(site: Site) -> None:
 
 
 def test_slow_disk(site: Site) -> None:
-    """Those who write are held up. That this makes a call late is shown in tests/bench/test_faults.py."""
+    """Those who write are held up. That this makes a call late is shown in tests/bench/harness/test_strace.py."""
 
     def is_held_up(process: str) -> bool:
         return "\nTracerPid:\t0\n" not in Path(f"/proc/{site.pids(1)[process]}/status").read_text(encoding="utf-8")
@@ -188,7 +188,7 @@ def test_failing_disk(site: Site) -> None:
 
     def failed() -> bool:
         site.put(1, "failing", "1")
-        seen = site.glance(1)
+        seen = site.probe(1)
         return seen is not None and ExitCode.IO_FAILED in [entry["last_exit"] for entry in seen["processes"]]
 
     with hit(site, "failing-disk", 1):
@@ -223,7 +223,7 @@ def test_jumping_clock(site: Site) -> None:
     """The node's wall clock goes elsewhere while it runs, and comes back."""
 
     def ahead_s() -> float:
-        seen = site.glance(1)
+        seen = site.probe(1)
         return (seen["api"]["time_ms"] - wall_ms()) / 1000 if seen else 0.0
 
     with hit(site, "jumping-clock", 1, seed=3):
@@ -266,7 +266,7 @@ def test_grown_cluster(site: Site) -> None:
 
 def test_other_release(site: Site) -> None:
     def version() -> str:
-        seen = site.glance(1)
+        seen = site.probe(1)
         return seen["version"] if seen and seen["ready"] else ""
 
     with hit(site, "other-release", 1):
@@ -296,7 +296,7 @@ def consensus_of(site: Site, node: int) -> dict[str, Any]:
     found: dict[str, Any] = {}
 
     def answers() -> bool:
-        found.update((site.glance(node) or {}).get("consensus") or {})
+        found.update((site.probe(node) or {}).get("consensus") or {})
         return bool(found)
 
     wait_until(answers, f"node{node} tells its status", PATIENCE_S)

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster
-from bench.nodes import SeparateNodes
+from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.nodes import StandaloneCluster
 from tests.processes import PATIENCE_S, wait_until
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
-from vaultdb import tokens
+from vaultdb.net import tokens
 from vaultdb.versions import NEWEST
 
 pytestmark = pytest.mark.system
@@ -110,7 +110,9 @@ def test_new_machines_are_added_while_the_old_one_keeps_running(
     """The old machine has neither the new file nor the new keys, and the operator's token is not the root token. The
     two new nodes are a majority of their file, and still must not found a cluster.
     """
-    cluster = SeparateNodes(NODES, founders=1, settings={"cluster.founding_timeout_ms": "5000"}, is_secure=is_secure)
+    cluster = StandaloneCluster(
+        NODES, founders=1, settings={"cluster.founding_timeout_ms": "5000"}, is_secure=is_secure
+    )
     if is_secure:
         lines = (cluster.directory / "keys/peers").read_text().splitlines(keepends=True)
         (cluster.directory / "keys/old-peers").write_text("".join(line for line in lines if line.startswith("node0")))

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench import overload, paced
-from bench.cluster import LocalCluster
-from bench.overload import Memory, paused
-from bench.paced import DONE, NO_ANSWER, Clients, Tally
+from bench.faults import overload
+from bench.faults.overload import MemorySampler, paused
+from bench.harness.cluster import LocalCluster
+from bench.load import paced
+from bench.load.paced import DONE, NO_ANSWER, LoadStats, PacedClients
 from tests.processes import wait_until
 from vaultdb import limits
 
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.system
 
 NODES = 3
 SECONDS = 4.0
-REFUSALS = overload.WAYS["http"].refusals
+REFUSALS = overload.PROTOCOLS["http"].refusals
 MEMORY_MB_MAX = 512
 
 
@@ -27,14 +28,14 @@ def three() -> Iterator[LocalCluster]:
         yield cluster
 
 
-def offered(cluster: LocalCluster, stopped: list[int], value: str, rate: float, connections: int) -> Tally:
+def offered(cluster: LocalCluster, stopped: list[int], value: str, rate: float, connections: int) -> LoadStats:
     """What became of writes of this value, while these nodes were stopped. No process may grow without a bound."""
     requests = [overload.http("PUT", f"/key/{number}", value) for number in range(100)]
     ports = [cluster.ports(node)["http"] for node in range(NODES) if node not in stopped]
-    with Clients(ports, connections, paced.judge_http) as clients:
-        with Memory(cluster) as memory, paused(cluster, *stopped):
+    with PacedClients(ports, connections, paced.classify_http) as clients:
+        with MemorySampler(cluster) as memory, paused(cluster, *stopped):
             tally = clients.offer(requests, rate, SECONDS)
-        assert memory.most_mb[0] < MEMORY_MB_MAX, memory.most_mb
+        assert memory.peak_mb[0] < MEMORY_MB_MAX, memory.peak_mb
         cluster.leader()
         wait_until(lambda: clients.offer(requests, 10, 1.0).counts() == {DONE: 10}, "it goes on where it was")
     return tally

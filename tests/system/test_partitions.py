@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from bench.load import Writer, running
-from bench.nodes import SeparateNodes
-from bench.partition import Link
-from bench.prevote import isolate_and_return, timings
+from bench.faults.prevote import isolate_and_return, timings
+from bench.harness.nodes import StandaloneCluster
+from bench.harness.partition import Link
+from bench.load.steady import Writer, running
 from tests.processes import PATIENCE_S
 from tests.system.test_five_nodes import wait_until
-from vaultdb.clock import deadline_after_ms, monotonic_ns, ms_until
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -30,15 +30,15 @@ READERS = 3
 
 
 @pytest.fixture(scope="module")
-def relayed() -> Iterator[SeparateNodes]:
+def relayed() -> Iterator[StandaloneCluster]:
     """Five nodes behind relays; each test leaves them healed and healthy."""
-    with SeparateNodes(5, is_relayed=True) as cluster:
+    with StandaloneCluster(5, is_relayed=True) as cluster:
         yield cluster
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
 
 
 @pytest.fixture
-def healed(relayed: SeparateNodes) -> Iterator[SeparateNodes]:
+def healed(relayed: StandaloneCluster) -> Iterator[StandaloneCluster]:
     """As `relayed`, for tests that cut links: heals them, and then every node must hold the same."""
     yield relayed
     relayed.partitions.heal()
@@ -49,7 +49,7 @@ def healed(relayed: SeparateNodes) -> Iterator[SeparateNodes]:
 class ReadersAt:
     """Threads that read one key from one node, linearizably, again and again; remembers what each read saw."""
 
-    def __init__(self, cluster: SeparateNodes, node: int, key: str) -> None:
+    def __init__(self, cluster: StandaloneCluster, node: int, key: str) -> None:
         self._cluster, self._node, self._key = cluster, node, key
         self._done = threading.Event()
         self._threads = [threading.Thread(target=self._read, daemon=True) for _ in range(READERS)]
@@ -81,11 +81,11 @@ class ReadersAt:
         return [value for begun, value in self.seen if begun >= begun_ns]
 
 
-def others_than(cluster: SeparateNodes, node: int) -> list[int]:
+def others_than(cluster: StandaloneCluster, node: int) -> list[int]:
     return [other for other in range(cluster.nodes) if other != node]
 
 
-def write_through(cluster: SeparateNodes, node: int, key: str, value: str) -> None:
+def write_through(cluster: StandaloneCluster, node: int, key: str, value: str) -> None:
     """Until it is acknowledged. A failure tells the last answer, and how the nodes see the cluster."""
     last = ""
 
@@ -109,7 +109,7 @@ def write_through(cluster: SeparateNodes, node: int, key: str, value: str) -> No
         raise
 
 
-def is_calm(cluster: SeparateNodes, quorum: list[int]) -> bool:
+def is_calm(cluster: StandaloneCluster, quorum: list[int]) -> bool:
     """Whether its members take all writes, in one term, for some election timeouts."""
     term = cluster.status(cluster.leader(among=quorum))["term"]
     end_ns = deadline_after_ms(CALM_TIMEOUTS * ELECTION_TIMEOUT_MS)
@@ -127,7 +127,7 @@ def test_a_deposed_leader_that_does_not_know_it_serves_no_stale_read() -> None:
 
     Planted bug that this catches: read rounds that are confirmed without asking anybody (the old value comes back).
     """
-    with SeparateNodes(3, settings={**PATIENT, "raft.leases": "false"}, is_relayed=True) as cluster:
+    with StandaloneCluster(3, settings={**PATIENT, "raft.leases": "false"}, is_relayed=True) as cluster:
         for _ in range(10):
             old = cluster.leader()
             others = others_than(cluster, old)
@@ -157,7 +157,7 @@ def test_a_lease_ends_before_the_others_elect() -> None:
     Planted bugs that this catches: a lease that never ends; a follower that forgets its promise when its connection
     breaks; reads that are confirmed without asking anybody.
     """
-    with SeparateNodes(3, settings=PATIENT, is_relayed=True) as cluster:
+    with StandaloneCluster(3, settings=PATIENT, is_relayed=True) as cluster:
         old = cluster.leader()
         others = others_than(cluster, old)
         assert cluster.put(old, "k", "old").status == 200
@@ -175,7 +175,7 @@ def test_a_lease_ends_before_the_others_elect() -> None:
 
 
 @pytest.mark.parametrize("direction", ["to the leader", pytest.param("from the leader", marks=pytest.mark.long)])
-def test_a_one_sided_partition_makes_no_stale_read(healed: SeparateNodes, direction: str) -> None:
+def test_a_one_sided_partition_makes_no_stale_read(healed: StandaloneCluster, direction: str) -> None:
     """Reads run at the old leader all the time. One that hears nobody steps down; one that nobody hears is told."""
     cluster = healed
     old = cluster.leader()
@@ -193,7 +193,7 @@ def test_a_one_sided_partition_makes_no_stale_read(healed: SeparateNodes, direct
     assert set(readers.begun_since(written_ns)) == {"new"}
 
 
-def addresses_tried(cluster: SeparateNodes, node: int, peer: int) -> list[str]:
+def addresses_tried(cluster: StandaloneCluster, node: int, peer: int) -> list[str]:
     """The addresses at which `node` has missed `peer` by its log; none as long as it has not."""
     for line in (cluster.directory / f"node{node}.err").read_text(encoding="utf-8").split("\n")[:-1]:
         if "a member cannot be reached" in line and (told := json.loads(line))["peer"] == peer:
@@ -201,7 +201,7 @@ def addresses_tried(cluster: SeparateNodes, node: int, peer: int) -> list[str]:
     return []
 
 
-def test_a_node_knows_no_way_round_a_cut_link(healed: SeparateNodes) -> None:
+def test_a_node_knows_no_way_round_a_cut_link(healed: StandaloneCluster) -> None:
     """One that looks for a peer tries every address that it was told. A link that only seems to be cut leaves another
     partition than the test means, perhaps one in which a node cannot have a leader.
 
@@ -265,7 +265,7 @@ SHAPES: list[Callable[[int, list[int]], tuple[list[Link], list[int]]]] = [
     ids=lambda shape: shape.__name__,
 )
 def test_a_connected_quorum_goes_on(
-    healed: SeparateNodes, shape: Callable[[int, list[int]], tuple[list[Link], list[int]]]
+    healed: StandaloneCluster, shape: Callable[[int, list[int]], tuple[list[Link], list[int]]]
 ) -> None:
     """Catalogue row 15: every member of the quorum takes writes again, and then the term does not move any more,
     however long the partition lasts. A busy machine may cause an election, but not one after another.
@@ -290,7 +290,7 @@ def test_a_follower_that_was_away_comes_back_quietly() -> None:
     Planted bug that this catches: PreVote switched off (`raft.pre_vote`), with which every return costs a leader.
     """
     election_ms = 150
-    with SeparateNodes(3, settings=timings(election_ms), is_relayed=True) as cluster:
+    with StandaloneCluster(3, settings=timings(election_ms), is_relayed=True) as cluster:
         writer = Writer(cluster, 50)
         with running(writer):
             rounds = (isolate_and_return(cluster, writer, 2 * election_ms, timeouts=10) for _ in range(RETURNS_MAX))

@@ -1,4 +1,4 @@
-"""Whole-cluster power cuts on a real file system: a short run of bench/power_cut.py, and of its control."""
+"""Whole-cluster power cuts on a real file system: a short run of bench/faults/power_cut.py, and of its control."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from bench import isolation
-from bench.cluster import ROOT
-from bench.disks import LoopDisk
-from bench.isolation import SKIPPED
+from bench.harness import isolation
+from bench.harness.cluster import ROOT
+from bench.harness.disks import LoopDisk
+from bench.harness.isolation import SKIPPED
 from tests.system.harnesses import measure
-from vaultdb.clock import deadline_after_ms, ms_until, sleep_ms
 from vaultdb.limits import MIB
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -31,18 +31,18 @@ def test_nothing_acknowledged_is_lost_in_power_cuts() -> None:
 
     Planted bugs that the harness caught: a log that is not synced; a log that is cut above what RocksDB has flushed.
     """
-    assert measure("bench.power_cut", "--cycles", "4", "--nodes", "3", "--seed", SEED).figures["cuts"] >= 4
+    assert measure("bench.faults.power_cut", "--cycles", "4", "--nodes", "3", "--seed", SEED).figures["cuts"] >= 4
 
 
 def test_the_harness_notices_what_is_lost_when_nothing_is_synced() -> None:
     """The control: when the syncs of all logs are faked, acknowledged writes are lost, and the harness says so."""
-    assert measure("bench.power_cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
+    assert measure("bench.faults.power_cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
 
 
 def test_broken_off_it_leaves_nothing_behind() -> None:
     """Neither processes nor mounts nor loop devices nor files, when it is ended in the middle of a cycle."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "bench.power_cut", "--nodes", "3", "--seed", SEED],
+        [sys.executable, "-m", "bench.faults.power_cut", "--nodes", "3", "--seed", SEED],
         cwd=ROOT, stdout=subprocess.PIPE, text=True,
     )  # fmt: skip
     with process, contextlib.ExitStack() as cleanup:
@@ -77,7 +77,7 @@ def _mentions(directory: Path) -> list[str]:
 
 @pytest.fixture
 def disk() -> Iterator[LoopDisk]:
-    reason = isolation.why_not()
+    reason = isolation.missing_requirement()
     if reason is not None:
         pytest.skip(f"NOT TESTED: {reason}")
     with LoopDisk(64 * MIB) as made:

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import LocalCluster
-from bench.ports import free_ports
+from bench.harness.cluster import LocalCluster
+from bench.harness.ports import free_ports
 from tests.certificates import made_certificates
 from tests.processes import PATIENCE_S, wait_until
-from vaultdb.tls import Trust
+from vaultdb.net.tls import Trust
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster, Reply, kill_now
-from bench.load import Writer, lost_writes, running
+from bench.harness.cluster import ROOT, HttpReply, LocalCluster, kill_now
+from bench.load.steady import Writer, lost_writes, running
 from tests.launcher.survivors import values_in
 from tests.system.test_five_nodes import wait_until
 
@@ -22,7 +22,7 @@ RATE = 60.0
 BUMP = 1_000_000_000
 
 
-def write_once(cluster: LocalCluster, node: int) -> Reply:
+def write_once(cluster: LocalCluster, node: int) -> HttpReply:
     headers = {"Idempotency-Key": "order-1"}
     return cluster.request(node, "POST", "/key/position/increment", b'{"by": 5}', headers)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.partition import Partitions
+from bench.harness.partition import Partitions
 from vaultdb.limits import MIB
 
 pytestmark = pytest.mark.system

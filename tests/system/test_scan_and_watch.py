@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import ROOT, LocalCluster
-from bench.sse import Event, Watch
+from bench.harness.cluster import ROOT, LocalCluster
+from bench.load.sse import SseEvent, SseWatch
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import BATCH_OPERATIONS_MAX
@@ -88,11 +88,11 @@ def more_than(writer: Writer, count: int) -> Callable[[], bool]:
     return lambda: len(writer.acknowledged) > count
 
 
-def changes_of(event: Event) -> dict[str, str | None]:
+def changes_of(event: SseEvent) -> dict[str, str | None]:
     return {change["key"]: change.get("value") for change in event.data["changes"]}
 
 
-def check_chain(events: list[Event], position: int) -> None:
+def check_chain(events: list[SseEvent], position: int) -> None:
     """Ordered, unique, each with the change before it, no mark of progress ahead of a change."""
     previous = reached = position
     for event in events:
@@ -158,7 +158,7 @@ def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster)
     cluster = three
     begin = put(cluster, 0, {"w/begin": "begin"})
     assert begin is not None
-    events: list[Event] = []
+    events: list[SseEvent] = []
     resumed = 0
     done = threading.Event()
 
@@ -168,7 +168,7 @@ def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster)
         position = begin
         while True:
             try:
-                watch = await Watch.open(LOOPBACK, port(cluster, node), "prefix=w/", last_event_id=position)
+                watch = await SseWatch.open(LOOPBACK, port(cluster, node), "prefix=w/", last_event_id=position)
             except Unavailable:
                 node = (node + 1) % 3
                 await asyncio.sleep(0.05)
@@ -232,9 +232,9 @@ def test_what_was_trimmed_is_compacted(three: LocalCluster) -> None:
         reply = three.request(0, "POST", "/batch", json.dumps({"operations": operations}).encode())
         assert {result["status"] for result in reply.json["results"]} == {200}
 
-    async def follow(begin: int) -> list[Event]:
-        watch = await Watch.open(LOOPBACK, port(three, 1), f"from_revision={begin}")
-        found: list[Event] = []
+    async def follow(begin: int) -> list[SseEvent]:
+        watch = await SseWatch.open(LOOPBACK, port(three, 1), f"from_revision={begin}")
+        found: list[SseEvent] = []
         async for event in watch.events():
             found.append(event)
             if len(found) == 20:
@@ -259,11 +259,11 @@ def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_go_on(three: Local
     stuck.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
     stuck.sendall(b"GET /watch?prefix=slow/ HTTP/1.1\r\nHost: x\r\n\r\n")
     assert stuck.recv(100).startswith(b"HTTP/1.1 200")
-    good: list[Event] = []
-    conflated: list[Event] = []
+    good: list[SseEvent] = []
+    conflated: list[SseEvent] = []
 
-    async def follow(query: str, found: list[Event], pause_s: float, limit_bytes: int) -> None:
-        watch = await Watch.open(LOOPBACK, port(three, 0), query, limit_bytes=limit_bytes)
+    async def follow(query: str, found: list[SseEvent], pause_s: float, limit_bytes: int) -> None:
+        watch = await SseWatch.open(LOOPBACK, port(three, 0), query, limit_bytes=limit_bytes)
         async for event in watch.events():
             found.append(event)
             if event.kind == "change" and changes_of(event).get("slow/end") is not None:
@@ -340,8 +340,8 @@ def test_a_stop_is_not_held_up_by_watches(three: LocalCluster) -> None:
     cluster = three
     put(cluster, 0, {"k": "v"})
 
-    async def follow(ready: threading.Event) -> list[Event]:
-        watches = [await Watch.open(LOOPBACK, port(cluster, 1), "") for _ in range(50)]
+    async def follow(ready: threading.Event) -> list[SseEvent]:
+        watches = [await SseWatch.open(LOOPBACK, port(cluster, 1), "") for _ in range(50)]
         ready.set()
         ends = []
         for watch in watches:

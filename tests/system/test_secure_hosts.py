@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from bench import network
-from bench.cluster import Reply
-from bench.secure_hosts import SecureHosts
+from bench.harness import network
+from bench.harness.cluster import HttpReply
+from bench.harness.secure_hosts import SecureHostCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.errors import VaultError
@@ -29,20 +29,20 @@ KEY, VALUE = "portfolio-3f9c1d", "position-b81e77"
 
 @pytest.fixture(scope="module", autouse=True)
 def _needs_network() -> None:
-    if reason := network.why_not():
+    if reason := network.missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[SecureHosts]:
+def shared() -> Iterator[SecureHostCluster]:
     """Each test leaves it healthy."""
-    with SecureHosts(NODES) as cluster:
+    with SecureHostCluster(NODES) as cluster:
         yield cluster
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
 
 
 @pytest.mark.skipif(shutil.which("tcpdump") is None, reason="NOT TESTED: tcpdump not found")
-def test_the_wire_shows_neither_keys_nor_values(shared: SecureHosts, tmp_path: Path) -> None:
+def test_the_wire_shows_neither_keys_nor_values(shared: SecureHostCluster, tmp_path: Path) -> None:
     """On any host, of clients, peers or Redis' protocol. What is sent plainly is found, so the search works."""
     captures = [tmp_path / f"host{node}" for node in range(NODES)]
     with ExitStack() as capturing:
@@ -59,7 +59,7 @@ def test_the_wire_shows_neither_keys_nor_values(shared: SecureHosts, tmp_path: P
         assert not _has(capture, VALUE.encode())
 
 
-def _captured(cluster: SecureHosts, node: int, file: Path) -> ExitStack:
+def _captured(cluster: SecureHostCluster, node: int, file: Path) -> ExitStack:
     """Writes all packets of a host until it is left."""
     command = ["tcpdump", "-i", "eth0", "-U", "--immediate-mode", "-s", "0", "-Z", "root", "-w", str(file)]
     with cluster.network.inside(node):
@@ -75,7 +75,7 @@ def _has(capture: Path, text: bytes) -> bool:
     return text in capture.read_bytes()
 
 
-def _asked_plainly(cluster: SecureHosts, node: int) -> Reply:
+def _asked_plainly(cluster: SecureHostCluster, node: int) -> HttpReply:
     trust, cluster.trust = cluster.trust, None
     try:
         return cluster.request(node, "GET", "/key/sent-without-tls")
@@ -83,7 +83,7 @@ def _asked_plainly(cluster: SecureHosts, node: int) -> Reply:
         cluster.trust = trust
 
 
-def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHosts, tmp_path: Path) -> None:
+def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHostCluster, tmp_path: Path) -> None:
     """It runs on a member's host and on its data, and knows the public keys of all. The others' logs say who tried."""
     shared.administer("config", "init", "forged.toml", "--hosts", "10.0.0.5", "--secure", at=tmp_path)
     forged, line = tmp_path / "keys", (tmp_path / "keys/peers").read_text(encoding="utf-8").splitlines()[-1]
@@ -97,7 +97,7 @@ def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHosts, t
         shared.run(4)
         for node in range(4):
             wait_until(partial(_turned_away, shared, node, line.split()[1]), f"node{node} to turn it away")
-        wait_until(lambda: "does not let this node in" in shared.last_words(4), "node4 to say so itself")
+        wait_until(lambda: "does not let this node in" in shared.last_output(4), "node4 to say so itself")
         assert not _is_ready(shared, 4)
         assert shared.put(0, "still", "served").status == 200
     finally:
@@ -108,13 +108,13 @@ def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHosts, t
     wait_until(partial(_is_ready, shared, 4), "node4 to serve with its own key")
 
 
-def _turned_away(cluster: SecureHosts, node: int, key: str) -> bool:
+def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
     told = [line for line in _log(cluster, node).splitlines() if "was turned away" in line]
     return any(key in line and cluster.network.address(4) in line for line in told)
 
 
 @pytest.mark.long
-def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHosts) -> None:
+def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHostCluster) -> None:
     """One node after the other, as docs/security.md has it; nothing is copied to the others."""
     nodes = [f"{shared.network.address(node)}:11000" for node in range(NODES)]
     failures: list[VaultError] = []
@@ -124,7 +124,7 @@ def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHos
     def write() -> None:
         nonlocal written
         with (
-            shared.at_clients(),
+            shared.on_client_host(),
             Client(nodes, cacert=shared.cacert, token=shared.token, timeout_s=PATIENCE_S) as client,
         ):
             while not is_over.is_set():
@@ -138,7 +138,7 @@ def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHos
     writer.start()
     try:
         for node in range(NODES):
-            shared.copy(shared.administer("config", "keys", "--config", "production.toml", f"node{node}"))
+            shared.copy_keys(shared.administer("config", "keys", "--config", "production.toml", f"node{node}"))
             wait_until(partial(_knows_its_new_key, shared, node), f"node{node} may start with its new key")
             shared.terminate(node)
             shared.restart(node)
@@ -151,13 +151,13 @@ def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHos
     assert shared.get(0, "count") == str(written)
 
 
-def _log(cluster: SecureHosts, node: int) -> str:
+def _log(cluster: SecureHostCluster, node: int) -> str:
     return (cluster.directory / f"node{node}.err").read_text(encoding="utf-8", errors="replace")
 
 
-def _knows_its_new_key(cluster: SecureHosts, node: int) -> bool:
+def _knows_its_new_key(cluster: SecureHostCluster, node: int) -> bool:
     return "the new key of this node counts" in _log(cluster, node)
 
 
-def _is_ready(cluster: SecureHosts, node: int) -> bool:
+def _is_ready(cluster: SecureHostCluster, node: int) -> bool:
     return cluster.request(node, "GET", "/health/ready").status == 200

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.encryption import CURVE, TLS, EncryptedCluster
+from bench.perf.encryption import CURVE, TLS, EncryptedCluster
 from tests.processes import PATIENCE_S, wait_until
-from vaultdb.tls import Trust, connection
+from vaultdb.net.tls import Trust, connection
 
 pytestmark = pytest.mark.system
 

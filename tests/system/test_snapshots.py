@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from bench.load import Writer, lost_writes, running
-from bench.members import Administrator
-from bench.nodes import SeparateNodes
+from bench.faults.membership import Administrator
+from bench.harness.nodes import StandaloneCluster
+from bench.load.steady import Writer, lost_writes, running
 from tests.system.test_five_nodes import wait_until
 from vaultdb import limits
-from vaultdb.failpoints import ENVIRONMENT
+from vaultdb.runtime.failpoints import ENVIRONMENT
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -32,18 +32,18 @@ PATIENCE_MS = 30_000
 
 
 @pytest.fixture
-def cluster() -> Iterator[SeparateNodes]:
-    with SeparateNodes(4, founders=3, settings=SETTINGS) as running_nodes:
+def cluster() -> Iterator[StandaloneCluster]:
+    with StandaloneCluster(4, founders=3, settings=SETTINGS) as running_nodes:
         yield running_nodes
     assert running_nodes.processes() == [], "processes outlived the stop of the cluster"
 
 
-def figures(cluster: SeparateNodes, node: int) -> dict[str, Any]:
+def figures(cluster: StandaloneCluster, node: int) -> dict[str, Any]:
     found: dict[str, Any] = cluster.full_status(node)["consensus"]
     return found
 
 
-def fill(cluster: SeparateNodes, prefix: str, *, requests: int = 12) -> None:
+def fill(cluster: StandaloneCluster, prefix: str, *, requests: int = 12) -> None:
     """Some 4 MiB, and the leader's log does not reach back to what was there before."""
     leader = cluster.leader(among=cluster.founders)
     last = figures(cluster, leader)["last_index"]
@@ -54,14 +54,14 @@ def fill(cluster: SeparateNodes, prefix: str, *, requests: int = 12) -> None:
     wait_until(lambda: figures(cluster, leader)["log_base_index"] > last, "the log is cut", PATIENCE_MS)
 
 
-def write_block(cluster: SeparateNodes, node: int, number: int) -> None:
+def write_block(cluster: StandaloneCluster, node: int, number: int) -> None:
     """128 KiB that cannot be compressed."""
     body = random.Random(number).randbytes(128 * limits.KIB)
     reply = cluster.request(node, "PUT", f"/key/block/{number}", body, {"Content-Type": BINARY})
     assert reply.status == 200, reply
 
 
-def left_behind(cluster: SeparateNodes) -> int:
+def left_behind(cluster: StandaloneCluster) -> int:
     """A follower that is down, and lacks what the others' logs no longer have."""
     cluster.put(0, "first", "1")
     follower = next(node for node in cluster.founders if node != cluster.leader(among=cluster.founders))
@@ -71,11 +71,11 @@ def left_behind(cluster: SeparateNodes) -> int:
     return follower
 
 
-def others(cluster: SeparateNodes, node: int) -> list[int]:
+def others(cluster: StandaloneCluster, node: int) -> list[int]:
     return [other for other in cluster.founders if other != node]
 
 
-def assert_no_leftovers(cluster: SeparateNodes) -> None:
+def assert_no_leftovers(cluster: StandaloneCluster) -> None:
     """Once it is over nothing of it is left on any node."""
 
     def leftovers() -> list[str]:
@@ -89,7 +89,7 @@ def assert_no_leftovers(cluster: SeparateNodes) -> None:
     wait_until(lambda: not leftovers(), "nothing is left in received/ and checkpoints/", PATIENCE_MS)
 
 
-def test_a_follower_that_lacks_what_was_cut_gets_a_snapshot_and_follows(cluster: SeparateNodes) -> None:
+def test_a_follower_that_lacks_what_was_cut_gets_a_snapshot_and_follows(cluster: StandaloneCluster) -> None:
     """Under a load of writes; the same state everywhere in the end, and one snapshot is enough."""
     follower = left_behind(cluster)
     writer = Writer(cluster, 50.0, others(cluster, follower))
@@ -127,7 +127,7 @@ POINTS = [
 
 @pytest.mark.long
 def test_killed_at_any_step_it_has_the_old_state_or_the_new_one_whole(
-    cluster: SeparateNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: StandaloneCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Catalogue row 28, with kill -9 of the process that reaches the step: it comes back without a hand, catches up,
     and leaves nothing behind.
@@ -154,7 +154,7 @@ def test_killed_while_a_snapshot_is_made_another_one_is(
     """On the leader, in storage and consensus."""
     token = tmp_path / "token"
     monkeypatch.setenv(ENVIRONMENT, f"{point}:{token}")
-    with SeparateNodes(3, settings=SETTINGS) as cluster:
+    with StandaloneCluster(3, settings=SETTINGS) as cluster:
         follower = left_behind(cluster)
         token.touch()
         cluster.restart(follower)
@@ -164,7 +164,7 @@ def test_killed_while_a_snapshot_is_made_another_one_is(
 
 
 @pytest.mark.long
-def test_a_new_node_joins_although_the_logs_were_cut(cluster: SeparateNodes) -> None:
+def test_a_new_node_joins_although_the_logs_were_cut(cluster: StandaloneCluster) -> None:
     """As a learner that gets a snapshot; then it is promoted."""
     admin = Administrator(cluster, Writer(cluster, 50.0, cluster.founders))
     for number in range(3):
@@ -184,7 +184,7 @@ def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() 
     node that was stopped is brought one when it is back.
     """
     slow = {"snapshots.bytes_per_s": "524288"}
-    with SeparateNodes(3, settings=SETTINGS | slow) as cluster:
+    with StandaloneCluster(3, settings=SETTINGS | slow) as cluster:
         follower = left_behind(cluster)
         leader = cluster.leader(among=others(cluster, follower))
         other = next(node for node in others(cluster, follower) if node != leader)
@@ -221,7 +221,7 @@ def test_a_slow_transfer_does_not_make_the_log_grow_and_ends_once_writes_pause()
     disk_bytes_max = limits.MIB
     slow = {"snapshots.bytes_per_s": "524288", "log.disk_bytes_max": str(disk_bytes_max)}
     sizes: list[int] = []
-    with SeparateNodes(3, settings=SETTINGS | slow) as cluster:
+    with StandaloneCluster(3, settings=SETTINGS | slow) as cluster:
         follower = left_behind(cluster)
         leader = cluster.leader(among=others(cluster, follower))
         pause = threading.Event()

@@ -17,21 +17,21 @@ from typing import Any, NamedTuple
 import hiredis
 import pytest
 
-from bench.cluster import LocalCluster, Reply
+from bench.harness.cluster import HttpReply, LocalCluster
 from tests.documentation.answers import is_shown
 from tests.documentation.pages import blocks, commands
 from tests.monitor.browser import WatchedPage
 from tests.processes import PATIENCE_S, wait_until
-from vaultdb import tokens
-from vaultdb.api.requests import routes
-from vaultdb.api.requests.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
+from vaultdb.api.http.routing import routes
+from vaultdb.api.http.routing.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
 from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.errors import Unknown
-from vaultdb.files.redis_client import Address, RedisClient
+from vaultdb.files.redis_client import RedisAddress, RedisClient
+from vaultdb.net import tokens
 
 pytestmark = pytest.mark.system
 
-ROOT_TOKEN = tokens.drawn()
+ROOT_TOKEN = tokens.generate()
 ALL_KEYS = "all keys"
 
 LACKING = {KEYS: "other", WRITE: "reader", ALL_KEYS: "desk"}
@@ -168,7 +168,7 @@ class Guarded:
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
         self._callers = count()
-        self.tokens = {"root": ROOT_TOKEN, "unknown": tokens.drawn()}
+        self.tokens = {"root": ROOT_TOKEN, "unknown": tokens.generate()}
         everything = ["members", "backup", "tokens", "metrics"]
         self.make("desk", read=["own/"], write=["own/"])
         self.make("other", read=["other/", "own/other"], write=["other/"], may=everything)
@@ -186,7 +186,7 @@ class Guarded:
         assert reply.status == 201, reply
         self.tokens[name] = reply.json["token"]
 
-    def ask(self, name: str | None, method: str, target: str, body: bytes = b"") -> Reply:
+    def ask(self, name: str | None, method: str, target: str, body: bytes = b"") -> HttpReply:
         login = {} if name is None else tokens.headers(self.tokens[name])
         return self.cluster.request(0, method, target, body or None, login)
 
@@ -204,7 +204,7 @@ class Guarded:
 
     def fast(self, name: str | None = None) -> RedisClient:
         password = None if name is None else self.tokens[name]
-        return RedisClient(Address("127.0.0.1", self.cluster.ports(0)["native"], password=password))
+        return RedisClient(RedisAddress("127.0.0.1", self.cluster.ports(0)["native"], password=password))
 
 
 @pytest.fixture(scope="module")
@@ -252,20 +252,20 @@ def test_command_is_for_whoever_may(node: Guarded, typed: str) -> None:
     words: list[Any] = typed.split()
     if words[-1] == "CURSOR":
         with node.fast("root") as client:
-            client.ask("MSET", "own/a", 1, "own/b", 2)
-            words[-1] = client.ask("VAULT.SCAN", "linearizable", "PREFIX", "own/", "LIMIT", 1)[1]
+            client.execute("MSET", "own/a", 1, "own/b", 2)
+            words[-1] = client.execute("VAULT.SCAN", "linearizable", "PREFIX", "own/", "LIMIT", 1)[1]
     with node.fast() as nobody:
-        assert is_refused(nobody.ask_all([words])[0], "NOAUTH") is (right != PUBLIC)
+        assert is_refused(nobody.pipeline([words])[0], "NOAUTH") is (right != PUBLIC)
     if right == PUBLIC:
         return
     having, lacking = names_of(right)
     if lacking is not None:
         with node.fast(lacking) as client:
-            client.ask("HELLO", 3)
-            assert is_refused(client.ask_all([words])[0], "NOPERM"), lacking
+            client.execute("HELLO", 3)
+            assert is_refused(client.pipeline([words])[0], "NOPERM"), lacking
     with node.fast(having) as client:
-        client.ask("HELLO", 3)
-        answer = client.ask_all([words])[0]
+        client.execute("HELLO", 3)
+        answer = client.pipeline([words])[0]
         assert not is_refused(answer, "NO"), answer
 
 
@@ -279,7 +279,7 @@ def is_refused(answer: object, word: str) -> bool:
 def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
     """Promise: no scan, count, watch or removal of every key reaches what the cluster keeps for itself."""
     node.ask("root", "DELETE", "/keys?prefix=")
-    watch = node.cluster._connected(0, 30)
+    watch = node.cluster._connect(0, 30)
     watch.request("GET", "/watch", headers=tokens.headers(ROOT_TOKEN))
     changes = watch.getresponse()
     node.make("seen", read=["own/"])
@@ -289,7 +289,7 @@ def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
     assert node.ask("root", "GET", "/digest").json["keys"] == 0
     assert node.ask("root", "DELETE", "/keys?prefix=").json["deleted"] == 0
     with node.fast("root") as client:
-        assert [client.ask("DBSIZE"), client.ask("KEYS", "*"), client.ask("FLUSHALL")] == [0, [], b"OK"]
+        assert [client.execute("DBSIZE"), client.execute("KEYS", "*"), client.execute("FLUSHALL")] == [0, [], b"OK"]
     assert node.ask("seen", "GET", "/auth/self").status == 200, "its token is still there"
     node.ask("root", "PUT", "/key/last", b"1")
     told = b""
@@ -303,7 +303,7 @@ def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
 def test_a_watch_ends_with_its_token(node: Guarded) -> None:
     """Promise: nothing that is written after the revocation is shown."""
     node.make("watcher", read=["own/"])
-    watch = node.cluster._connected(0, 30)
+    watch = node.cluster._connect(0, 30)
     watch.request("GET", "/watch?prefix=own/", headers=tokens.headers(node.tokens["watcher"]))
     changes = watch.getresponse()
     node.ask("root", "PUT", "/key/own/before", b"1")
@@ -321,24 +321,24 @@ def test_a_watch_ends_with_its_token(node: Guarded) -> None:
 def test_a_subscriber_hears_nothing_after_its_token(node: Guarded) -> None:
     node.make("listener", read=["own/"])
     with node.fast("listener") as client, node.fast("root") as publisher:
-        assert client.ask("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
+        assert client.execute("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
         assert node.ask("root", "DELETE", "/auth/tokens/listener").status == 200
-        publisher.ask("PUBLISH", "own/c", "secret")
+        publisher.execute("PUBLISH", "own/c", "secret")
         with pytest.raises(Unknown, match="closed the connection"):
-            client.ask("PING")
+            client.execute("PING")
 
 
 def test_what_one_token_subscribed_ends_with_it(node: Guarded) -> None:
     """Promise: another token, shown on the same connection since, keeps nothing alive that the first one allowed."""
     node.make("first", read=["own/"])
     with node.fast("first") as client, node.fast("root") as publisher:
-        client.ask("HELLO", 3)
-        assert client.ask("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
-        assert client.ask("AUTH", node.tokens["other"]) == b"OK"
+        client.execute("HELLO", 3)
+        assert client.execute("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
+        assert client.execute("AUTH", node.tokens["other"]) == b"OK"
         assert node.ask("root", "DELETE", "/auth/tokens/first").status == 200
-        publisher.ask("PUBLISH", "own/c", "secret")
+        publisher.execute("PUBLISH", "own/c", "secret")
         with pytest.raises(Unknown, match="closed the connection"):
-            client.ask("PING")
+            client.execute("PING")
 
 
 def test_idempotency_keys_are_each_token_s_own(node: Guarded) -> None:
@@ -397,9 +397,9 @@ def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
     assert "trader" in node.cluster.launch("token", "list").stdout
     node.tokens["ann"] = told[1].strip()
     with node.fast("ann") as client:
-        assert client.ask_all([("GET", "prices/a"), ("GET", "own/none")])[0] is None
+        assert client.pipeline([("GET", "prices/a"), ("GET", "own/none")])[0] is None
         node.cluster.launch("role", "set", "trader", "--read", "own/")
-        seen, lost = client.ask_all([("GET", "own/none"), ("GET", "prices/a")])
+        seen, lost = client.pipeline([("GET", "own/none"), ("GET", "prices/a")])
         assert (seen, is_refused(lost, "NOPERM")) == (None, True), "the same connection, with the rights of now"
     refused = node.cluster.launch("role", "delete", "trader", is_checked=False)
     assert (refused.returncode, "tokens have the role" in refused.stderr) == (1, True)

@@ -6,10 +6,10 @@ from functools import partial
 
 import pytest
 
-from bench.cluster import LocalCluster, kill_now
-from bench.load import Writer, running
+from bench.harness.cluster import LocalCluster, kill_now
+from bench.load.steady import Writer, running
 from tests.processes import wait_until
-from vaultdb.clock import NS_PER_MS, monotonic_ns, sleep_ms
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 

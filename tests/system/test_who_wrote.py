@@ -11,21 +11,21 @@ from typing import Any
 
 import pytest
 
-from bench.cluster import Reply
-from bench.nodes import SeparateNodes
+from bench.harness.cluster import HttpReply
+from bench.harness.nodes import StandaloneCluster
 from tests.processes import wait_until
 from tests.released.past import wait_for_rules
 from tests.system.test_snapshots import SETTINGS, figures, fill
-from vaultdb import tokens
+from vaultdb.net import tokens
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-ROOT_TOKEN = tokens.drawn()
+ROOT_TOKEN = tokens.generate()
 FOUNDERS = 3
 HISTORY = 100
 
 
-class GuardedNodes(SeparateNodes):
+class GuardedNodes(StandaloneCluster):
     """Requires tokens, and has a short log and a short history. Node 3 can join."""
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class GuardedNodes(SeparateNodes):
         assert reply.status == 201, reply
         self._tokens[name] = reply.json["token"]
 
-    def ask(self, name: str, node: int, method: str, target: str, body: bytes | None = None) -> Reply:
+    def ask(self, name: str, node: int, method: str, target: str, body: bytes | None = None) -> HttpReply:
         return self.request(node, method, target, body, tokens.headers(self._tokens[name]))
 
     def audited(self, event: str) -> list[dict[str, Any]]:
@@ -79,7 +79,7 @@ def test_every_node_names_who_wrote(cluster: GuardedNodes) -> None:
     for node in range(FOUNDERS):
         changes = cluster.ask("ada", node, "GET", "/history?key=limits/a").json["changes"]
         assert [(one.get("by"), one.get("cause")) for one in changes] == made
-        watch = cluster._connected(node, 30)
+        watch = cluster._connect(node, 30)
         watch.request("GET", f"/watch?prefix=limits/&from_revision={since}", headers=cluster.login())
         answer = watch.getresponse()
         told: list[dict[str, Any]] = []
@@ -119,7 +119,7 @@ class Told:
         self.states[revision] = self._now
         return revision
 
-    def check(self, cluster: SeparateNodes, nodes: range, since: int) -> None:
+    def check(self, cluster: StandaloneCluster, nodes: range, since: int) -> None:
         """Each of the nodes tells this, or that it does not know, which is no answer from `since` on."""
         for node in nodes:
             for revision, state in self.states.items():

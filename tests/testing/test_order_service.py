@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from bench.cluster import LocalCluster, kill_now
+from bench.harness.cluster import LocalCluster, kill_now
 from examples.order_book import Exchange, Order, OrderBook, State
 from examples.positions import Positions
 from vaultdb import Client

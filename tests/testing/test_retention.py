@@ -9,7 +9,7 @@ import pytest
 
 from vaultdb import Client, limits
 from vaultdb.client import RetentionRule
-from vaultdb.client.blocking_connections import Connection
+from vaultdb.client._transport.blocking_connections import BlockingConnection
 from vaultdb.errors import BadRequest, Compacted, NotFound, Unknown
 from vaultdb.testing import MemoryNode
 
@@ -52,16 +52,16 @@ def test_rules_are_set_listed_and_removed(client: Client[bytes]) -> None:
 def test_a_removal_whose_answer_was_lost_succeeds(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the second try raises NotFound."""
     client.set_retention("risk/")
-    ask, lost = Connection.ask, list[object]()
+    ask, lost = BlockingConnection.request, list[object]()
 
-    def lose_the_first_answer(connection: Connection, data: bytes, timeout_s: float) -> object:
+    def lose_the_first_answer(connection: BlockingConnection, data: bytes, timeout_s: float) -> object:
         reply = ask(connection, data, timeout_s)
         if data.startswith(b"DELETE") and not lost:
             lost.append(reply)
             raise Unknown("the connection broke")
         return reply
 
-    monkeypatch.setattr(Connection, "ask", lose_the_first_answer)
+    monkeypatch.setattr(BlockingConnection, "request", lose_the_first_answer)
     client.remove_retention("risk/")
     assert lost
     assert client.retention() == []

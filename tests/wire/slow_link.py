@@ -7,8 +7,8 @@ import socket
 import threading
 from collections.abc import Callable
 
-from vaultdb.clock import sleep_ms
 from vaultdb.limits import KIB
+from vaultdb.runtime.clock import sleep_ms
 
 _BUFFER_BYTES = 16 * KIB
 """Of the kernel, so that what is on its way is not there at once."""

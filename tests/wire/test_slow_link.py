@@ -10,15 +10,15 @@ import pytest
 import zmq
 from crc32c import crc32c
 
-from bench.partition import Partitions
-from bench.ports import free_ports
+from bench.harness.partition import Partitions
+from bench.harness.ports import free_ports
 from tests.wire.slow_link import SlowLink
-from vaultdb.checkpoint import File, Manifest
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.format import Fetch, Sender, decode
-from vaultdb.consensus.snapshots.bulk import BulkConnection, Source
+from vaultdb.consensus.snapshots.bulk import BulkConnection, SnapshotSource
 from vaultdb.consensus.snapshots.format import bulk_route, piece_header
 from vaultdb.limits import KIB
+from vaultdb.runtime.checkpoint import Manifest, ManifestFile
 from vaultdb.wire import sockets
 from vaultdb.wire.sockets import Socket
 
@@ -75,9 +75,9 @@ def test_pieces_of_a_snapshot_arrive_at_32_kb_per_s(context: zmq.Context[Socket]
     out_of_patience.start()
     me = Sender("local", "", 0, 1, 7, 0, 0)
     manifest = Manifest(
-        cluster="local", node=1, index=1, revision=1, clock_ms=1, files=(File("a.sst", len(content), "0" * 64),)
+        cluster="local", node=1, index=1, revision=1, clock_ms=1, files=(ManifestFile("a.sst", len(content), "0" * 64),)
     )
-    source = Source(1, Address(HOST, link.port), me, "a-1", manifest)
+    source = SnapshotSource(1, PeerAddress(HOST, link.port), me, "a-1", manifest)
     try:
         with BulkConnection(context, source, stop_fd) as bulk:
             assert b"".join(piece.data for piece in bulk.pieces(0, 0, len(content))) == content

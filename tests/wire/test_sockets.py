@@ -14,7 +14,7 @@ import zmq
 from vaultdb import limits
 from vaultdb.errors import AddressTaken, BrokenInvariant, IoFailed
 from vaultdb.wire import sockets
-from vaultdb.wire.sockets import Socket, Waiter, bind_router, connect_dealer, drain, try_send
+from vaultdb.wire.sockets import Socket, SocketPoller, bind_router, connect_dealer, drain, try_send
 
 PATIENCE_MS = 30_000
 AT_ONCE_MS = 0
@@ -47,7 +47,7 @@ def pair(context: zmq.Context[Socket], endpoint: str) -> tuple[Socket, Socket]:
 
 def test_a_message_that_waits_is_reported_and_then_not(context: zmq.Context[Socket], endpoint: str) -> None:
     router, dealer = pair(context, endpoint)
-    waiter = Waiter(two_way=[router])
+    waiter = SocketPoller(two_way=[router])
     assert waiter.wait(AT_ONCE_MS) == set()
     assert try_send(dealer, b"1")
     assert waiter.wait(PATIENCE_MS) == {router}
@@ -60,7 +60,7 @@ def test_a_send_may_swallow_the_edge_and_the_message_is_reported_all_the_same(
 ) -> None:
     """Planted bug: not looking at two-way sockets again before blocking."""
     router, dealer = pair(context, endpoint)
-    waiter = Waiter(two_way=[router])
+    waiter = SocketPoller(two_way=[router])
     assert waiter.wait(AT_ONCE_MS) == set()
     for number in range(200):
         assert try_send(dealer, b"%d" % number)
@@ -74,7 +74,7 @@ def test_a_send_may_swallow_the_edge_and_the_message_is_reported_all_the_same(
 def test_what_one_turn_left_is_reported_to_the_next(context: zmq.Context[Socket], endpoint: str) -> None:
     """Planted bug: not looking again at a receiving socket whose drain was cut off."""
     router, dealer = pair(context, endpoint)
-    waiter = Waiter(receiving=[router])
+    waiter = SocketPoller(receiving=[router])
     total = limits.DRAIN_MESSAGES_MAX + 100
     for number in range(total):
         assert try_send(dealer, b"%d" % number)
@@ -87,7 +87,7 @@ def test_what_one_turn_left_is_reported_to_the_next(context: zmq.Context[Socket]
 def test_descriptors_and_sockets_are_waited_for_together(context: zmq.Context[Socket], endpoint: str) -> None:
     router, dealer = pair(context, endpoint)
     event = os.eventfd(0, os.EFD_NONBLOCK)
-    waiter = Waiter(two_way=[router], descriptors=[event])
+    waiter = SocketPoller(two_way=[router], descriptors=[event])
     waiter.wait(AT_ONCE_MS)
     os.eventfd_write(event, 1)
     assert waiter.wait(PATIENCE_MS) == {event}
@@ -100,7 +100,7 @@ def test_descriptors_and_sockets_are_waited_for_together(context: zmq.Context[So
 def test_a_socket_that_comes_later_is_waited_for_until_it_goes(context: zmq.Context[Socket], endpoint: str) -> None:
     """What had arrived before it was added has no edge any more. Planted bug: not looking at it once."""
     router, dealer = pair(context, endpoint)
-    waiter = Waiter()
+    waiter = SocketPoller()
     assert try_send(dealer, b"1")
     assert router.poll(PATIENCE_MS)
     waiter.add(router)

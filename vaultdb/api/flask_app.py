@@ -13,26 +13,26 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.routing import BaseConverter
 
 from vaultdb import limits
-from vaultdb.api import answering
-from vaultdb.api.answering import Answer
-from vaultdb.api.backup import Backup
-from vaultdb.api.http import head as http_head
-from vaultdb.api.node.node import Node
-from vaultdb.api.requests import checks, request_id, responses, routes
-from vaultdb.api.requests.batches import Items
-from vaultdb.api.requests.checks import BodyLimit, Headers
-from vaultdb.api.requests.cluster_requests import AdminRequest
-from vaultdb.api.requests.levels import Level
-from vaultdb.api.requests.once import Once
-from vaultdb.api.requests.range_requests import RangePlan
-from vaultdb.api.requests.responses import Response
-from vaultdb.api.requests.results import Digest, ReadResult, WriteResult
-from vaultdb.api.requests.route import Plan
-from vaultdb.api.requests.token_requests import TokenPlan
-from vaultdb.api.streams import BlockingStream
+from vaultdb.api.gateway.backup import Backup
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.batches import BatchItems
+from vaultdb.api.http.endpoints.cluster import AdminRequest
+from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.protocol import checks, request_id, responses
+from vaultdb.api.http.protocol import head as http_head
+from vaultdb.api.http.protocol.checks import BodyLimit, Headers
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.streams import BlockingStream
+from vaultdb.api.http.routing import dispatch, routes
+from vaultdb.api.http.routing.dispatch import DispatchResult
+from vaultdb.api.http.routing.route import Plan
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import Digest, ReadResult, WriteResult
 from vaultdb.errors import BadRequest, TooLarge, VaultError
 from vaultdb.kv.commands import Command
-from vaultdb.logs import logger
+from vaultdb.runtime.logs import logger
 
 
 class Service(Protocol):
@@ -40,13 +40,13 @@ class Service(Protocol):
     VaultError, and may be called from many threads.
     """
 
-    def write(self, command: Command, *, queued: bool, once: Once | None = None) -> WriteResult: ...
+    def write(self, command: Command, *, queued: bool, once: IdempotencyKey | None = None) -> WriteResult: ...
 
-    def batch(self, items: Items, once: Once | None) -> list[str]: ...
+    def batch(self, items: BatchItems, once: IdempotencyKey | None) -> list[str]: ...
 
-    def read(self, key: bytes, *, level: Level) -> ReadResult: ...
+    def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult: ...
 
-    def open(self, plan: RangePlan) -> Response | BlockingStream: ...
+    def open(self, plan: RangePlan) -> HttpResponse | BlockingStream: ...
 
     def status(self) -> dict[str, Any]: ...
 
@@ -60,37 +60,37 @@ class Service(Protocol):
 
     def backup(self, *, is_stale: bool) -> Backup: ...
 
-    def tokens(self, plan: TokenPlan, body: bytes) -> tuple[int, dict[str, Any]]: ...
+    def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, dict[str, Any]]: ...
 
 
-Enter = Callable[[Headers, str], tuple[Service, Headers]]
+Authenticate = Callable[[Headers, str], tuple[Service, Headers]]
 """Called with the headers of a request and its client's address. Returns the node as that client may use it, and the
 headers to use for the request. Raises VaultError.
 """
 
 
-class _Everything(BaseConverter):
+class _RestOfPath(BaseConverter):
     """Matches the rest of the path, including slashes, or nothing."""
 
     regex = r"[\s\S]*"
     part_isolating = False
 
 
-class _Plain(flask.Response):
+class _UntypedResponse(flask.Response):
     default_mimetype = None
     """A response without a body has no type."""
 
 
-def create_app(service: Service | None, enter: Enter | None = None) -> flask.Flask:
+def create_app(service: Service | None, enter: Authenticate | None = None) -> flask.Flask:
     """Create the application for `service`. Without it, only the pages about the API work, which ask no node. With
     `enter`, `service` is used for public routes only. The application keeps no state of its own.
     """
     app = flask.Flask("vaultdb.api", static_folder=None)
-    app.response_class = _Plain
+    app.response_class = _UntypedResponse
     app.config["MAX_CONTENT_LENGTH"] = limits.HTTP_BODY_BYTES_MAX
     app.url_map.merge_slashes = False
     app.url_map.strict_slashes = True
-    app.url_map.converters["everything"] = _Everything
+    app.url_map.converters["everything"] = _RestOfPath
     log = logger("api.flask")
 
     def answer(**_parts: str) -> flask.Response:
@@ -100,7 +100,9 @@ def create_app(service: Service | None, enter: Enter | None = None) -> flask.Fla
         if enter is not None and not routes.is_public(method, path):
             admitted, headers = enter(headers, flask.request.remote_addr or "")
         plan = routes.plan(method, path, flask.request.query_string, headers)
-        return _as_flask(_answered(admitted, plan, b"" if method == "OPTIONS" else _body(plan, headers)))
+        return _to_flask_response(
+            _execute_blocking(admitted, plan, b"" if method == "OPTIONS" else _body(plan, headers))
+        )
 
     @app.after_request
     def named(response: flask.Response) -> flask.Response:
@@ -115,7 +117,7 @@ def create_app(service: Service | None, enter: Enter | None = None) -> flask.Fla
 
     @app.errorhandler(VaultError)
     def refused(error: VaultError) -> flask.Response:
-        return _as_flask(responses.problem(error))
+        return _to_flask_response(responses.problem(error))
 
     @app.errorhandler(HTTPException)
     def foreign(error: HTTPException) -> flask.Response:
@@ -124,22 +126,22 @@ def create_app(service: Service | None, enter: Enter | None = None) -> flask.Fla
             if error.code in (404, 405):
                 return answer()
             if error.code == 500:
-                return _as_flask(responses.internal_error())
+                return _to_flask_response(responses.internal_error())
             if error.code == 413:
                 raise TooLarge(f"the body is over the limit of {limits.HTTP_BODY_BYTES_MAX} bytes")
             raise BadRequest(error.description or "the request is malformed")
-        except VaultError as ours:
-            return refused(ours)
+        except VaultError as api_error:
+            return refused(api_error)
 
     @app.errorhandler(Exception)
     def unexpected(error: Exception) -> flask.Response:
         log.error("request failed", path=flask.request.path, exc_info=error)
-        return _as_flask(responses.internal_error())
+        return _to_flask_response(responses.internal_error())
 
     return app
 
 
-class _Awaited:
+class _AsyncService:
     """Makes a blocking service usable where an awaitable one is expected."""
 
     def __init__(self, service: Service | None) -> None:
@@ -154,12 +156,12 @@ class _Awaited:
         return call
 
 
-def _answered(service: Service | None, plan: Plan, body: bytes) -> Answer:
-    answering_now = answering.answer(cast(Node, _Awaited(service)), plan, body)
+def _execute_blocking(service: Service | None, plan: Plan, body: bytes) -> DispatchResult:
+    coroutine = dispatch.execute(cast(Node, _AsyncService(service)), plan, body)
     try:
-        answering_now.send(None)
+        coroutine.send(None)
     except StopIteration as end:
-        answer: Answer = end.value
+        answer: DispatchResult = end.value
         return answer
     raise AssertionError("a service that blocks leaves nothing to wait for")
 
@@ -191,11 +193,11 @@ def _body(plan: BodyLimit, headers: Headers) -> bytes:
     return body
 
 
-def _as_flask(answer: Answer) -> flask.Response:
+def _to_flask_response(answer: DispatchResult) -> flask.Response:
     headers = [(name.decode("latin-1").title(), value.decode("latin-1")) for name, value in answer.headers]
-    if isinstance(answer, Response):
-        return _Plain(answer.body, answer.status, headers)
+    if isinstance(answer, HttpResponse):
+        return _UntypedResponse(answer.body, answer.status, headers)
     chunks: Any = answer.chunks() if callable(answer.chunks) else answer.chunks
-    response = _Plain(chunks, 200, headers)
+    response = _UntypedResponse(chunks, 200, headers)
     response.call_on_close(answer.close)
     return response

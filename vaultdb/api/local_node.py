@@ -7,24 +7,24 @@ import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from vaultdb.api import health, status
-from vaultdb.api.access.written import WriteAudit
-from vaultdb.api.backup import Backup, Backups
-from vaultdb.api.gateway import STATUS_TIMEOUT_MS, Gateway
-from vaultdb.api.node.lane import Transport
-from vaultdb.api.node.writes import Names, OnOutcomes
-from vaultdb.api.requests.cluster_requests import LOG_LEVEL, AdminRequest
-from vaultdb.api.requests.results import Counters, Fields
-from vaultdb.api.requests.token_requests import TokenPlan
-from vaultdb.api.room import Room
+from vaultdb.api.auth.write_audit import WriteAudit
+from vaultdb.api.gateway.backup import Backup, BackupManager
+from vaultdb.api.gateway.concurrency import ConcurrencyLimit
+from vaultdb.api.gateway.gateway import STATUS_TIMEOUT_MS, Gateway
+from vaultdb.api.gateway.ipc.channel import IpcTransport
+from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.cluster import LOG_LEVEL, AdminRequest
+from vaultdb.api.model.results import ApiCounters, Fields
+from vaultdb.api.status import cluster_health, report
 from vaultdb.config import NodeConfig
 from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
-from vaultdb.supervision import Supervision
-from vaultdb.wire.applied import AppliedTable
-from vaultdb.wire.lease import Lease
+from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.lease import SharedLeaderLease
 
-_EXAMINATIONS_MAX = 4
+_HEALTH_CHECKS_MAX = 4
 """Each asks every member."""
 
 
@@ -34,14 +34,14 @@ class LocalNode(Gateway):
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        consensus: Transport,
-        storage: Transport,
+        consensus: IpcTransport,
+        storage: IpcTransport,
         config: NodeConfig,
-        supervision: Supervision,
-        counters: Counters,
-        own_figures: Callable[[], Fields],
+        supervision: SupervisorLink,
+        counters: ApiCounters,
+        process_stats: Callable[[], Fields],
     ) -> None:
-        """`own_figures` returns what the process knows about itself."""
+        """`process_stats` returns what the process knows about itself."""
         super().__init__(
             loop,
             consensus,
@@ -50,47 +50,55 @@ class LocalNode(Gateway):
             instance_id=secrets.randbits(63),
             counters=counters,
             applied=AppliedTable.of(supervision.shared),
-            lease=Lease.of(supervision.shared),
+            lease=SharedLeaderLease.of(supervision.shared),
             commands_in_use=supervision.commands_in_use,
         )
-        self.backups = Backups(self, config.checkpoints_dir, config.config.disk.reserve_bytes)
-        self.readiness.rebuild = partial(status.rebuild, config.supervisor_status_path)
+        self.backups = BackupManager(self, config.checkpoints_dir, config.config.disk.reserve_bytes)
+        self.readiness.rebuild = partial(report.rebuild_state, config.supervisor_status_path)
         self._config = config
         prefixes = config.config.security.audit_writes
         self._write_audit = WriteAudit(prefixes) if prefixes else None
-        self._own_figures = own_figures
+        self._process_stats = process_stats
         self._supervision = supervision
-        self._examinations = Room(_EXAMINATIONS_MAX, "examinations of the cluster's health are under way")
+        self._health_check_limit = ConcurrencyLimit(
+            _HEALTH_CHECKS_MAX, "examinations of the cluster's health are under way"
+        )
 
     def propose(
-        self, commands: Sequence[Command], then: OnOutcomes, names: Names = None, *, queued: bool = False, by: str = ""
+        self,
+        commands: Sequence[Command],
+        callback: OnOutcomes,
+        idempotency_keys: IdempotencyKeys = None,
+        *,
+        queued: bool = False,
+        by: str = "",
     ) -> None:
         if self._write_audit is not None:
-            then = self._write_audit.follow(commands, by, then)
-        super().propose(commands, then, names, queued=queued, by=by)
+            callback = self._write_audit.wrap_callback(commands, by, callback)
+        super().propose(commands, callback, idempotency_keys, queued=queued, by=by)
 
     async def status(self) -> Fields:
         readiness = self.readiness
-        if not (readiness.is_known or self.closed):  # the node has just started
-            await asyncio.wait((readiness.examine(),), timeout=STATUS_TIMEOUT_MS / 1000)
-        siblings = await self.siblings()
-        if (reason := status.doubt(siblings)) is not None:
-            readiness.doubt(reason)
-        supervisor = status.read_supervisor(self._config.supervisor_status_path)
-        return status.compose(self._config, siblings, self._own_figures(), supervisor, readiness.unready())
+        if not (readiness.has_result or self.closed):  # the node has just started
+            await asyncio.wait((readiness.probe(),), timeout=STATUS_TIMEOUT_MS / 1000)
+        statuses = await self.process_statuses()
+        if (reason := report.unready_reason(statuses)) is not None:
+            readiness.mark_not_ready(reason)
+        supervisor = report.read_supervisor(self._config.supervisor_status_path)
+        return report.compose(self._config, statuses, self._process_stats(), supervisor, readiness.not_ready())
 
     async def admin(self, request: AdminRequest) -> Fields:
         if request.operation != LOG_LEVEL:
             return await super().admin(request)
-        self._supervision.order_log_level(request.argument)
+        self._supervision.set_log_level(request.argument)
         return {"level": request.argument, "configured": self._config.config.logging.level}
 
     async def health(self, token: str) -> Fields:
         """Raises Busy."""
-        with self._examinations:
-            return await health.examine(self._config, await self.status(), token)
+        with self._health_check_limit:
+            return await cluster_health.check_cluster(self._config, await self.status(), token)
 
-    async def tokens(self, _plan: TokenPlan, _body: bytes) -> tuple[int, Fields]:
+    async def tokens(self, _plan: TokenRequest, _body: bytes) -> tuple[int, Fields]:
         """Raises Unavailable: without authentication, anybody who reaches this node could take any rights. Another node
         may require tokens.
         """

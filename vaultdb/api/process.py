@@ -11,31 +11,32 @@ from typing import Any
 import uvloop
 import zmq
 
-from vaultdb import __version__, listening
-from vaultdb.api.access.door import Door
+from vaultdb import __version__
+from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.flask_app import create_app
-from vaultdb.api.http.connections import HttpConnections, refusal_without_tls
-from vaultdb.api.http.handler import Handler
-from vaultdb.api.listeners import BACKLOG, Listeners, bind, taken
+from vaultdb.api.gateway.ipc.link import DealerLink
+from vaultdb.api.http.server.connections import HttpConnections, refusal_without_tls
+from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.local_node import LocalNode
-from vaultdb.api.machine import Machine
-from vaultdb.api.node.link import Link
-from vaultdb.api.requests.results import Counters, Fields
-from vaultdb.api.resp.messages import Messages
-from vaultdb.api.resp.protocol import Connections
+from vaultdb.api.model.results import ApiCounters, Fields
+from vaultdb.api.resp.connection import RedisConnections
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.server import RedisServer
-from vaultdb.api.resp.session import Identity
-from vaultdb.certificates import certificates_of
-from vaultdb.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, wall_ms
+from vaultdb.api.resp.session import RedisServerIdentity
+from vaultdb.api.status.host import HostMonitor
+from vaultdb.api.transport.listeners import BACKLOG, Listeners, bind, bind_error
 from vaultdb.config import NodeConfig
 from vaultdb.errors import BrokenInvariant, ExitCode, Fatal
-from vaultdb.logs import logger
-from vaultdb.supervision import Supervision, calm_garbage_collector
-from vaultdb.wire.applied import AppliedTable
+from vaultdb.net import listen_address
+from vaultdb.net.certificates import certificates_of
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, wall_ms
+from vaultdb.runtime.logs import logger
+from vaultdb.runtime.supervisor_link import SupervisorLink, tune_garbage_collector
+from vaultdb.wire.applied_table import AppliedTable
 
 TICK_S = 0.05
 IDLE_TICK_S = 0.2
-READY_PATIENCE_MS = 3_000
+READY_WAIT_MS = 3_000
 """A starting node refuses connections for at most this long, unless it can serve sooner, because its clients can ask
 other nodes. After that it accepts them, and says itself what it is waiting for.
 """
@@ -47,18 +48,18 @@ stop_deadline_ms.
 """
 
 
-def run(node: NodeConfig, supervision: Supervision) -> int:
+def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     """Serve HTTP, and Redis' protocol where its port is free, until told to stop. Raises ConfigInvalid, AddressTaken,
     IoFailed or BrokenInvariant.
     """
-    found = listening.addresses(node, supervision)
-    if not found:
+    addresses = listen_address.addresses(node, supervision)
+    if not addresses:
         return ExitCode.CLEAN
-    listeners = bind(found, node.me.http_port, "http")
-    calm_garbage_collector()
+    listeners = bind(addresses, node.me.http_port, "http")
+    tune_garbage_collector()
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)
-    process = ApiProcess(node, supervision, loop, found)
+    process = ApiProcess(node, supervision, loop, addresses)
     try:
         loop.run_until_complete(process.serve(listeners))
     finally:
@@ -76,7 +77,7 @@ class ApiProcess:
     """Owns everything that runs in the loop: the links, the gateway, and the servers of HTTP and Redis' protocol."""
 
     def __init__(
-        self, node: NodeConfig, supervision: Supervision, loop: asyncio.AbstractEventLoop, addresses: list[str]
+        self, node: NodeConfig, supervision: SupervisorLink, loop: asyncio.AbstractEventLoop, addresses: list[str]
     ) -> None:
         """`addresses` are those at which the node listens."""
         self.fatal: Fatal | None = None
@@ -85,41 +86,47 @@ class ApiProcess:
         self._supervision = supervision
         self._loop = loop
         self._log = logger("api")
-        self._counters = Counters()
+        self._counters = ApiCounters()
         self._started_ns = monotonic_ns()
-        self._give_up_ns: int | None = None
+        self._stop_deadline_ns: int | None = None
         self._certificates = certificates_of(node.config.security, node.name)
         settings = node.config.api
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        consensus = Link(loop, self._context, node.consensus_endpoint)
-        storage = Link(loop, self._context, node.storage_endpoint)
-        local = self._gateway = LocalNode(loop, consensus, storage, node, supervision, self._counters, self._figures)
-        door = None
+        consensus = DealerLink(loop, self._context, node.consensus_endpoint)
+        storage = DealerLink(loop, self._context, node.storage_endpoint)
+        local = self._gateway = LocalNode(loop, consensus, storage, node, supervision, self._counters, self._stats)
+        authenticator = None
         if node.config.security.tokens:
-            door = Door(local, local.readiness, node.config.security, AppliedTable.of(supervision.shared))
-        self._handler = Handler(local, create_app(None), self._counters, door, settings.slow_request_ms)
-        self._http = HttpConnections(self._handler.handle, settings, self._counters, door, self._handler.known_requests)
-        ending_tokens = door.ending if door is not None else list
-        self._machine = Machine(node, loop, self._certificates, ending_tokens, self._counters.write_times)
+            authenticator = Authenticator(
+                local, local.readiness, node.config.security, AppliedTable.of(supervision.shared)
+            )
+        self._handler = HttpHandler(local, create_app(None), self._counters, authenticator, settings.slow_request_ms)
+        self._http = HttpConnections(
+            self._handler.handle, settings, self._counters, authenticator, self._handler.request_cache
+        )
+        expiring_tokens = authenticator.expiring_tokens if authenticator is not None else list
+        self._host_monitor = HostMonitor(node, loop, self._certificates, expiring_tokens, self._counters.write_times)
         self._listeners = Listeners(self._http, self._certificates, refusal_without_tls)
         self._is_serving = False
         self._stopping = asyncio.Event()
-        self._clients = Connections(
+        self._redis_connections = RedisConnections(
             local,
-            Messages(local.revision, local.changes),
-            Identity(node.name, node.config.cluster.name, __version__, node.me.native_port, len(node.config.nodes)),
+            PubSubBroker(local.revision, local.changes),
+            RedisServerIdentity(
+                node.name, node.config.cluster.name, __version__, node.me.native_port, len(node.config.nodes)
+            ),
             settings.connections_max,
             settings.body_timeout_ms,
-            door,
+            authenticator,
             lambda: self._counters.answered,
         )
-        self._redis = RedisServer(self._clients, addresses, self._certificates)
+        self._redis = RedisServer(self._redis_connections, addresses, self._certificates)
 
     async def serve(self, listeners: list[socket.socket]) -> None:
         """Serve until some time after the order to stop, or after `fatal` was set. Raises AddressTaken."""
         self._loop.set_exception_handler(self._on_loop_exception)
         self._tick()
-        await self._gateway.settle(READY_PATIENCE_MS)
+        await self._gateway.wait_until_serving(READY_WAIT_MS)
         if self._stopping.is_set():
             return
         self._is_serving = True
@@ -127,7 +134,7 @@ class ApiProcess:
             try:
                 listener.listen(BACKLOG)
             except OSError as error:
-                raise taken(self._node.me.http_address, error) from error
+                raise bind_error(self._node.me.http_address, error) from error
         self._log.info("serving", address=self._node.me.http_address, instance_id=self._gateway.instance_id)
         if (exposure := self._node.config.exposure) is not None:
             self._log.warning(exposure)
@@ -135,10 +142,10 @@ class ApiProcess:
         await self._listeners.open(listeners)
         await self._stopping.wait()
         await self._listeners.close()
-        self._http.leave()
-        await self._listeners.end()
-        await self._http.ended()
-        await self._handler.ended()
+        self._http.begin_shutdown()
+        await self._listeners.abort_handshakes()
+        await self._http.wait_closed()
+        await self._handler.drain()
         await self._redis.close()
 
     def close(self) -> None:
@@ -150,16 +157,16 @@ class ApiProcess:
 
     def _tick(self) -> None:
         """Runs every 50 ms, or every 200 ms when nothing is under way: heartbeats must not be further apart."""
-        is_idle = not self._gateway.operations and self._give_up_ns is None
+        is_idle = not self._gateway.operations and self._stop_deadline_ns is None
         self._ticker = self._loop.call_later(IDLE_TICK_S if is_idle else TICK_S, self._tick)
         now_ns = monotonic_ns()
-        self._supervision.beat()
+        self._supervision.heartbeat()
         self._http.sweep(now_ns)
         self._redis.sweep(now_ns)
         if self._certificates is not None:
             self._certificates.sweep(now_ns)
-        if self._give_up_ns is None:
-            self._machine.sweep(now_ns)
+        if self._stop_deadline_ns is None:
+            self._host_monitor.sweep(now_ns)
             self._gateway.sweep(now_ns)
             self._gateway.readiness.sweep(now_ns)
             self._gateway.backups.sweep(now_ns)
@@ -167,14 +174,14 @@ class ApiProcess:
                 self._stopping.set()
                 self._gateway.stop_streams()
                 self._redis.leave()
-                self._give_up_ns = deadline_after_ms(STOP_GRACE_MS)
+                self._stop_deadline_ns = deadline_after_ms(STOP_GRACE_MS)
                 if not self._is_serving:
                     self._end_requests()
-        elif now_ns >= self._give_up_ns:
-            is_last = now_ns >= self._give_up_ns + STOP_LAST_MS * NS_PER_MS
-            self._http.hang_up(stalled_only=not is_last)
+        elif now_ns >= self._stop_deadline_ns:
+            is_last = now_ns >= self._stop_deadline_ns + STOP_LAST_MS * NS_PER_MS
+            self._http.abort_all(stalled_only=not is_last)
             if is_last:
-                self._clients.hang_up()
+                self._redis_connections.abort_all()
             self._end_requests()
 
     def _end_requests(self) -> None:
@@ -182,7 +189,7 @@ class ApiProcess:
         if not self._gateway.closed:
             self._gateway.close()
 
-    def _figures(self) -> Fields:
+    def _stats(self) -> Fields:
         counters = self._counters
         return {
             "requests_total": {
@@ -200,13 +207,13 @@ class ApiProcess:
             "watches": len(self._gateway.watches),
             "scans": self._gateway.scans.streams,
             "connections": len(self._http.open),
-            "redis": self._redis.figures(),
+            "redis": self._redis.status(),
             "uptime_s": (monotonic_ns() - self._started_ns) / NS_PER_S,
             "incarnation": self._gateway.instance_id,
             "time_ms": wall_ms(),
             "times": counters.times(),
-            "machine": self._machine.figures(),
-            **self._gateway.figures(),
+            "machine": self._host_monitor.stats(),
+            **self._gateway.stats(),
         }
 
     def _on_loop_exception(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -214,16 +221,16 @@ class ApiProcess:
         process.
         """
         error = context.get("exception")
-        ours = isinstance(error, Exception) and not any(
+        is_internal = isinstance(error, Exception) and not any(
             k in context for k in ("transport", "protocol", "task", "future")
         )
-        if not ours or isinstance(error, OSError):
+        if not is_internal or isinstance(error, OSError):
             self._log.warning("event loop", what=context.get("message"), error=repr(error))
             return
         self._log.error("event loop", what=context.get("message"), exc_info=error)
         self.fatal = error if isinstance(error, Fatal) else BrokenInvariant(f"{context.get('message')}: {error!r}")
         self._stopping.set()
-        self._http.hang_up()
+        self._http.abort_all()
         self._redis.leave()
-        self._clients.hang_up()
+        self._redis_connections.abort_all()
         self._end_requests()

@@ -17,13 +17,13 @@ __all__ = ["Setting", "cli", "main"]
 
 def main(default_config: Path | None = None) -> None:
     """Entry of the `vaultdb` script and of launcher.py, which passes where its own configuration lies."""
-    from vaultdb.cli.first_process import leave_to_child
+    from vaultdb.cli.first_process import fork_if_pid_1
 
-    leave_to_child()
-    from vaultdb.cli.console import interrupts_as, leave_at_once
-    from vaultdb.typed import program
+    fork_if_pid_1()
+    from vaultdb.cli.console import exit_immediately, sigint_handler
+    from vaultdb.runtime.command_line import program
 
-    with interrupts_as(leave_at_once), contextlib.suppress(BrokenPipeError):
+    with sigint_handler(exit_immediately), contextlib.suppress(BrokenPipeError):
         from vaultdb.cli.completion import VARIABLE
         from vaultdb.cli.options import Setting
         from vaultdb.cli.program import cli

@@ -1,4 +1,4 @@
-"""The programs with which a node rebuilds itself (vaultdb/supervisor/rebuilding.py). Like the command, they ask the
+"""The programs with which a node rebuilds itself (vaultdb/supervisor/rebuild.py). Like the command, they ask the
 cluster over HTTP, with the token of this machine.
 """
 
@@ -6,24 +6,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from vaultdb import logs
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ExitCode, NotRebuilt, VaultError
 from vaultdb.maintenance import auto_rebuild
-from vaultdb.supervision import Supervision
+from vaultdb.runtime import logs
+from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.supervisor.slot import ProcessMain
 
 
-def _program(steps: Callable[[NodeConfig, ClusterAdmin, Callable[[str], None]], None]) -> ProcessMain:
-    def main(node: NodeConfig, supervision: Supervision) -> int:
+def _entry_point(steps: Callable[[NodeConfig, ClusterAdmin, Callable[[str], None]], None]) -> ProcessMain:
+    def main(node: NodeConfig, supervision: SupervisorLink) -> int:
         from vaultdb.cli.options import admin_of
         from vaultdb.cluster import discovery
 
-        supervision.beat()
+        supervision.heartbeat()
         log = logs.logger("rebuild")
         try:
-            found, addresses = discovery.reach(node.config)
+            found, addresses = discovery.endpoints(node.config)
             admin = admin_of(found, addresses)
         except VaultError as error:
             raise NotRebuilt(str(error)) from error
@@ -34,6 +34,6 @@ def _program(steps: Callable[[NodeConfig, ClusterAdmin, Callable[[str], None]], 
 
 
 MAINS: Mapping[str, ProcessMain] = {
-    "replace": _program(auto_rebuild.replace),
-    "rejoin": _program(auto_rebuild.rejoin),
+    "replace": _entry_point(auto_rebuild.replace),
+    "rejoin": _entry_point(auto_rebuild.rejoin),
 }

@@ -12,7 +12,7 @@ PROGRAM = "vaultdb"
 VARIABLE = "_VAULTDB_COMPLETE"
 """By which the scripts ask the program; click's name for it."""
 
-_KEYS = 100
+_KEYS_MAX = 100
 _TIMEOUT_S = 1.0
 """So long somebody waits at most who pressed Tab."""
 
@@ -36,17 +36,17 @@ def completion(context: click.Context, shell: str) -> None:
     click.echo(found(context.find_root().command, {}, PROGRAM, VARIABLE).source())
 
 
-def keys(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+def complete_keys(context: click.Context, _parameter: click.Parameter, prefix: str) -> list[str]:
     """Those of the cluster that begin so, as whichever node answers has them; none where that is not quick."""
-    from vaultdb.cli.connection import reach_of_words
+    from vaultdb.cli.connection import client_args_for_completion
     from vaultdb.client.blocking import Client
 
     with (
         contextlib.suppress(VaultError),
         context.scope(cleanup=False),
-        Client(**reach_of_words(context), timeout_s=_TIMEOUT_S) as client,
+        Client(**client_args_for_completion(context), timeout_s=_TIMEOUT_S) as client,
     ):
-        found = client.scan(begun, keys_only=True, limit=_KEYS, read="stale")
+        found = client.scan(prefix, keys_only=True, limit=_KEYS_MAX, read="stale")
         return [entry.key for entry in found if entry.key.isprintable() and " " not in entry.key]
     return []
 

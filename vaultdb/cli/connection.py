@@ -9,16 +9,16 @@ from typing import Any, NoReturn
 
 import click
 
-from vaultdb import tokens
-from vaultdb.cli import reached
+from vaultdb.cli import endpoint_cache
 from vaultdb.cli.durations import Duration
+from vaultdb.cli.endpoint_cache import ClusterEndpoints, DiscoveredNode
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH_TEXT
-from vaultdb.cli.reached import Place, Way
 from vaultdb.errors import PreconditionFailed, Unavailable, Undecided
-from vaultdb.supervisor.identity import Identity
+from vaultdb.net import tokens
+from vaultdb.supervisor.identity import ProcessIdentity
 
-Reach = dict[str, Any]
+ClientArgs = dict[str, Any]
 """How a client gets to a cluster, as its arguments."""
 
 EXIT_NO = 3
@@ -31,16 +31,16 @@ def data_command(command: Callable[..., Any]) -> Callable[..., Any]:
     """Gives a command its `client`, and the options by which that is found."""
 
     @functools.wraps(command)
-    def with_client(*args: Any, reach: Reach, timeout_s: float, **others: Any) -> Any:
+    def with_client(*args: Any, reach: ClientArgs, timeout_s: float, **others: Any) -> Any:
         from vaultdb.client.blocking import Client
 
         with Client(**reach, timeout_s=timeout_s) as client:
             return command(*args, client=client, **others)
 
-    return finds_nodes(with_client)
+    return connection_options(with_client)
 
 
-def finds_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
+def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Gives a command the `reach` of a cluster and the `timeout_s` for each call, and the options for both."""
 
     @functools.wraps(command)
@@ -48,11 +48,11 @@ def finds_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
         *args: Any, options: ClusterOptions, nodes: str | None, cacert: str | None, timeout: float, **others: Any
     ) -> Any:
         try:
-            return command(*args, reach=_reach(options, nodes, cacert), timeout_s=timeout, **others)
+            return command(*args, reach=_client_args(options, nodes, cacert), timeout_s=timeout, **others)
         except PreconditionFailed as error:
-            end(str(error), EXIT_NO)
+            exit_with_error(str(error), EXIT_NO)
         except Undecided as error:
-            end(str(error), EXIT_UNDECIDED)
+            exit_with_error(str(error), EXIT_UNDECIDED)
 
     with_reach = click.option(
         "--timeout",
@@ -61,10 +61,10 @@ def finds_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
         metavar="SECONDS",
         help="Time limit of each call; default: 10.",
     )(with_reach)
-    return cluster_options(names_nodes(with_reach))
+    return cluster_options(node_options(with_reach))
 
 
-def names_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
+def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds the options `nodes` and `cacert`, for a machine that has no configuration of the cluster."""
     command = click.option(
         "--cacert",
@@ -75,7 +75,7 @@ def names_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
     return click.option("--nodes", metavar="HOST:PORT,…", help="Nodes to connect to; or set VAULTDB_NODES.")(command)
 
 
-def named(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Reach | None:
+def explicit_client_args(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClientArgs | None:
     """Of the nodes that are named, by option or by the environment; None: the configuration tells."""
     from vaultdb.client.environment import nodes_of_environment
 
@@ -86,53 +86,60 @@ def named(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Rea
     return None
 
 
-def _reach(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Reach:
+def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClientArgs:
     """Of the nodes that are named, or else of the cluster that every other command finds."""
-    if (reach := named(options, nodes, cacert)) is not None:
+    if (reach := explicit_client_args(options, nodes, cacert)) is not None:
         return reach
-    if (way := reached.recall(options, cacert)) is None:
-        way = _look(options, cacert)
-    return {"nodes": way.nodes, "cacert": way.cacert, "cert": way.cert, "token": tokens.find(way.token_file)}
+    if (endpoints := endpoint_cache.load(options, cacert)) is None:
+        endpoints = _discover(options, cacert)
+    return {
+        "nodes": endpoints.nodes,
+        "cacert": endpoints.cacert,
+        "cert": endpoints.cert,
+        "token": tokens.find(endpoints.token_file),
+    }
 
 
-def _look(options: ClusterOptions, cacert: str | None) -> Way:
+def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
     """Ask every node of the configuration which of them serve. Raises Unavailable when none answers."""
     from vaultdb.cluster import discovery  # takes longer to load than all else here takes to run
-    from vaultdb.tls import CALLER
+    from vaultdb.net.tls import CALLER
 
-    configuration = options.here().config
+    configuration = options.local_cluster().config
     security = configuration.security
     tokens.find(security.token_file)  # first: without it no node would tell how it is
-    found = discovery.look(configuration)
-    seen = [one for one in found.nodes if one.answer is not None or one.wants_token]
+    found = discovery.discover(configuration)
+    seen = [one for one in found.nodes if one.answer is not None or one.rejects_token]
     if not seen:
-        if running := [one for one in found.nodes if one.supervisor is not None and one.silence]:
-            raise Unavailable(f"{running[0].node.name} does not answer: {running[0].silence}")
-        if discovery.may_be_elsewhere(configuration):
-            cure = f"`{options.command_line('status')}` says why; nodes of other machines are started there"
+        if running := [one for one in found.nodes if one.supervisor is not None and one.error]:
+            raise Unavailable(f"{running[0].node.name} does not answer: {running[0].error}")
+        if discovery.may_run_elsewhere(configuration):
+            advice = f"`{options.command_line('status')}` says why; nodes of other machines are started there"
         else:
-            cure = f"Start the cluster with `{options.command_line('start')}`"
-        raise Unavailable(f"no node answers. {cure}, or name a node with --nodes HOST:PORT")
-    way = Way(
+            advice = f"Start the cluster with `{options.command_line('start')}`"
+        raise Unavailable(f"no node answers. {advice}, or name a node with --nodes HOST:PORT")
+    endpoints = ClusterEndpoints(
         nodes=[one.node.http_url for one in seen if one.serves] or [one.node.http_url for one in seen],
         cacert=cacert or security.ca_file or None,
         cert=None if security.client_certs == "none" else security.cert_of(CALLER),
         token_file=security.token_file,
     )
-    places = [Place(one.node.http_url, one.node.me.host, Identity.parse(one.supervisor)) for one in seen]
-    reached.remember(places, way, options, cacert)
-    return way
+    places = [
+        DiscoveredNode(one.node.http_url, one.node.me.host, ProcessIdentity.parse(one.supervisor)) for one in seen
+    ]
+    endpoint_cache.save(places, endpoints, options, cacert)
+    return endpoints
 
 
-def reach_of_words(context: click.Context) -> Reach:
+def client_args_for_completion(context: click.Context) -> ClientArgs:
     """The same for a command line that is not whole yet. Raises VaultError."""
     given = context.params
     overrides = tuple(given.get("overrides") or ())
     options = ClusterOptions(given.get("config_path"), given.get("data_dir"), overrides)
-    return _reach(options, given.get("nodes"), given.get("cacert"))
+    return _client_args(options, given.get("nodes"), given.get("cacert"))
 
 
-def end(sentence: str, status: int) -> NoReturn:
+def exit_with_error(message: str, status: int) -> NoReturn:
     """With one sentence on standard error."""
-    click.echo(f"Error: {sentence}", err=True)
+    click.echo(f"Error: {message}", err=True)
     sys.exit(status)

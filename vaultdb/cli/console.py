@@ -18,18 +18,18 @@ from vaultdb.errors import ConfigInvalid, VaultError
 EXIT_USAGE = 2
 """Also click's, for options and arguments that it refuses."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
-_SENTENCE_MAX = 1_000
+_SUMMARY_LENGTH_MAX = 1_000
 _PASSWORD = re.compile(r"(://[^\s:/@]*:)\S+@")
 _NEGATIVE = re.compile(r"-([\d.,]*\d(e[-+]?\d+)?|inf|infinity|nan)", re.IGNORECASE)
 
 
-def leave_at_once(_number: int, _frame: FrameType | None) -> None:
+def exit_immediately(_number: int, _frame: FrameType | None) -> None:
     """Where Ctrl-C finds nothing to clean up."""
     os._exit(EXIT_INTERRUPTED)
 
 
 @contextlib.contextmanager
-def interrupts_as(handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
+def sigint_handler(handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
     """Let `handler` have Ctrl-C for a while, unless it is ignored, as under nohup or in the background of a script."""
     previous = signal.getsignal(signal.SIGINT)
     if previous == signal.SIG_IGN:
@@ -43,7 +43,7 @@ def interrupts_as(handler: Callable[[int, FrameType | None], None]) -> Iterator[
 
 
 @contextlib.contextmanager
-def stops_cleaned_up() -> Iterator[None]:
+def exit_on_termination() -> Iterator[None]:
     """SIGTERM and SIGHUP end the block as an error does, so that it removes what it has begun. Under nohup SIGHUP stays
     ignored.
     """
@@ -70,12 +70,12 @@ def _without_passwords(message: str) -> str:
 
 
 @contextlib.contextmanager
-def one_sentence() -> Iterator[None]:
+def report_errors() -> Iterator[None]:
     """Errors become one sentence on standard error and an exit status: 2 for the configuration, 1 for the rest; Ctrl-C
     becomes 130 and no sentence.
     """
     try:
-        with interrupts_as(signal.default_int_handler):
+        with sigint_handler(signal.default_int_handler):
             yield
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
@@ -100,16 +100,16 @@ class DescribedGroup(click.Group):
     """A click group that lists its commands with the whole first sentence of each; click cuts it."""
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        told = [(name, one.get_short_help_str(_SENTENCE_MAX)) for name, one in sorted(self.commands.items())]
+        rows = [(name, one.get_short_help_str(_SUMMARY_LENGTH_MAX)) for name, one in sorted(self.commands.items())]
         with formatter.section("Commands"):
-            formatter.write_dl(told)
+            formatter.write_dl(rows)
 
 
-class SentenceGroup(click.Group):
+class ErrorReportingGroup(click.Group):
     """A click group whose commands end with one sentence instead of a traceback."""
 
     def invoke(self, ctx: click.Context) -> Any:
-        with one_sentence():
+        with report_errors():
             return super().invoke(ctx)
 
 
@@ -121,11 +121,11 @@ class DataCommand(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
-            sentence = f"{error.format_message()} If a key or value starts with -, put -- before it, after all options."
-            raise click.UsageError(sentence, ctx) from error
+            message = f"{error.format_message()} If a key or value starts with -, put -- before it, after all options."
+            raise click.UsageError(message, ctx) from error
 
 
-def say_if_possible(sentence: str) -> None:
+def echo_if_possible(message: str) -> None:
     """A cluster does not end because its launcher's output goes to a full disk or to a reader that is gone."""
     with contextlib.suppress(OSError):
-        click.echo(sentence)
+        click.echo(message)

@@ -32,7 +32,7 @@ class Duration(click.ParamType[float]):
         if self._minimum_s is None and seconds <= 0:
             self.fail(f"{text!r} is too short; it must be more than 0", param, ctx)
         if self._minimum_s is not None and seconds < self._minimum_s:
-            self.fail(f"{text!r} is too short; the minimum is {text_of(self._minimum_s)}", param, ctx)
+            self.fail(f"{text!r} is too short; the minimum is {format_duration(self._minimum_s)}", param, ctx)
         return seconds
 
     def _milliseconds(self, text: str) -> float:
@@ -45,7 +45,7 @@ class Duration(click.ParamType[float]):
             return math.nan
 
 
-def text_of(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration to the millisecond, such as 1d12h."""
     rest, text = round(1000 * seconds), ""
     for name, unit in _UNITS_MS.items():

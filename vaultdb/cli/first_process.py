@@ -13,14 +13,14 @@ import signal
 _FORWARDED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
 
 
-def leave_to_child() -> None:
+def fork_if_pid_1() -> None:
     """Return in a process that is not the first one. That one reaps, forwards signals, and ends as its child does."""
     if os.getpid() != 1:
         return
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD, *_FORWARDED})
     child = os.fork()
     if child:
-        _serve(child)
+        _run_as_init(child)
     with contextlib.suppress(OSError):  # there is no terminal
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         os.setpgid(0, 0)  # else Ctrl-C would come twice: from the terminal, and forwarded
@@ -29,7 +29,7 @@ def leave_to_child() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def _serve(child: int) -> None:
+def _run_as_init(child: int) -> None:
     while True:
         number = signal.sigwait({signal.SIGCHLD, *_FORWARDED})
         if number != signal.SIGCHLD:

@@ -26,7 +26,7 @@ class MomentType(click.ParamType[int | datetime]):
         if text.isdecimal() and text.isascii():
             return int(text)
         try:
-            return utc_of(time_of(text, datetime.now(UTC)))
+            return utc_of(parse_time(text, datetime.now(UTC)))
         except BadRequest as error:
             self.fail(str(error), param, ctx)
         except ValueError:
@@ -34,7 +34,7 @@ class MomentType(click.ParamType[int | datetime]):
             self.fail(f"{text!r} is neither a revision nor a time, such as {example}", param, ctx)
 
 
-def time_of(text: str, now: datetime) -> datetime:
+def parse_time(text: str, now: datetime) -> datetime:
     """Parse a time. It is local unless it has a zone or an offset, which also decides which day is today.
 
     Raises ValueError, or BadRequest for a wrong zone.

@@ -16,39 +16,39 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from vaultdb import typed
-from vaultdb.cli.console import interrupts_as, leave_at_once
+from vaultdb.cli.console import exit_immediately, sigint_handler
 from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.errors import Unavailable
-from vaultdb.typed import program
+from vaultdb.runtime import command_line
+from vaultdb.runtime.command_line import program
 
 if TYPE_CHECKING:
     from vaultdb.client.admin import ClusterAdmin
-    from vaultdb.cluster.members import Parts
-    from vaultdb.cluster.record import Cluster
+    from vaultdb.cluster.launcher.children import EntryPoints
+    from vaultdb.cluster.record import RunningCluster
     from vaultdb.config import Config, NodeConfig
-    from vaultdb.health.cluster import Observer
+    from vaultdb.health.observations import Observer
 
-LOCAL_CONFIG = typed.LOCAL_CONFIG
+LOCAL_CONFIG = command_line.LOCAL_CONFIG
 """Looked for in the working directory. Where it is missing, defaults.LOCAL is used."""
-ADMIN_SPARE_MS = 2_000
+ADMIN_GRACE_MS = 2_000
 """Beyond the time in which a node answers by itself."""
 
 
-def warm_parts() -> Parts:
+def preload_parts() -> EntryPoints:
     """Import everything that a node and the monitor need, and keep it out of the garbage collector's sight.
 
     Done once before the first fork: the processes then share this memory, and a restart imports nothing.
     """
-    with interrupts_as(leave_at_once):  # a traceback from the middle of an import helps nobody
+    with sigint_handler(exit_immediately):  # a traceback from the middle of an import helps nobody
         from monitor.server import run as monitor
         from vaultdb.cli.auto_rebuild import MAINS as OF_REBUILDS
-        from vaultdb.cluster.members import Parts
-        from vaultdb.supervisor.mains import MAINS
+        from vaultdb.cluster.launcher.children import EntryPoints
+        from vaultdb.supervisor.entry_points import ENTRY_POINTS
 
     gc.collect()
     gc.freeze()
-    return Parts({**MAINS, **OF_REBUILDS}, monitor)
+    return EntryPoints({**ENTRY_POINTS, **OF_REBUILDS}, monitor)
 
 
 @dataclass
@@ -56,7 +56,7 @@ class Setting:
     """Main passes this to the commands: where the configuration is by default, and what nodes are made of."""
 
     default_config: Path = LOCAL_CONFIG
-    parts: Callable[[], Parts] = field(default=warm_parts)
+    parts: Callable[[], EntryPoints] = field(default=preload_parts)
 
 
 @dataclass(frozen=True)
@@ -85,48 +85,49 @@ class ClusterOptions:
         path: Path = click.get_current_context().obj.default_config
         return path if os.path.lexists(path) else None
 
-    def cluster(self) -> Cluster:
+    def cluster(self) -> RunningCluster:
         """The cluster as this machine knows it."""
         from vaultdb.cluster import record
 
         return record.find(self.load()[0])
 
-    def here(self) -> Cluster:
+    def local_cluster(self) -> RunningCluster:
         """The cluster with those of its nodes that joined it on this machine, and are in no configuration."""
         from vaultdb.cluster import discovery
 
         cluster = self.cluster()
         return replace(cluster, config=discovery.with_joined(cluster.config))
 
-    def reach(self) -> tuple[Config, ClusterAdmin]:
+    def connect(self) -> tuple[Config, ClusterAdmin]:
         """The configuration with all members of the cluster, and where to ask it, whichever nodes of the file are
         left.
         """
-        from vaultdb import tokens
         from vaultdb.cluster import discovery
+        from vaultdb.net import tokens
 
-        config = self.here().config
+        config = self.local_cluster().config
         tokens.find(config.security.token_file)  # raises here: without it no node would tell how it is
-        found, addresses = discovery.reach(config)
+        found, addresses = discovery.endpoints(config)
         return found, admin_of(found, addresses)
 
     @property
-    def _words(self) -> tuple[str, ...]:
+    def _arguments(self) -> tuple[str, ...]:
         given = (("--config", self.config_path), ("--data", self.data_dir), *(("--set", one) for one in self.overrides))
         return tuple(word for name, value in given if value for word in (name, value))
 
     def command_line(self, command: str) -> str:
         """One that finds the same cluster."""
-        return f"{program()} {shlex.join([command, *self._words])}"
+        return f"{program()} {shlex.join([command, *self._arguments])}"
 
     def observer(self, config: Config) -> Observer:
         """This program, as the judge of health speaks of it."""
-        from vaultdb import service, tokens
-        from vaultdb.health.cluster import Observer
+        from vaultdb.health.observations import Observer
+        from vaultdb.net import tokens
+        from vaultdb.runtime import service
 
-        token_file = tokens.place(config.security.token_file)
+        token_file = tokens.describe_source(config.security.token_file)
         return Observer(
-            program=program(), options=self._words, token_file=token_file, is_packaged=service.is_packaged()
+            program=program(), options=self._arguments, token_file=token_file, is_packaged=service.is_packaged()
         )
 
 
@@ -164,17 +165,17 @@ def find_node(configuration: Config, wanted: str) -> NodeConfig:
     for address in configuration.nodes:
         if wanted in (address.name, str(address.id)):
             return configuration.node(address.id)
-    known = ", ".join(address.name for address in configuration.nodes)
-    raise Unavailable(f"there is no node {wanted!r}; the cluster has {known}")
+    names = ", ".join(address.name for address in configuration.nodes)
+    raise Unavailable(f"there is no node {wanted!r}; the cluster has {names}")
 
 
 def admin_of(configuration: Config, addresses: list[tuple[str, int]] | None = None) -> ClusterAdmin:
     """For the nodes of the configuration, or those at `addresses`."""
-    from vaultdb import tokens
     from vaultdb.client.admin import ClusterAdmin
-    from vaultdb.tls import trust_of
+    from vaultdb.net import tokens
+    from vaultdb.net.tls import trust_of
 
-    timeout_ms = configuration.api.request_timeout_ms + ADMIN_SPARE_MS
+    timeout_ms = configuration.api.request_timeout_ms + ADMIN_GRACE_MS
     return ClusterAdmin(
         addresses or http_addresses(configuration),
         timeout_s=timeout_ms / 1000,

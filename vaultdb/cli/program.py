@@ -9,76 +9,79 @@ from pathlib import Path
 import click
 
 from vaultdb import __version__
-from vaultdb.cli.console import SentenceGroup
-from vaultdb.supervisor.open_files import allow_open_files
+from vaultdb.cli.console import ErrorReportingGroup
+from vaultdb.supervisor.open_files import raise_open_files_limit
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Keys and values": {
-        "get": ("data", "Show the value of KEY."),
-        "put": ("data", "Set KEY to VALUE, and show the revision."),
-        "del": ("data", "Delete each KEY, or a range after confirmation."),
-        "incr": ("data", "Add N (default 1) to the number in KEY, and show the sum."),
-        "scan": ("data", "Show keys and values, as of one moment."),
-        "watch": ("data", "Show changes to keys as they happen, until you press Ctrl-C."),
-        "history": ("past", "Show the changes of KEY, the last one first, as far as they are kept."),
-        "retention": ("retention", "Set, list and remove the rules about how long the past of keys is kept."),
-        "diff": ("past", "Show the keys that differ between two revisions."),
+        "get": ("data.keys", "Show the value of KEY."),
+        "put": ("data.keys", "Set KEY to VALUE, and show the revision."),
+        "del": ("data.keys", "Delete each KEY, or a range after confirmation."),
+        "incr": ("data.keys", "Add N (default 1) to the number in KEY, and show the sum."),
+        "scan": ("data.keys", "Show keys and values, as of one moment."),
+        "watch": ("data.keys", "Show changes to keys as they happen, until you press Ctrl-C."),
+        "history": ("data.history", "Show the changes of KEY, the last one first, as far as they are kept."),
+        "retention": ("data.retention", "Set, list and remove the rules about how long the past of keys is kept."),
+        "diff": ("data.history", "Show the keys that differ between two revisions."),
         "revert": (
-            "past",
+            "data.history",
             "Give the keys that start with PREFIX the values of an earlier revision, in one atomic step.",
         ),
-        "txn": ("txn", "Execute several operations in one atomic step."),
-        "import": ("files", "Import CSV, an Excel sheet, JSON or a directory of files."),
-        "export": ("files", "Export keys to CSV, JSON Lines or a directory of files."),
-        "import-redis": ("redis_import", "Copy strings and hashes from a Redis server or Redis Cluster."),
+        "txn": ("data.txn", "Execute several operations in one atomic step."),
+        "import": ("transfer.files", "Import CSV, an Excel sheet, JSON or a directory of files."),
+        "export": ("transfer.files", "Export keys to CSV, JSON Lines or a directory of files."),
+        "import-redis": ("transfer.redis_import", "Copy strings and hashes from a Redis server or Redis Cluster."),
     },
     "A cluster on this machine": {
-        "start": ("cluster", "Start the cluster and the monitor."),
-        "stop": ("cluster", "Stop all nodes on this machine."),
-        "restart": ("cluster", "Start a killed node again."),
-        "kill": ("cluster", "Send SIGKILL to a node, or to one of its processes."),
-        "demo": ("cluster", "Load real prices while the leader is killed."),
+        "start": ("admin.local_cluster", "Start the cluster and the monitor."),
+        "stop": ("admin.local_cluster", "Stop all nodes on this machine."),
+        "restart": ("admin.local_cluster", "Start a killed node again."),
+        "kill": ("admin.local_cluster", "Send SIGKILL to a node, or to one of its processes."),
+        "demo": ("admin.local_cluster", "Load real prices while the leader is killed."),
     },
     "State of the cluster": {
-        "status": ("inspection", "Show nodes and processes."),
-        "health": ("inspection", "Check whether the nodes on this machine are healthy."),
-        "silence": ("silences", "Send no alerts about NODE for DURATION (30m, 2h, 1d), or show what is silenced."),
-        "doctor": ("doctor", "Check whether this machine has what its nodes need."),
-        "logs": ("inspection", "Show the last log lines of one node or of all."),
-        "log-level": ("inspection", "Change what running nodes log, until they are restarted."),
-        "bench": ("bench", "Measure the latency of the running cluster."),
+        "status": ("admin.status", "Show nodes and processes."),
+        "health": ("admin.status", "Check whether the nodes on this machine are healthy."),
+        "silence": (
+            "admin.silences",
+            "Send no alerts about NODE for DURATION (30m, 2h, 1d), or show what is silenced.",
+        ),
+        "doctor": ("admin.doctor", "Check whether this machine has what its nodes need."),
+        "logs": ("admin.status", "Show the last log lines of one node or of all."),
+        "log-level": ("admin.status", "Change what running nodes log, until they are restarted."),
+        "bench": ("data.bench", "Measure the latency of the running cluster."),
     },
     "Production": {
-        "config": ("configuration", "Create configuration files, certificates and keys."),
-        "node": ("node", "Run one node in the foreground, for production."),
-        "monitor": ("node", "Run the monitor in the foreground, for production."),
-        "token": ("tokens", "Create, list and revoke access tokens."),
-        "role": ("tokens", "Set, list and delete roles."),
+        "config": ("admin.configuration", "Create configuration files, certificates and keys."),
+        "node": ("admin.node", "Run one node in the foreground, for production."),
+        "monitor": ("admin.node", "Run the monitor in the foreground, for production."),
+        "token": ("admin.tokens", "Create, list and revoke access tokens."),
+        "role": ("admin.tokens", "Set, list and delete roles."),
     },
     "Members": {
-        "members": ("members", "List the members of the cluster."),
-        "add": ("members", "Make a node of the configuration a member."),
-        "promote": ("members", "Turn a learner that has caught up into a voter."),
-        "remove": ("members", "Remove a node from the cluster."),
-        "transfer": ("members", "Transfer leadership to NODE, or to the most suitable voter."),
-        "cluster": ("members", "Show the formats that the nodes share, or upgrade them."),
+        "members": ("admin.members", "List the members of the cluster."),
+        "add": ("admin.members", "Make a node of the configuration a member."),
+        "promote": ("admin.members", "Turn a learner that has caught up into a voter."),
+        "remove": ("admin.members", "Remove a node from the cluster."),
+        "transfer": ("admin.members", "Transfer leadership to NODE, or to the most suitable voter."),
+        "cluster": ("admin.members", "Show the formats that the nodes share, or upgrade them."),
     },
     "Backup and repair": {
-        "backup": ("backup", "Back up the running cluster, or check a backup."),
-        "restore": ("backup", "Create the data of a new cluster from the backup DIR."),
-        "rebuild": ("backup", "Replace the data of a node whose disk is damaged."),
-        "recover": ("recover", "Create a new cluster after a majority is lost for good."),
-        "log": ("log", "Inspect a write-ahead log without changing it."),
+        "backup": ("admin.backup", "Back up the running cluster, or check a backup."),
+        "restore": ("admin.backup", "Create the data of a new cluster from the backup DIR."),
+        "rebuild": ("admin.backup", "Replace the data of a node whose disk is damaged."),
+        "recover": ("admin.recover", "Create a new cluster after a majority is lost for good."),
+        "log": ("admin.wal", "Inspect a write-ahead log without changing it."),
     },
     "Your shell": {
         "completion": ("completion", "Print a script for completion in SHELL."),
     },
 }
 """The commands as `vaultdb --help` shows them: the module of each, and the first sentence of its own help."""
-_HOMES = {name: module for section in SECTIONS.values() for name, (module, _) in section.items()}
+_MODULES = {name: module for section in SECTIONS.values() for name, (module, _) in section.items()}
 
 
-_ELSEWHERE = {"set": "put", "delete": "del", "rm": "del", "keys": "scan", "list": "scan", "ls": "scan"}
+_SYNONYMS = {"set": "put", "delete": "del", "rm": "del", "keys": "scan", "list": "scan", "ls": "scan"}
 """What other stores and shells call some of them."""
 _NEED_LINUX = ("start", "stop", "restart", "kill", "demo", "doctor", "node", "monitor", "restore", "rebuild", "recover")
 """These run the processes of a node, or write its data."""
@@ -89,33 +92,33 @@ def _check_system(command: str) -> None:
         raise click.ClickException(f"`{command}` needs Linux; on this system, use a container or a virtual machine.")
 
 
-class Program(SentenceGroup):
+class LazyGroup(ErrorReportingGroup):
     """Loads the module of a command when that is used: scripts call some of them in loops."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
-        return list(_HOMES)
+        return list(_MODULES)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
-        if cmd_name not in _HOMES:
+        if cmd_name not in _MODULES:
             return None
-        commands: tuple[click.Command, ...] = import_module(f"vaultdb.cli.{_HOMES[cmd_name]}").COMMANDS
+        commands: tuple[click.Command, ...] = import_module(f"vaultdb.cli.{_MODULES[cmd_name]}").COMMANDS
         return next(command for command in commands if command.name == cmd_name)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args[0] not in _HOMES and not ctx.resilient_parsing and not args[0].startswith("-"):
+        if args[0] not in _MODULES and not ctx.resilient_parsing and not args[0].startswith("-"):
             import difflib
 
-            meant = _ELSEWHERE.get(args[0]) or next(iter(difflib.get_close_matches(args[0], _HOMES, 1)), None)
-            hint = f" Did you mean '{meant}'?" if meant else ""
+            suggestion = _SYNONYMS.get(args[0]) or next(iter(difflib.get_close_matches(args[0], _MODULES, 1)), None)
+            hint = f" Did you mean '{suggestion}'?" if suggestion else ""
             ctx.fail(f"No such command '{args[0]}'.{hint}")
         if not ctx.resilient_parsing:
             _check_system(args[0])
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        width = max(map(len, _HOMES))
+        width = max(map(len, _MODULES))
         for title, commands in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in commands.items()])
@@ -133,7 +136,7 @@ def _show_version(context: click.Context, _: click.Parameter, is_asked: bool) ->
     context.exit()
 
 
-@click.group(cls=Program, invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=LazyGroup, invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option(
     "--version", is_flag=True, is_eager=True, expose_value=False, callback=_show_version,
     help="Show the version and the commit, and exit.",
@@ -141,9 +144,9 @@ def _show_version(context: click.Context, _: click.Parameter, is_asked: bool) ->
 @click.pass_context
 def cli(context: click.Context) -> None:
     """VaultDB, a distributed, strongly consistent key-value store. Without a command, this starts a local cluster."""
-    allow_open_files()
+    raise_open_files_limit()
     if context.invoked_subcommand is None:
         _check_system("start")
-        from vaultdb.cli.cluster import start
+        from vaultdb.cli.admin.local_cluster import start
 
         context.invoke(start)

@@ -10,13 +10,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from vaultdb.client._core.requests import Bounded
     from vaultdb.client.asynchronous import AsyncClient
     from vaultdb.client.blocking import Client
     from vaultdb.client.codecs import BYTES, JSON, MSGPACK, TEXT, Codec
     from vaultdb.client.expressions import Key
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import Mirror
-    from vaultdb.client.requests import Bounded
     from vaultdb.client.values import (
         Difference,
         Entry,
@@ -53,24 +53,24 @@ __all__ = [
     "Version",
 ]
 
-_HOMES = {
+_MODULES = {
     "asynchronous": ("AsyncClient",),
     "blocking": ("Client",),
     "codecs": ("BYTES", "JSON", "MSGPACK", "TEXT", "Codec"),
     "expressions": ("Key",),
     "mirrors": ("Mirror",),
-    "requests": ("Bounded",),
+    "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
     "values": ("Difference", "Entry", "Event", "History", "Outcome", "Purge", "RetentionRule", "Snapshot", "Version"),
 }
 
 
-def _lacks(package: str | None) -> str:
+def _missing_package_message(package: str | None) -> str:
     """Explains a missing package to users who run a program beside a checkout with the system's Python."""
-    cure = (
+    advice = (
         "install the wheel of vaultdb-client, or use .venv/bin/python of a checkout, which `python3 launcher.py` makes"
     )
-    return f"the client of VaultDB needs the package {package}, which {sys.executable} lacks: {cure}"
+    return f"the client of VaultDB needs the package {package}, which {sys.executable} lacks: {advice}"
 
 
 def __dir__() -> list[str]:
@@ -78,13 +78,13 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> Any:
-    for module, names in _HOMES.items():
+    for module, names in _MODULES.items():
         if name in names:
             try:
                 found = globals()[name] = getattr(import_module(f"{__name__}.{module}"), name)
             except ModuleNotFoundError as error:
                 if (error.name or __name__).startswith("vaultdb"):
                     raise
-                raise ModuleNotFoundError(_lacks(error.name), name=error.name) from None
+                raise ModuleNotFoundError(_missing_package_message(error.name), name=error.name) from None
             return found
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from vaultdb import hosts, limits, tls, tokens
+from vaultdb import limits
 from vaultdb.errors import (
     REJECTIONS,
     ConfigInvalid,
@@ -24,13 +24,14 @@ from vaultdb.errors import (
     Unknown,
     VaultError,
 )
-from vaultdb.tls import Trust
+from vaultdb.net import hosts, tls, tokens
+from vaultdb.net.tls import Trust
 
 Document = dict[str, Any]
 
-_BACKUP_ANSWER_S = 630.0
+_BACKUP_RESPONSE_TIMEOUT_S = 630.0
 """A node answers once it has a checkpoint, for which it allows ten minutes."""
-_BACKUP_SILENCE_S = 60.0
+_BACKUP_READ_TIMEOUT_S = 60.0
 _VERSION_PATH = "/cluster/version"
 _TOKENS_PATH = "/auth/tokens"
 _ROLES_PATH = "/auth/roles"
@@ -54,55 +55,55 @@ class ClusterAdmin:
 
     def members(self, *, stale: bool = False) -> Document:
         """The members as the leader knows them or, with `stale`, as the node that answers does."""
-        return self._ask("GET", f"/cluster/members{'?consistency=stale' if stale else ''}")
+        return self._request_any("GET", f"/cluster/members{'?consistency=stale' if stale else ''}")
 
     def change(self, *changes: Document) -> Document:
         """Make all changes in one step, and return the members afterwards."""
-        return self._ask("POST", "/cluster/members", {"changes": list(changes)})
+        return self._request_any("POST", "/cluster/members", {"changes": list(changes)})
 
     def transfer(self, member: int | None) -> Document:
         """Transfer the leadership to `member`, or to the most suitable one. Returns {"leader": id, "term": term}."""
-        return self._ask("POST", "/cluster/leader", {} if member is None else {"id": member})
+        return self._request_any("POST", "/cluster/leader", {} if member is None else {"id": member})
 
     def version(self) -> Document:
         """The versions of the formats that nodes share: those in use, and those that each member understands."""
-        return self._ask("GET", _VERSION_PATH)
+        return self._request_any("GET", _VERSION_PATH)
 
     def upgrade(self) -> Document:
         """Switch to the newest versions that all members understand, and return the same as `version`. This cannot be
         undone.
         """
-        return self._ask("POST", _VERSION_PATH, {})
+        return self._request_any("POST", _VERSION_PATH, {})
 
     def set_log_level(self, level: str) -> Document:
         """Change what the node that answers logs. Returns {"level": level, "configured": level}."""
-        return self._ask("PUT", "/log-level", {"level": level})
+        return self._request_any("PUT", "/log-level", {"level": level})
 
     def digest(self) -> Document:
         """The digest of the data on the node that answers, with the index and revision up to which it has applied."""
-        return self._ask("GET", "/digest")
+        return self._request_any("GET", "/digest")
 
     def tokens(self) -> Document:
         """The tokens of the cluster, without their text."""
-        return self._ask("GET", _TOKENS_PATH)
+        return self._request_any("GET", _TOKENS_PATH)
 
     def create_token(self, wanted: Document) -> Document:
         """Create a token. Its text is in "token", and cannot be retrieved later."""
-        return self._ask("POST", _TOKENS_PATH, wanted)
+        return self._request_any("POST", _TOKENS_PATH, wanted)
 
     def revoke_token(self, name: str) -> Document:
-        return self._ask("DELETE", f"{_TOKENS_PATH}/{quote(name, safe='')}")
+        return self._request_any("DELETE", f"{_TOKENS_PATH}/{quote(name, safe='')}")
 
     def roles(self) -> Document:
         """The roles of the cluster."""
-        return self._ask("GET", _ROLES_PATH)
+        return self._request_any("GET", _ROLES_PATH)
 
     def set_role(self, name: str, rights: Document) -> Document:
         """Set the rights of a role. They apply to all its tokens from the revision in the answer on."""
-        return self._ask("PUT", f"{_ROLES_PATH}/{quote(name, safe='')}", rights)
+        return self._request_any("PUT", f"{_ROLES_PATH}/{quote(name, safe='')}", rights)
 
     def delete_role(self, name: str) -> Document:
-        return self._ask("DELETE", f"{_ROLES_PATH}/{quote(name, safe='')}")
+        return self._request_any("DELETE", f"{_ROLES_PATH}/{quote(name, safe='')}")
 
     def backup(self) -> http.client.HTTPResponse:
         """Begin a backup, from the first node that can serve reads, preferably a follower that has caught up. The
@@ -112,7 +113,7 @@ class ClusterAdmin:
         failures: list[VaultError] = []
         for host, port in self._followers_first():
             try:
-                self._exchange(host, port, "GET", "/health/ready", None)
+                self._request(host, port, "GET", "/health/ready", None)
                 return self._begin_backup(host, port)
             except (Rejected, Unknown) as error:
                 failures.append(error)
@@ -144,13 +145,13 @@ class ClusterAdmin:
         return sorted(self._addresses, key=lambda address: order.get(address, 2))
 
     def _begin_backup(self, host: str, port: int, query: str = "") -> http.client.HTTPResponse:
-        connection = tls.connection(host, port, self._trust, _BACKUP_ANSWER_S)
+        connection = tls.connection(host, port, self._trust, _BACKUP_RESPONSE_TIMEOUT_S)
         try:
             connection.connect()
             socket = connection.sock
             connection.request("POST", f"/cluster/backup{query}", headers=self._headers)
             response = connection.getresponse()
-            socket.settimeout(_BACKUP_SILENCE_S)
+            socket.settimeout(_BACKUP_READ_TIMEOUT_S)
             if response.status == 200 and response.length is not None:
                 return response
             problem = json.loads(response.read(limits.MIB))
@@ -160,11 +161,11 @@ class ClusterAdmin:
             connection.close()  # a returned response keeps the socket
         raise error_of(response.status, problem if isinstance(problem, dict) else {})
 
-    def _ask(self, method: str, path: str, body: Document | None = None) -> Document:
+    def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:
         failures: list[Unavailable] = []
         for host, port in self._addresses:
             try:
-                return self._exchange(host, port, method, path, body)
+                return self._request(host, port, method, path, body)
             except Unavailable as error:
                 failures.append(error)
             except NotFound:
@@ -172,16 +173,18 @@ class ClusterAdmin:
                     raise
                 failures.append(NotReached(f"{hosts.with_port(host, port)} runs a release that cannot tell"))
         # Prefer the last node that answered, which has waited for a leader, to those that could not be reached.
-        spoken = [error for error in failures if not isinstance(error, NotReached)]
-        if spoken:
-            raise spoken[-1]
-        alike: dict[str, list[str]] = {}
+        answered = [error for error in failures if not isinstance(error, NotReached)]
+        if answered:
+            raise answered[-1]
+        by_reason: dict[str, list[str]] = {}
         for failure in failures:
             address, _, why = str(failure).partition(" ")
-            alike.setdefault(why, []).append(address)
-        raise Unavailable("no node answers: " + "; ".join(f"{', '.join(those)} {why}" for why, those in alike.items()))
+            by_reason.setdefault(why, []).append(address)
+        raise Unavailable(
+            "no node answers: " + "; ".join(f"{', '.join(those)} {why}" for why, those in by_reason.items())
+        )
 
-    def _exchange(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
+    def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
         address = hosts.with_port(host, port)
         connection = tls.connection(host, port, self._trust, self._timeout_s)
         try:
@@ -195,8 +198,8 @@ class ClusterAdmin:
                 response = connection.getresponse()
                 answer = json.loads(response.read(limits.MESSAGE_BYTES_MAX))
             except (OSError, http.client.HTTPException, ValueError) as error:
-                sentence = f"{address} did not answer: {error}"
-                raise Unknown(sentence) if method != "GET" else NotReached(sentence) from error
+                message = f"{address} did not answer: {error}"
+                raise Unknown(message) if method != "GET" else NotReached(message) from error
         finally:
             connection.close()
         if not isinstance(answer, dict) or (300 <= response.status < 500 and "outcome" not in answer):
@@ -229,8 +232,8 @@ def address_of(url: str) -> tuple[str, int]:
 
 def error_of(status: int, problem: Document) -> VaultError:
     """The error that the node answered with."""
-    sentence = str(problem.get("detail") or f"HTTP status {status}")
+    message = str(problem.get("detail") or f"HTTP status {status}")
     if problem.get("outcome") != "rejected":
-        return Unknown(sentence)
+        return Unknown(message)
     code = str(problem.get("code"))
-    return REJECTIONS.get(code, Rejected)(sentence)
+    return REJECTIONS.get(code, Rejected)(message)

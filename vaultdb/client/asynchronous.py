@@ -7,19 +7,19 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar, overload
 
-from vaultdb.client import callbacks, loops, retention
-from vaultdb.client.async_connections import AsyncConnections
-from vaultdb.client.base import BaseChanges, BaseClient, BaseScan, V
-from vaultdb.client.batches import Operations
-from vaultdb.client.calls import range_of, revision_of
+from vaultdb.client._batching.async_batcher import AsyncBatcher
+from vaultdb.client._core import callbacks, event_loops, retention
+from vaultdb.client._core.calls import range_of, revision_of
+from vaultdb.client._core.history import HistoryCalls, Moment
+from vaultdb.client._core.requests import Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.steps import Steps, run_async
+from vaultdb.client._transport.async_connections import AsyncConnectionPool
+from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
+from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.codecs import Codec
 from vaultdb.client.environment import whoami
-from vaultdb.client.gathering_async import AsyncGathering
-from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
-from vaultdb.client.mirrors import Copy, Mirror
-from vaultdb.client.past import Moment, PastCalls
-from vaultdb.client.requests import Comparison, Delete, Operation, Read, key_of
-from vaultdb.client.steps import Steps, run_async
+from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
+from vaultdb.client.mirrors import Mirror, MirrorState
 from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
@@ -34,8 +34,8 @@ class AsyncClient(BaseClient[V]):
     another, as in notebooks.
     """
 
-    _Connections = AsyncConnections
-    _Gathering = AsyncGathering
+    _Pool = AsyncConnectionPool
+    _Batcher = AsyncBatcher
 
     @overload
     def using(self, *, read: Read | None = None, timeout_s: float | None = None) -> AsyncClient[V]: ...
@@ -45,7 +45,7 @@ class AsyncClient(BaseClient[V]):
         self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: float | None = None
     ) -> AsyncClient[Any]:
         """A client with other options and the same connections."""
-        return self._but(codec, read, timeout_s)
+        return self._with_options(codec, read, timeout_s)
 
     async def close(self) -> None:
         """Close the idle connections. Later calls open new ones."""
@@ -65,12 +65,12 @@ class AsyncClient(BaseClient[V]):
     async def get(self, key: str, *, read: Read | None = None) -> V | None:
         """The value of a key, or None if it does not exist."""
         request = self._calls.get(key, read)
-        return self._calls.value(request, await self._join(request))
+        return self._calls.value(request, await self._submit(request))
 
     async def entry(self, key: str, *, read: Read | None = None) -> Entry[V]:
         """The value with its revision."""
         request = self._calls.get(key, read, with_revision=True)
-        (found,) = await self._join(request)
+        (found,) = await self._submit(request)
         return self._calls.entry(key, found)
 
     async def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
@@ -78,7 +78,7 @@ class AsyncClient(BaseClient[V]):
         request = self._calls.get_many(keys, read)
         if not request.keys:
             return {}
-        return self._calls.values(request, await self._join(request))
+        return self._calls.values(request, await self._submit(request))
 
     def scan(
         self,
@@ -90,9 +90,9 @@ class AsyncClient(BaseClient[V]):
         reverse: bool = False,
         keys_only: bool = False,
         read: Read | None = None,
-    ) -> AsyncScan[V]:
+    ) -> AsyncScanIterator[V]:
         """The entries of a range, in key order and as they were at one moment."""
-        return AsyncScan(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
+        return AsyncScanIterator(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
 
     async def snapshot(self, prefix: str | None = None, *, start: str = "", end: str = "") -> Snapshot[V]:
         """A whole range at one revision, as a dictionary."""
@@ -107,13 +107,13 @@ class AsyncClient(BaseClient[V]):
         end: str = "",
         from_revision: int | None = None,
         conflate: bool = False,
-    ) -> AsyncChanges[V]:
+    ) -> AsyncWatchIterator[V]:
         """Every change in a range, in order, without duplicates or gaps, and without an end.
 
         With `async with` the watch begins there, and otherwise when the first event is requested.
         """
-        follower = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
-        return AsyncChanges(self, follower)
+        watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
+        return AsyncWatchIterator(self, watcher)
 
     @asynccontextmanager
     async def mirror(
@@ -128,29 +128,29 @@ class AsyncClient(BaseClient[V]):
         """A range of keys as a dictionary that is kept up to date. `on_change` is called in the event loop. If it is
         asynchronous, it is awaited before the next change is applied, and cancelled at the end of the `with`.
         """
-        copy = Copy(self._calls, range_of(prefix, start, end), callbacks.for_async("on_change", on_change))
+        copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_async("on_change", on_change))
         await self._run(copy.load())
-        following = loops.start(self._run(copy.follow()), "vaultdb follows a mirror")
+        task = event_loops.start(self._run(copy.follow()), "vaultdb follows a mirror")
 
         def stop() -> None:
             with suppress(RuntimeError):  # The loop is closed.
-                following.get_loop().call_soon_threadsafe(following.cancel)
+                task.get_loop().call_soon_threadsafe(task.cancel)
 
         mirror = Mirror(copy, stop, max_staleness_s)  # Without this reference it could be collected, and stop.
         try:
             yield mirror
         finally:
-            following.cancel()
+            task.cancel()
 
     # The past.
 
-    def at(self, moment: Moment) -> AsyncAt[V]:
+    def at(self, moment: Moment) -> AsyncHistoricalView[V]:
         """The state at an earlier revision, or at a time of day (a datetime)."""
-        return AsyncAt(self, moment)
+        return AsyncHistoricalView(self, moment)
 
     async def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
         """The changes of a key, the last one first, as far as they are kept."""
-        return await self._run(PastCalls(self._calls, read).history(key, limit))
+        return await self._run(HistoryCalls(self._calls, read).history(key, limit))
 
     async def diff(
         self,
@@ -166,7 +166,7 @@ class AsyncClient(BaseClient[V]):
         `to_revision` names another. Both may be times.
         """
         span = range_of(prefix, start, end)
-        return await self._run(PastCalls(self._calls, read).diff(span, from_revision, to_revision))
+        return await self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
 
     # What is kept of the past.
 
@@ -195,7 +195,7 @@ class AsyncClient(BaseClient[V]):
     ) -> int:
         """Set a key, and return the revision."""
         request = self._calls.put(key, value, ttl_s, lease, if_revision)
-        revision: int = await self._join(request)
+        revision: int = await self._submit(request)
         return revision
 
     async def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
@@ -205,7 +205,7 @@ class AsyncClient(BaseClient[V]):
     async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         """Delete a key, and return whether it existed."""
         request = Delete(key_of(key), revision_of(if_revision))
-        return bool(await self._join(request))
+        return bool(await self._submit(request))
 
     async def delete_range(
         self, prefix: str | None = None, *, start: str = "", end: str = "", everything: bool = False
@@ -215,7 +215,7 @@ class AsyncClient(BaseClient[V]):
 
     async def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int:
         """Add `by` to a number, and return the sum. A missing key counts as 0."""
-        total: int = await self._join(self._calls.increment(key, by, min, max))
+        total: int = await self._submit(self._calls.increment(key, by, min, max))
         return total
 
     async def txn(
@@ -231,9 +231,9 @@ class AsyncClient(BaseClient[V]):
     # Leases, locks and elections.
 
     @asynccontextmanager
-    async def batch(self) -> AsyncIterator[Operations[V]]:
+    async def batch(self) -> AsyncIterator[BatchBuilder[V]]:
         """Collects operations and sends them together at the end of the `with`, each with an outcome of its own."""
-        operations = Operations(self._calls)
+        operations = BatchBuilder(self._calls)
         yield operations
         await self._run(operations.send())
 
@@ -243,7 +243,7 @@ class AsyncClient(BaseClient[V]):
         asynchronous, it is awaited. The end of the `with` does not cancel it, and waits for it for up to `ttl_s`.
         """
         on_lost = callbacks.for_async("on_lost", on_lost)
-        async with self._kept(granted(Lease, self._calls, ttl_s, on_lost)) as lease:
+        async with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
             yield lease
 
     @asynccontextmanager
@@ -258,7 +258,7 @@ class AsyncClient(BaseClient[V]):
     ) -> AsyncIterator[Lock]:
         """A lock that only one holder can have at a time. Waits for it, at most `wait_s`, and then raises Taken."""
         on_lost = callbacks.for_async("on_lost", on_lost)
-        async with self._kept(acquired(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
+        async with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
     @asynccontextmanager
@@ -273,13 +273,15 @@ class AsyncClient(BaseClient[V]):
     ) -> AsyncIterator[Lock]:
         """Waits until `candidate` is the leader, and steps down at the end of the `with`."""
         on_lost = callbacks.for_async("on_lost", on_lost)
-        async with self._kept(acquired(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
+        async with self._keep_alive(
+            acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)
+        ) as lock:
             yield lock
 
     @asynccontextmanager
-    async def _kept(self, steps: Steps[L]) -> AsyncIterator[L]:
+    async def _keep_alive(self, steps: Steps[L]) -> AsyncIterator[L]:
         lease = await self._run(steps)
-        keeper = loops.start(self._run(lease.keep()), f"vaultdb keeps {lease}")
+        keeper = event_loops.start(self._run(lease.keep_alive()), f"vaultdb keeps {lease}")
         may_wait = True
         try:
             yield lease
@@ -298,7 +300,7 @@ class AsyncClient(BaseClient[V]):
                 await asyncio.wait([keeper], timeout=lease.ttl_s)
 
 
-class AsyncAt(Generic[V]):
+class AsyncHistoricalView(Generic[V]):
     """Reads keys as they were at an earlier revision. Raises Compacted for what is no longer kept; `about` of the
     error has the `oldest_revision` that is.
     """
@@ -313,11 +315,11 @@ class AsyncAt(Generic[V]):
 
     async def entry(self, key: str) -> Entry[V]:
         """The value with its revision."""
-        return await self._client._run(PastCalls(self._client._calls).entry(key, self._moment))
+        return await self._client._run(HistoryCalls(self._client._calls).entry(key, self._moment))
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The values of those keys that existed, all at one moment. Each takes a request of its own."""
-        return await self._client._run(PastCalls(self._client._calls).values(keys, self._moment))
+        return await self._client._run(HistoryCalls(self._client._calls).values(keys, self._moment))
 
     def scan(
         self,
@@ -327,13 +329,15 @@ class AsyncAt(Generic[V]):
         end: str = "",
         limit: int | None = None,
         keys_only: bool = False,
-    ) -> AsyncScan[V]:
+    ) -> AsyncScanIterator[V]:
         """The entries of a range, in key order. Any node can go on with it."""
         span = range_of(prefix, start, end)
-        return AsyncScan(self._client, PastCalls(self._client._calls).pages(span, self._moment, limit, keys_only))
+        return AsyncScanIterator(
+            self._client, HistoryCalls(self._client._calls).pages(span, self._moment, limit, keys_only)
+        )
 
 
-class AsyncScan(BaseScan[V]):
+class AsyncScanIterator(BaseScanIterator[V]):
     def __aiter__(self) -> Self:
         return self
 
@@ -345,19 +349,19 @@ class AsyncScan(BaseScan[V]):
         return entry
 
 
-class AsyncChanges(BaseChanges[V]):
+class AsyncWatchIterator(BaseWatchIterator[V]):
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Event[V]:
         while (event := self._next()) is None:
-            self._received.extend(await self._client._run(self._follower.changes()))
+            self._received.extend(await self._client._run(self._watcher.changes()))
             if not self._received:
                 raise StopAsyncIteration
         return event
 
     async def __aenter__(self) -> Self:
-        await self._client._run(self._follower.open())
+        await self._client._run(self._watcher.open())
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -6,15 +6,15 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from vaultdb.client.calls import Calls
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.ranges import Paginator, ResumingWatcher
+from vaultdb.client._core.requests import RawEvent, Read, SingleRequest
 from vaultdb.client.codecs import BYTES, Codec
-from vaultdb.client.core import Core
 from vaultdb.client.environment import CertFiles, nodes_or_default
-from vaultdb.client.following import Follower, Pages
-from vaultdb.client.requests import Read, Single, Told
 from vaultdb.client.values import Entry, Event
 from vaultdb.errors import Unreadable
-from vaultdb.tokens import Login
+from vaultdb.net.tokens import TokenSource
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -31,8 +31,8 @@ class BaseClient(Generic[V]):
     its own. The pickled bytes contain its token.
     """
 
-    _Connections: Any
-    _Gathering: Any
+    _Pool: Any
+    _Batcher: Any
 
     def __init__(
         self,
@@ -60,38 +60,38 @@ class BaseClient(Generic[V]):
         With `joint_puts`, plain puts that are made at the same time may become one step, with one revision and one
         event for watches. That is several times faster.
         """
-        origin = (*nodes_or_default(nodes, cacert, cert), Login(token), joint_puts)
-        self.__setstate__((origin, (codec, read, timeout_s)))
+        connection_args = (*nodes_or_default(nodes, cacert, cert), TokenSource(token), joint_puts)
+        self.__setstate__((connection_args, (codec, read, timeout_s)))
 
     def __getstate__(self) -> tuple[Any, Any]:
         calls = self._calls
-        return self._origin, (calls.codec, calls.read_level, calls.timeout_s)
+        return self._connection_args, (calls.codec, calls.read_level, calls.timeout_s)
 
     def __setstate__(self, state: tuple[Any, Any]) -> None:
-        self._origin, options = state
-        addresses, trust, login, joint_puts = self._origin
-        core = Core(addresses, login=login)
-        self._calls: Calls[V] = Calls(core, *options)
-        self._transport = self._Connections(trust, login)
-        self._gathering = self._Gathering(core, self._transport, joint_puts=joint_puts)
+        self._connection_args, options = state
+        addresses, trust, login, joint_puts = self._connection_args
+        core = RequestExecutor(addresses, login=login)
+        self._calls: ClientCalls[V] = ClientCalls(core, *options)
+        self._transport = self._Pool(trust, login)
+        self._batcher = self._Batcher(core, self._transport, joint_puts=joint_puts)
 
-    def _but(self, codec: Codec[Any] | None, read: Read | None, timeout_s: float | None) -> Self:
+    def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: float | None) -> Self:
         """A client with other options and the same connections."""
         other, calls = object.__new__(type(self)), self._calls
         other.__dict__ |= self.__dict__
         timeout_s = calls.timeout_s if timeout_s is None else timeout_s
-        other._calls = Calls(calls.core, codec or calls.codec, read or calls.read_level, timeout_s)
+        other._calls = ClientCalls(calls.core, codec or calls.codec, read or calls.read_level, timeout_s)
         return other
 
-    def _join(self, request: Single) -> Any:
+    def _submit(self, request: SingleRequest) -> Any:
         """Send one request, perhaps together with others, and return the node's result or an awaitable of it."""
-        return self._gathering.join(request, self._calls.timeout_s)
+        return self._batcher.join(request, self._calls.timeout_s)
 
 
-class BaseScan(Generic[V]):
+class BaseScanIterator(Generic[V]):
     """Iterates over entries. Raises CursorExpired if the node that holds the state is gone; then begin a new scan."""
 
-    def __init__(self, client: Any, pages: Pages) -> None:
+    def __init__(self, client: Any, pages: Paginator) -> None:
         self._client = client
         self._pages = pages
         self._rows: Iterator[tuple[str, bytes, int]] = iter(())
@@ -109,22 +109,22 @@ class BaseScan(Generic[V]):
         return None
 
 
-class BaseChanges(Generic[V]):
+class BaseWatchIterator(Generic[V]):
     """Iterates over the events of a watch.
 
     Raises Unreadable once for each value that the codec cannot read. The iteration can be continued after that, and the
     next event has the other changes of the same revision.
     """
 
-    def __init__(self, client: Any, follower: Follower) -> None:
+    def __init__(self, client: Any, watcher: ResumingWatcher) -> None:
         self._client = client
-        self._follower = follower
-        self._received: deque[Told] = deque()
+        self._watcher = watcher
+        self._received: deque[RawEvent] = deque()
         self._decoded: deque[Event[V] | Unreadable] = deque()
 
     def close(self) -> None:
         """End the watch. This may be called from another thread or task."""
-        self._follower.end()
+        self._watcher.end()
 
     def _next(self) -> Event[V] | None:
         """The next of the events that were received, or None after the last."""

@@ -7,21 +7,21 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
-from vaultdb.client.calls import Calls, revision_of
-from vaultdb.client.requests import Batch, Delete, Get, Operation, Put, key_of
-from vaultdb.client.steps import Steps
+from vaultdb.client._core.calls import ClientCalls, revision_of
+from vaultdb.client._core.requests import Batch, Delete, Get, Operation, Put, key_of
+from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
 
 V = TypeVar("V")
 T = TypeVar("T")
 
-_BODY_BYTES = limits.HTTP_BODY_BYTES_MAX * 5 // 8
+_PAYLOAD_BYTES_MAX = limits.HTTP_BODY_BYTES_MAX * 5 // 8
 """The most bytes of keys and values in one request. They take more room in the request itself."""
-_ROOM_BYTES = 200
+_OVERHEAD_BYTES = 200
 """The room that an operation needs besides its key and value."""
 
 
-class Later(Generic[T]):
+class PendingResult(Generic[T]):
     """The result of an operation in a batch, available once the batch has been sent."""
 
     def __init__(self) -> None:
@@ -39,89 +39,89 @@ class Later(Generic[T]):
     def error(self) -> VaultError | None:
         return self._error
 
-    def _be(self, value: Any, error: VaultError | None) -> None:
+    def _resolve(self, value: Any, error: VaultError | None) -> None:
         self._value, self._error = value, error
 
 
-class Operations(Generic[V]):
+class BatchBuilder(Generic[V]):
     """Collects operations. Each method returns an object whose `value` is the outcome of that operation. Writes take
     effect in their order. It is not defined which of these writes a get sees.
     """
 
-    def __init__(self, calls: Calls[V]) -> None:
+    def __init__(self, calls: ClientCalls[V]) -> None:
         self._calls = calls
         self._operations: list[Operation] = []
-        self._laters: list[Later[Any]] = []
+        self._pending: list[PendingResult[Any]] = []
         self._is_sent = False
 
-    def get(self, key: str) -> Later[V | None]:
+    def get(self, key: str) -> PendingResult[V | None]:
         return self._add(Get(key_of(key)))
 
     def put(
         self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
-    ) -> Later[int]:
+    ) -> PendingResult[int]:
         return self._add(self._calls.put(key, value, ttl_s, lease, if_revision))
 
-    def delete(self, key: str, *, if_revision: int | None = None) -> Later[bool]:
+    def delete(self, key: str, *, if_revision: int | None = None) -> PendingResult[bool]:
         return self._add(Delete(key_of(key), revision_of(if_revision)))
 
-    def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> Later[int]:
+    def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> PendingResult[int]:
         return self._add(self._calls.increment(key, by, min, max))
 
     def __len__(self) -> int:
         return len(self._operations)
 
-    def _add(self, operation: Operation) -> Later[Any]:
+    def _add(self, operation: Operation) -> PendingResult[Any]:
         if self._is_sent:
             raise BadRequest("this batch has been sent: begin another one")
-        later: Later[Any] = Later()
+        pending: PendingResult[Any] = PendingResult()
         self._operations.append(operation)
-        self._laters.append(later)
-        return later
+        self._pending.append(pending)
+        return pending
 
     def send(self) -> Steps[None]:
         """Send all operations, in as many requests as they need. Raises the first error, after each operation has its
         outcome.
         """
         self._is_sent = True
-        laters = iter(self._laters)
-        for part in _parts(self._operations):
-            of_part = list(itertools.islice(laters, len(part)))
-            for later in of_part:
-                later._be(None, Undecided("the program was interrupted before there was an answer"))
+        remaining = iter(self._pending)
+        for part in _split(self._operations):
+            part_results = list(itertools.islice(remaining, len(part)))
+            for pending in part_results:
+                pending._resolve(None, Undecided("the program was interrupted before there was an answer"))
             try:
                 answer = yield from self._calls.write(Batch(part))
             except VaultError as error:
-                for later in of_part:
-                    later._be(None, error)
-                for later in laters:
-                    later._be(None, Unavailable(f"it was not sent, because what came before failed: {error}"))
+                for pending in part_results:
+                    pending._resolve(None, error)
+                for pending in remaining:
+                    pending._resolve(None, Unavailable(f"it was not sent, because what came before failed: {error}"))
                 raise
-            told: Any = answer.told
-            for later, operation, one in zip(of_part, part, told, strict=True):
-                self._tell(later, operation, one)
-        for later in self._laters:
-            if later.error is not None:
-                raise later.error
+            result: Any = answer.result
+            for pending, operation, one in zip(part_results, part, result, strict=True):
+                self._deliver(pending, operation, one)
+        for pending in self._pending:
+            if pending.error is not None:
+                raise pending.error
 
-    def _tell(self, later: Later[Any], operation: Operation, told: Any) -> None:
-        if isinstance(told, VaultError):
-            later._be(None, told)
+    def _deliver(self, pending: PendingResult[Any], operation: Operation, result: Any) -> None:
+        if isinstance(result, VaultError):
+            pending._resolve(None, result)
         elif isinstance(operation, Get):
             try:
-                later._be(self._calls.entry(operation.key, told).value, None)
+                pending._resolve(self._calls.entry(operation.key, result).value, None)
             except Unreadable as error:
-                later._be(None, error)
+                pending._resolve(None, error)
         else:
-            later._be(told, None)
+            pending._resolve(result, None)
 
 
-def _parts(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
+def _split(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
     part: list[Operation] = []
     size = 0
     for operation in operations:
-        needs = _ROOM_BYTES + len(operation.key) + (len(operation.value) if isinstance(operation, Put) else 0)
-        if part and (len(part) == limits.BATCH_OPERATIONS_MAX or size + needs > _BODY_BYTES):
+        needs = _OVERHEAD_BYTES + len(operation.key) + (len(operation.value) if isinstance(operation, Put) else 0)
+        if part and (len(part) == limits.BATCH_OPERATIONS_MAX or size + needs > _PAYLOAD_BYTES_MAX):
             yield part
             part, size = [], 0
         part.append(operation)

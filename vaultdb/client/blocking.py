@@ -6,20 +6,20 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar, overload
 
-from vaultdb.client import callbacks, retention
-from vaultdb.client.background import Background
-from vaultdb.client.base import BaseChanges, BaseClient, BaseScan, V
-from vaultdb.client.batches import Operations
-from vaultdb.client.blocking_connections import BlockingConnections
-from vaultdb.client.calls import range_of, revision_of
+from vaultdb.client._batching.blocking_batcher import BlockingBatcher
+from vaultdb.client._core import callbacks, retention
+from vaultdb.client._core.background import BackgroundRunner
+from vaultdb.client._core.calls import range_of, revision_of
+from vaultdb.client._core.history import HistoryCalls, Moment
+from vaultdb.client._core.requests import Comparison, Delete, Operation, Read, key_of
+from vaultdb.client._core.steps import Steps, run
+from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
+from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
+from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.codecs import Codec
 from vaultdb.client.environment import whoami
-from vaultdb.client.gathering_blocking import BlockingGathering
-from vaultdb.client.locks import Lease, Lock, OnLost, acquired, granted
-from vaultdb.client.mirrors import Copy, Mirror
-from vaultdb.client.past import Moment, PastCalls
-from vaultdb.client.requests import Comparison, Delete, Operation, Read, key_of
-from vaultdb.client.steps import Steps, run
+from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
+from vaultdb.client.mirrors import Mirror, MirrorState
 from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
@@ -34,8 +34,8 @@ class Client(BaseClient[V]):
     vaultdb.errors. If a write raises any error but Undecided, nothing happened.
     """
 
-    _Connections = BlockingConnections
-    _Gathering = BlockingGathering
+    _Pool = BlockingConnectionPool
+    _Batcher = BlockingBatcher
 
     @overload
     def using(self, *, read: Read | None = None, timeout_s: float | None = None) -> Client[V]: ...
@@ -45,7 +45,7 @@ class Client(BaseClient[V]):
         self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: float | None = None
     ) -> Client[Any]:
         """A client with other options and the same connections: `client.using(codec=JSON).get(key)`."""
-        return self._but(codec, read, timeout_s)
+        return self._with_options(codec, read, timeout_s)
 
     def close(self) -> None:
         """Close the idle connections. Later calls open new ones."""
@@ -65,19 +65,19 @@ class Client(BaseClient[V]):
     def get(self, key: str, *, read: Read | None = None) -> V | None:
         """The value of a key, or None if it does not exist."""
         request = self._calls.get(key, read)
-        return self._calls.value(request, self._join(request))
+        return self._calls.value(request, self._submit(request))
 
     def entry(self, key: str, *, read: Read | None = None) -> Entry[V]:
         """The value with its revision, which a later write can require to be unchanged."""
         request = self._calls.get(key, read, with_revision=True)
-        return self._calls.entry(key, self._join(request)[0])
+        return self._calls.entry(key, self._submit(request)[0])
 
     def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
         """The values of those keys that exist. Each key is read by itself; use `txn` to read several at one moment."""
         request = self._calls.get_many(keys, read)
         if not request.keys:
             return {}
-        return self._calls.values(request, self._join(request))
+        return self._calls.values(request, self._submit(request))
 
     def scan(
         self,
@@ -89,12 +89,12 @@ class Client(BaseClient[V]):
         reverse: bool = False,
         keys_only: bool = False,
         read: Read | None = None,
-    ) -> Scan[V]:
+    ) -> ScanIterator[V]:
         """The entries of a range, in key order and as they were at one moment. Without a range, all entries.
 
         Only one page is held in memory at a time. `end` is not included in the range.
         """
-        return Scan(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
+        return ScanIterator(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
 
     def snapshot(self, prefix: str | None = None, *, start: str = "", end: str = "") -> Snapshot[V]:
         """A whole range at one revision, as a dictionary."""
@@ -109,7 +109,7 @@ class Client(BaseClient[V]):
         end: str = "",
         from_revision: int | None = None,
         conflate: bool = False,
-    ) -> Changes[V]:
+    ) -> WatchIterator[V]:
         """Every change in a range, from now on or from `from_revision` on. The events are in order, without duplicates
         or gaps, and never end.
 
@@ -117,9 +117,9 @@ class Client(BaseClient[V]):
         that is slower than the changes gets only the latest state of each key. Raises Compacted if the next changes are
         no longer kept.
         """
-        follower = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
-        self._run(follower.open())
-        return Changes(self, follower)
+        watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
+        self._run(watcher.open())
+        return WatchIterator(self, watcher)
 
     def mirror(
         self,
@@ -135,20 +135,20 @@ class Client(BaseClient[V]):
         `on_change` is called in another thread with each event, after the dictionary has been updated. With
         `max_staleness_s`, reading raises TooStale if the data may be older than that.
         """
-        copy = Copy(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
+        copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
         self._run(copy.load())
-        follower = Background(copy.follow(), self._transport, "vaultdb follows a mirror")
-        return Mirror(copy, follower.stop, max_staleness_s)
+        watcher = BackgroundRunner(copy.follow(), self._transport, "vaultdb follows a mirror")
+        return Mirror(copy, watcher.stop, max_staleness_s)
 
     # The past.
 
-    def at(self, moment: Moment) -> At[V]:
+    def at(self, moment: Moment) -> HistoricalView[V]:
         """The state at an earlier revision, or at a time of day (a datetime)."""
-        return At(self, moment)
+        return HistoricalView(self, moment)
 
     def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
         """The changes of a key, the last one first, as far as they are kept."""
-        return self._run(PastCalls(self._calls, read).history(key, limit))
+        return self._run(HistoryCalls(self._calls, read).history(key, limit))
 
     def diff(
         self,
@@ -164,7 +164,7 @@ class Client(BaseClient[V]):
         `to_revision` names another. Both may be times.
         """
         span = range_of(prefix, start, end)
-        return self._run(PastCalls(self._calls, read).diff(span, from_revision, to_revision))
+        return self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
 
     # What is kept of the past.
 
@@ -197,7 +197,7 @@ class Client(BaseClient[V]):
         raises PreconditionFailed, which has the current revision.
         """
         request = self._calls.put(key, value, ttl_s, lease, if_revision)
-        revision: int = self._join(request)
+        revision: int = self._submit(request)
         return revision
 
     def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
@@ -207,7 +207,7 @@ class Client(BaseClient[V]):
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         """Delete a key, and return whether it existed. `if_revision` works as for `put`."""
         request = Delete(key_of(key), revision_of(if_revision))
-        return bool(self._join(request))
+        return bool(self._submit(request))
 
     def delete_range(
         self, prefix: str | None = None, *, start: str = "", end: str = "", everything: bool = False
@@ -221,7 +221,7 @@ class Client(BaseClient[V]):
         """Add `by` to a number, and return the sum. A missing key counts as 0. Raises OutOfRange if the sum would be
         outside `min` to `max`.
         """
-        total: int = self._join(self._calls.increment(key, by, min, max))
+        total: int = self._submit(self._calls.increment(key, by, min, max))
         return total
 
     def txn(
@@ -242,13 +242,13 @@ class Client(BaseClient[V]):
     # Leases, locks and elections.
 
     @contextmanager
-    def batch(self) -> Iterator[Operations[V]]:
+    def batch(self) -> Iterator[BatchBuilder[V]]:
         """Collects operations and sends them together at the end of the `with`, each with an outcome of its own.
 
         Then raises the first error, after every operation has its outcome. If the `with` ends with an exception,
         nothing is sent. For operations that must happen all or not at all, use a transaction.
         """
-        operations = Operations(self._calls)
+        operations = BatchBuilder(self._calls)
         yield operations
         self._run(operations.send())
 
@@ -258,7 +258,7 @@ class Client(BaseClient[V]):
         most `ttl_s` after this process has ended. `on_lost` is called in another thread if the lease is lost.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
-        with self._kept(granted(Lease, self._calls, ttl_s, on_lost)) as lease:
+        with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
             yield lease
 
     @contextmanager
@@ -278,7 +278,7 @@ class Client(BaseClient[V]):
         `owner` is the value of the key `lock/<name>`, which others can read.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
-        with self._kept(acquired(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
+        with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
     @contextmanager
@@ -297,13 +297,13 @@ class Client(BaseClient[V]):
         The key `lock/election/<name>` has the name of the leader. Others can read or watch it.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
-        with self._kept(acquired(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
+        with self._keep_alive(acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
             yield lock
 
     @contextmanager
-    def _kept(self, steps: Steps[L]) -> Iterator[L]:
+    def _keep_alive(self, steps: Steps[L]) -> Iterator[L]:
         lease = self._run(steps)
-        keeper = Background(lease.keep(), self._transport, f"vaultdb keeps {lease}")
+        keeper = BackgroundRunner(lease.keep_alive(), self._transport, f"vaultdb keeps {lease}")
         try:
             yield lease
         except GeneratorExit:  # the garbage collector should not wait for a node
@@ -314,7 +314,7 @@ class Client(BaseClient[V]):
             self._run(lease.release())
 
 
-class At(Generic[V]):
+class HistoricalView(Generic[V]):
     """Reads keys as they were at an earlier revision. Raises Compacted for what is no longer kept; `about` of the
     error has the `oldest_revision` that is.
     """
@@ -329,11 +329,11 @@ class At(Generic[V]):
 
     def entry(self, key: str) -> Entry[V]:
         """The value with its revision."""
-        return self._client._run(PastCalls(self._client._calls).entry(key, self._moment))
+        return self._client._run(HistoryCalls(self._client._calls).entry(key, self._moment))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The values of those keys that existed, all at one moment. Each takes a request of its own."""
-        return self._client._run(PastCalls(self._client._calls).values(keys, self._moment))
+        return self._client._run(HistoryCalls(self._client._calls).values(keys, self._moment))
 
     def scan(
         self,
@@ -343,13 +343,13 @@ class At(Generic[V]):
         end: str = "",
         limit: int | None = None,
         keys_only: bool = False,
-    ) -> Scan[V]:
+    ) -> ScanIterator[V]:
         """The entries of a range, in key order. Any node can go on with it."""
         span = range_of(prefix, start, end)
-        return Scan(self._client, PastCalls(self._client._calls).pages(span, self._moment, limit, keys_only))
+        return ScanIterator(self._client, HistoryCalls(self._client._calls).pages(span, self._moment, limit, keys_only))
 
 
-class Scan(BaseScan[V]):
+class ScanIterator(BaseScanIterator[V]):
     def __iter__(self) -> Self:
         return self
 
@@ -361,13 +361,13 @@ class Scan(BaseScan[V]):
         return entry
 
 
-class Changes(BaseChanges[V]):
+class WatchIterator(BaseWatchIterator[V]):
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Event[V]:
         while (event := self._next()) is None:
-            self._received.extend(self._client._run(self._follower.changes()))
+            self._received.extend(self._client._run(self._watcher.changes()))
             if not self._received:
                 raise StopIteration
         return event

@@ -25,42 +25,42 @@ class Codec(NamedTuple, Generic[V]):
         return self.name if globals().get(self.name) is self else (Codec, tuple(self))
 
 
-def _bytes(value: bytes) -> bytes:
+def _encode_bytes(value: bytes) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
         codec = "codec=TEXT" if isinstance(value, str) else "codec=JSON, or put str(value) with codec=TEXT"
         raise BadRequest(f"a value is bytes, not {type(value).__name__}: give the client {codec}")
     return bytes(value)
 
 
-def _text(value: str) -> bytes:
+def _encode_text(value: str) -> bytes:
     if not isinstance(value, str):
         raise BadRequest(f"the codec TEXT takes str, not {type(value).__name__}: put str(value), or use codec=JSON")
     return value.encode()
 
 
-def _json(value: Any) -> bytes:
+def _encode_json(value: Any) -> bytes:
     encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
     if isinstance(value, dict | list | tuple):
         try:
             json.dumps(value, sort_keys=True)  # fails quickly if a dictionary has keys of text and others
         except TypeError:
-            json.loads(encoded, object_pairs_hook=_distinct)
+            json.loads(encoded, object_pairs_hook=_check_distinct_keys)
     return encoded.encode()
 
 
-def _distinct(pairs: list[tuple[str, Any]]) -> None:
+def _check_distinct_keys(pairs: list[tuple[str, Any]]) -> None:
     """Raises ValueError for keys that are the same in JSON, such as 1 and "1": only one value could be read."""
     if len(dict(pairs)) < len(pairs):
         raise ValueError("two keys of a dictionary are the same in JSON")
 
 
-def _packed(value: Any) -> bytes:
+def _encode_msgpack(value: Any) -> bytes:
     packed: bytes = msgpack().packb(value)
-    _unpacked(packed)  # a tuple can be written as the key of a dictionary, but not read
+    _decode_msgpack(packed)  # a tuple can be written as the key of a dictionary, but not read
     return packed
 
 
-def _unpacked(value: bytes) -> Any:
+def _decode_msgpack(value: bytes) -> Any:
     return msgpack().unpackb(value, strict_map_key=False)
 
 
@@ -69,15 +69,15 @@ def msgpack() -> Any:
     try:
         import msgpack
     except ModuleNotFoundError as error:
-        cure = f"run `{sys.executable} -m pip install msgpack`"
-        raise BadRequest(f"the codec MSGPACK needs the package msgpack: {cure}") from error
+        advice = f"run `{sys.executable} -m pip install msgpack`"
+        raise BadRequest(f"the codec MSGPACK needs the package msgpack: {advice}") from error
     return msgpack
 
 
-BYTES: Codec[bytes] = Codec("BYTES", _bytes, bytes)
-TEXT: Codec[str] = Codec("TEXT", _text, bytes.decode)
-JSON: Codec[Any] = Codec("JSON", _json, json.loads)
-MSGPACK: Codec[Any] = Codec("MSGPACK", _packed, _unpacked)
+BYTES: Codec[bytes] = Codec("BYTES", _encode_bytes, bytes)
+TEXT: Codec[str] = Codec("TEXT", _encode_text, bytes.decode)
+JSON: Codec[Any] = Codec("JSON", _encode_json, json.loads)
+MSGPACK: Codec[Any] = Codec("MSGPACK", _encode_msgpack, _decode_msgpack)
 BUILT_IN = (BYTES, TEXT, JSON, MSGPACK)
 """These codecs refuse every value that they could not read back."""
 

@@ -7,18 +7,18 @@ import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from vaultdb.client.nodes import LOCAL, addresses_of, scheme_of
+from vaultdb.client._core.nodes import LOCAL_NODES, addresses_of, scheme_of
 from vaultdb.errors import ConfigInvalid
 
 if TYPE_CHECKING:
-    from vaultdb.tls import Trust
+    from vaultdb.net.tls import Trust
 
 CertFiles = str | tuple[str, str]
 """One file with a certificate and its key, or a file for each."""
 
-NODES = "VAULTDB_NODES"
-CACERT = "VAULTDB_CACERT"
-CERT = "VAULTDB_CERT"
+NODES_VARIABLE = "VAULTDB_NODES"
+CACERT_VARIABLE = "VAULTDB_CACERT"
+CERT_VARIABLE = "VAULTDB_CERT"
 """The configuration of the server ignores these variables (vaultdb/config)."""
 
 
@@ -28,7 +28,7 @@ def nodes_or_default(
     """The addresses in `nodes`, or else those in the environment, or else those that `vaultdb start` uses; and the
     Trust for TLS, if an address begins with https:// or authorities are named. Raises ConfigInvalid.
     """
-    chosen = nodes if nodes is not None else nodes_of_environment() or LOCAL
+    chosen = nodes if nodes is not None else nodes_of_environment() or LOCAL_NODES
     if not isinstance(chosen, str) and not (
         isinstance(chosen, Sequence) and all(isinstance(one, str) for one in chosen)
     ):
@@ -38,17 +38,17 @@ def nodes_or_default(
     scheme = scheme_of(chosen)
     if scheme == "http" and cacert:
         raise ConfigInvalid("the nodes of a client", [f"http:// speaks no TLS, for which {cacert} is named"])
-    ca_file = cacert or os.environ.get(CACERT) or None
+    ca_file = cacert or os.environ.get(CACERT_VARIABLE) or None
     if scheme == "http" or (scheme == "" and ca_file is None):
         return addresses_of(chosen), None
-    from vaultdb.tls import Trust  # takes as long to load as everything else here
+    from vaultdb.net.tls import Trust  # takes as long to load as everything else here
 
-    cert = cert or os.environ.get(CERT) or ""
+    cert = cert or os.environ.get(CERT_VARIABLE) or ""
     return addresses_of(chosen), Trust(ca_file, *((cert,) if isinstance(cert, str) else cert))
 
 
 def nodes_of_environment() -> str:
-    return os.environ.get(NODES, "").strip()
+    return os.environ.get(NODES_VARIABLE, "").strip()
 
 
 def whoami() -> str:

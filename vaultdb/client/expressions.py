@@ -6,8 +6,7 @@ from collections.abc import Callable
 from numbers import Number
 from typing import Any
 
-from vaultdb.client.codecs import Codec, preserves_order, reads_decimal_text
-from vaultdb.client.requests import (
+from vaultdb.client._core.requests import (
     Comparison,
     Delete,
     Get,
@@ -18,10 +17,11 @@ from vaultdb.client.requests import (
     key_of,
     seconds_of,
 )
+from vaultdb.client.codecs import Codec, preserves_order, reads_decimal_text
 from vaultdb.errors import BadRequest
 
 
-class _Compared:
+class _Operand:
     """The revision or the value of a key, for use in a comparison."""
 
     __slots__ = ("_key", "_what")
@@ -56,17 +56,17 @@ class Key:
         self._name = key_of(name)
 
     @property
-    def revision(self) -> _Compared:
+    def revision(self) -> _Operand:
         """The revision of the key, or 0 if it does not exist. Supports ==, !=, < and >."""
-        return _Compared(self._name, "revision")
+        return _Operand(self._name, "revision")
 
     @property
-    def value(self) -> _Compared:
+    def value(self) -> _Operand:
         """The value of the key. `<` and `>` with a number compare numerically, and the transaction fails with
         NotANumber if the stored value is not a number. Everything else is compared byte by byte. A missing key differs
         from every value, and is neither less nor greater.
         """
-        return _Compared(self._name, "value")
+        return _Operand(self._name, "value")
 
     @property
     def exists(self) -> Comparison:

@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from vaultdb import hosts, tls, tokens
-from vaultdb.client.loops import fail
-from vaultdb.client.native_format import MORE
-from vaultdb.client.nodes import Node
-from vaultdb.client.wires import HttpWire
+from vaultdb.client._core.event_loops import fail
+from vaultdb.client._core.nodes import NodeEndpoint
+from vaultdb.client._transport.native_format import INCOMPLETE
+from vaultdb.client._transport.wires import HttpWire
 from vaultdb.errors import Unavailable, Unknown
-from vaultdb.tls import Trust
+from vaultdb.net import hosts, tls, tokens
+from vaultdb.net.tls import Trust
 
 
 class Response(NamedTuple):
@@ -31,7 +31,7 @@ class Connection(HttpWire, asyncio.Protocol):
     def __init__(
         self, host: str, port: int, *, timeout_s: float = 10.0, trust: Trust | None = None, token: str = ""
     ) -> None:
-        super().__init__(Node(host, port, 0).http, tokens.NO_LOGIN)
+        super().__init__(NodeEndpoint(host, port, 0).http, tokens.NO_TOKEN)
         self._trust = trust
         self._shown = [f"{name}: {value}" for name, value in tokens.headers(tokens.checked(token)).items()]
         self.address = hosts.with_port(host, port)
@@ -83,7 +83,7 @@ class Connection(HttpWire, asyncio.Protocol):
             self.feed(data)
         except Unknown as error:
             self._fail(f"{self.address}: {error}")
-        if self._waiter is not None and not self._waiter.done() and (reply := self.reply()) is not MORE:
+        if self._waiter is not None and not self._waiter.done() and (reply := self.reply()) is not INCOMPLETE:
             status, headers, body = reply
             texts = {name.decode("latin-1"): value.decode("latin-1") for name, value in headers.items()}
             self._waiter.set_result(Response(status, texts, body))
@@ -92,5 +92,5 @@ class Connection(HttpWire, asyncio.Protocol):
         self._transport = None
         self._fail(f"{self.address} closed the connection{f': {exc}' if exc else ''}")
 
-    def _fail(self, sentence: str) -> None:
-        fail(self._waiter, Unknown(sentence))
+    def _fail(self, message: str) -> None:
+        fail(self._waiter, Unknown(message))

@@ -10,29 +10,29 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from vaultdb.client import callbacks, forks
-from vaultdb.client.calls import Calls
-from vaultdb.client.core import Core
-from vaultdb.client.expressions import Key
-from vaultdb.client.following import Follower
-from vaultdb.client.requests import (
+from vaultdb.client._core import callbacks, forks
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.ranges import ResumingWatcher
+from vaultdb.client._core.requests import (
     Comparison,
-    Decided,
-    Found,
     Get,
-    Grant,
-    Keep,
+    GrantLease,
+    KeepLease,
+    KeyRange,
+    KeyState,
     Put,
-    Range,
-    Revoke,
+    RevokeLease,
     Txn,
-    Watch,
+    TxnReply,
+    WatchRequest,
     key_of,
     seconds_of,
 )
-from vaultdb.client.steps import Pause, Steps
-from vaultdb.clock import NS_PER_S
+from vaultdb.client._core.steps import SleepStep, Steps
+from vaultdb.client.expressions import Key
 from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, VaultError
+from vaultdb.runtime.clock import NS_PER_S
 
 OnLost = Callable[[], object]
 L = TypeVar("L", bound="Lease")
@@ -43,7 +43,9 @@ class Lease:
     lease=lease)`.
     """
 
-    def __init__(self, core: Core, lease_id: str, begun_ns: int, ttl_s: float, on_lost: OnLost | None) -> None:
+    def __init__(
+        self, core: RequestExecutor, lease_id: str, started_ns: int, ttl_s: float, on_lost: OnLost | None
+    ) -> None:
         self.id = lease_id
         self.ttl_s = ttl_s
         self._core = core
@@ -51,8 +53,8 @@ class Lease:
         self._on_lost = on_lost
         self._is_over = False
         self._is_lost = False
-        """Whether `keep` has given up, and has called `on_lost`."""
-        self._until_ns = begun_ns + int(ttl_s * NS_PER_S)
+        """Whether `keep_alive` has given up, and has called `on_lost`."""
+        self._expires_ns = started_ns + int(ttl_s * NS_PER_S)
 
     @property
     def is_held(self) -> bool:
@@ -73,27 +75,27 @@ class Lease:
 
     @property
     def left_s(self) -> float:
-        return max(self._until_ns - self._core.now_ns(), 0) / NS_PER_S
+        return max(self._expires_ns - self._core.now_ns(), 0) / NS_PER_S
 
     def end(self) -> None:
         self._is_over = True
 
-    def keep(self) -> Steps[None]:
+    def keep_alive(self) -> Steps[None]:
         """Keep the lease alive for as long as possible, by renewing it three times in `ttl_s`. When it is lost, call
         `on_lost`.
         """
         while True:
-            yield Pause(min(self.ttl_s / 3, self.left_s))
-            begun_ns = self._core.now_ns()
-            if begun_ns >= self._until_ns:
+            yield SleepStep(min(self.ttl_s / 3, self.left_s))
+            started_ns = self._core.now_ns()
+            if started_ns >= self._expires_ns:
                 break
             try:
-                yield from self._core.read(Keep(self.id), self.left_s)
+                yield from self._core.read(KeepLease(self.id), self.left_s)
             except LeaseNotFound:
                 break
             except VaultError:
                 continue  # try again until the lease expires
-            self._until_ns = begun_ns + int(self.ttl_s * NS_PER_S)
+            self._expires_ns = started_ns + int(self.ttl_s * NS_PER_S)
         self.end()
         self._is_lost = True
         yield from callbacks.call(self._on_lost)
@@ -105,7 +107,7 @@ class Lease:
         if self.is_held:  # false in a forked child: the parent still holds it
             self.end()
             with contextlib.suppress(VaultError):
-                yield from self._core.read(Revoke(self.id), self.left_s)
+                yield from self._core.read(RevokeLease(self.id), self.left_s)
 
 
 class Lock(Lease):
@@ -128,55 +130,57 @@ class Lock(Lease):
         return f"{self.key} (token {self.token})"
 
 
-def granted(kind: type[L], calls: Calls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:
+def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:
     ttl_s = seconds_of("ttl_s", ttl_s)
-    begun_ns = calls.core.now_ns()
-    answer = yield from calls.write(Grant(max(round(1000 * ttl_s), 1)))
-    return kind(calls.core, str(answer.told), begun_ns, ttl_s, on_lost)
+    started_ns = calls.core.now_ns()
+    answer = yield from calls.write(GrantLease(max(round(1000 * ttl_s), 1)))
+    return kind(calls.core, str(answer.result), started_ns, ttl_s, on_lost)
 
 
-def acquired(
-    calls: Calls[Any], name: str, owner: str, ttl_s: float, wait_s: float | None, on_lost: OnLost | None
+def acquire_lock(
+    calls: ClientCalls[Any], name: str, owner: str, ttl_s: float, wait_s: float | None, on_lost: OnLost | None
 ) -> Steps[Lock]:
     """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit. Raises Taken."""
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
         raise BadRequest(f"who holds {key} is a str, not {owner!r}")
-    core, ends_ns = calls.core, None
+    core, deadline_ns = calls.core, None
     if wait_s is not None:
-        ends_ns = core.now_ns() + int(seconds_of("wait_s", wait_s, least="from 0 on") * NS_PER_S)
+        deadline_ns = core.now_ns() + int(seconds_of("wait_s", wait_s, least="from 0 on") * NS_PER_S)
     while True:
         answer = yield from calls.read(Get(key))
-        assert isinstance(answer.told, Found)
-        if answer.told.value is not None:
-            if ends_ns is not None and core.now_ns() >= ends_ns:
-                holder = answer.told.value.decode(errors="replace")
+        assert isinstance(answer.result, KeyState)
+        if answer.result.value is not None:
+            if deadline_ns is not None and core.now_ns() >= deadline_ns:
+                holder = answer.result.value.decode(errors="replace")
                 raise Taken(f"{key} is held by {holder}").naming(key=key, holder=holder)
-            yield from _until_free(core, key, answer.revision, ends_ns, calls.timeout_s)
+            yield from _wait_until_free(core, key, answer.revision, deadline_ns, calls.timeout_s)
             continue
-        lock = yield from granted(Lock, calls, ttl_s, on_lost)
+        lock = yield from grant_lease(Lock, calls, ttl_s, on_lost)
         try:
-            made = yield from calls.write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
+            attempt = yield from calls.write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
         except LeaseNotFound:  # this took longer than the lease lasts
             continue
-        assert isinstance(made.told, Decided)
-        if made.told.succeeded:
-            lock.key, lock.token = key, made.revision
+        assert isinstance(attempt.result, TxnReply)
+        if attempt.result.succeeded:
+            lock.key, lock.token = key, attempt.revision
             return lock
         yield from lock.release()
 
 
-def _until_free(core: Core, key: str, revision: int, ends_ns: int | None, timeout_s: float) -> Steps[None]:
+def _wait_until_free(
+    core: RequestExecutor, key: str, revision: int, deadline_ns: int | None, timeout_s: float
+) -> Steps[None]:
     """Wait until the key is free. It was held at `revision`, and is watched from there on, so no release is missed."""
-    follower = Follower(core, Watch(Range.of_key(key), revision + 1), timeout_s)
+    watcher = ResumingWatcher(core, WatchRequest(KeyRange.of_key(key), revision + 1), timeout_s)
     try:
-        while ends_ns is None or core.now_ns() < ends_ns:
-            if ends_ns is not None:
-                follower.take_s = min(follower.take_s, (ends_ns - core.now_ns()) / NS_PER_S)
-            events = yield from follower.next()
-            if any(value is None for told in events for _, value in told.changes):
+        while deadline_ns is None or core.now_ns() < deadline_ns:
+            if deadline_ns is not None:
+                watcher.take_s = min(watcher.take_s, (deadline_ns - core.now_ns()) / NS_PER_S)
+            events = yield from watcher.next()
+            if any(value is None for event in events for _, value in event.changes):
                 return
     except Compacted:
         return
     finally:
-        follower.close()
+        watcher.close()

@@ -10,27 +10,27 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Generic, Self, TypeVar
 
-from vaultdb.client import callbacks, forks, notices
-from vaultdb.client.calls import Calls
-from vaultdb.client.core import PAUSE_S_MAX
-from vaultdb.client.decoding import Decoder, separate_unreadable, summary
-from vaultdb.client.following import Follower, everything
-from vaultdb.client.requests import Range, Watch
-from vaultdb.client.steps import Pause, Steps
+from vaultdb.client._core import callbacks, forks, retry_log
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
+from vaultdb.client._core.executor import BACKOFF_S_MAX
+from vaultdb.client._core.ranges import ResumingWatcher, read_range
+from vaultdb.client._core.requests import KeyRange, WatchRequest
+from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.values import Event, Snapshot
-from vaultdb.clock import NS_PER_S
 from vaultdb.errors import Compacted, Lost, TooStale, Unreadable, VaultError
+from vaultdb.runtime.clock import NS_PER_S
 
 V = TypeVar("V")
 
-CHECK_S = 1.0
+FRESHNESS_CHECK_S = 1.0
 """How often to check whether the copy is current."""
 
 
-class Copy(Generic[V]):
+class MirrorState(Generic[V]):
     """The entries that a mirror shows. Only the thread or task that runs the steps changes them; others only read."""
 
-    def __init__(self, calls: Calls[V], span: Range, on_change: Callable[[Event[V]], object] | None) -> None:
+    def __init__(self, calls: ClientCalls[V], span: KeyRange, on_change: Callable[[Event[V]], object] | None) -> None:
         self._calls = calls
         self._core = calls.core
         self._range = span
@@ -51,8 +51,8 @@ class Copy(Generic[V]):
     def load(self) -> Steps[Event[V] | None]:
         """Load the range, and return the changes since the last time, or None if there are none."""
         begun_ns = self._core.now_ns()
-        revision, rows = yield from everything(self._core, self._range, self._calls.timeout_s)
-        decoder = Decoder(self._calls.codec)
+        revision, rows = yield from read_range(self._core, self._range, self._calls.timeout_s)
+        decoder = ValueDecoder(self._calls.codec)
         values = {key: decoder.decode(key, value) for key, value, _ in rows}
         deleted = frozenset(self.values.keys() - values.keys())
         changes: dict[str, V | None] = dict.fromkeys(deleted)
@@ -86,7 +86,7 @@ class Copy(Generic[V]):
                 except VaultError as error:
                     if error.retry_after_s is None:
                         raise
-                    yield Pause(PAUSE_S_MAX)
+                    yield SleepStep(BACKOFF_S_MAX)
         except GeneratorExit:
             raise
         except VaultError as error:
@@ -96,12 +96,12 @@ class Copy(Generic[V]):
             raise
 
     def _follow(self) -> Steps[None]:
-        watch = Watch(self._range, self.revision + 1)
-        follower = Follower(self._core, watch, self._calls.timeout_s, CHECK_S)
+        watch = WatchRequest(self._range, self.revision + 1)
+        watcher = ResumingWatcher(self._core, watch, self._calls.timeout_s, FRESHNESS_CHECK_S)
         try:
             while True:
-                for told in (yield from follower.next()):
-                    event = self._calls.event(told)
+                for raw in (yield from watcher.next()):
+                    event = self._calls.event(raw)
                     with self.lock:
                         for key, value in event.changes.items():
                             if key in event.deleted:
@@ -112,11 +112,11 @@ class Copy(Generic[V]):
                         self.revision = event.revision
                     if event.unreadable:
                         _warn([*event.unreadable.values()])
-                    if told.changes:
+                    if raw.changes:
                         yield from self._notify(event)
-                self._fresh_ns = max(self._fresh_ns, follower.fresh_ns)
+                self._fresh_ns = max(self._fresh_ns, watcher.fresh_ns)
         finally:
-            follower.close()
+            watcher.close()
 
     def _notify(self, event: Event[V]) -> Steps[None]:
         try:
@@ -131,7 +131,7 @@ class Copy(Generic[V]):
 
 def _warn(errors: Sequence[Unreadable]) -> None:
     if errors:
-        notices.warn("%s; reading it from the mirror fails until it is replaced", summary(errors))
+        retry_log.warn("%s; reading it from the mirror fails until it is replaced", combined_error(errors))
 
 
 class Mirror(Mapping[str, V]):
@@ -141,8 +141,8 @@ class Mirror(Mapping[str, V]):
     raises TooStale if the mirror is older than its bound, and Lost after an exception of the callback or a fork.
     """
 
-    def __init__(self, copy: Copy[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
-        self._copy = copy
+    def __init__(self, state: MirrorState[V], stop: Callable[[], object], max_staleness_s: float | None) -> None:
+        self._state = state
         self._stop = stop
         self._max_staleness_s = max_staleness_s
         self._generation = forks.generation
@@ -150,7 +150,7 @@ class Mirror(Mapping[str, V]):
     def __getitem__(self, key: str) -> V:
         value = self._checked().values[key]
         if isinstance(value, Unreadable):
-            raise summary([value])
+            raise combined_error([value])
         return value
 
     def __contains__(self, key: object) -> bool:
@@ -163,27 +163,27 @@ class Mirror(Mapping[str, V]):
         return len(self._checked().values)
 
     def __repr__(self) -> str:
-        return f"<Mirror of {len(self._copy.values)} keys at revision {self.revision}>"
+        return f"<Mirror of {len(self._state.values)} keys at revision {self.revision}>"
 
     @property
     def revision(self) -> int:
-        return self._copy.revision
+        return self._state.revision
 
     @property
     def staleness_s(self) -> float:
         """The greatest possible age: every write that was acknowledged before that time is included."""
-        return self._copy.staleness_s
+        return self._state.staleness_s
 
     def snapshot(self) -> Snapshot[V]:
         """A copy at one revision. Keys that are read one by one may come from different revisions.
 
         Raises Unreadable, with the copy as its `result`, if a value cannot be decoded.
         """
-        copy = self._checked()
-        with copy.lock:
-            snapshot = Snapshot(copy.revision, dict(copy.values))
+        state = self._checked()
+        with state.lock:
+            snapshot = Snapshot(state.revision, dict(state.values))
         if errors := [value for value in snapshot.values.values() if isinstance(value, Unreadable)]:
-            raise summary(errors, snapshot)
+            raise combined_error(errors, snapshot)
         return snapshot
 
     def close(self) -> None:
@@ -199,11 +199,11 @@ class Mirror(Mapping[str, V]):
     def __del__(self) -> None:
         self._stop()
 
-    def _checked(self) -> Copy[V]:
-        if self._copy.error is not None:
-            raise self._copy.error
+    def _checked(self) -> MirrorState[V]:
+        if self._state.error is not None:
+            raise self._state.error
         if self._generation != forks.generation:
             raise Lost("the mirror is followed by the parent of this process: make another one after the fork")
         if self._max_staleness_s is not None and self.staleness_s > self._max_staleness_s:
             raise TooStale(f"the mirror is {self.staleness_s:.1f} s old; {self._max_staleness_s} s are allowed")
-        return self._copy
+        return self._state

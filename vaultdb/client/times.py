@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from vaultdb.clock import wall_ms
 from vaultdb.errors import BadRequest
+from vaultdb.runtime.clock import wall_ms
 
 
 def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import signal
 
-from vaultdb import supervision
+from vaultdb.runtime import supervisor_link
 
-_NOBODY = -1
+_NO_SUPERVISOR = -1
 
 
-class Supervision(supervision.Supervision):
+class ForegroundSupervision(supervisor_link.SupervisorLink):
     """SIGTERM and Ctrl-C are the order to stop; nobody waits for its beats."""
 
     def __init__(self) -> None:
-        super().__init__(_NOBODY, _NOBODY)
+        super().__init__(_NO_SUPERVISOR, _NO_SUPERVISOR)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_stop)
 
-    def beat(self) -> None:
+    def heartbeat(self) -> None:
         """Nothing depends on it."""

@@ -6,21 +6,21 @@ import os
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from vaultdb import clock
 from vaultdb.cluster import discovery
-from vaultdb.cluster.view import ClusterView, NodeView
+from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config
 from vaultdb.errors import Unavailable
-from vaultdb.health.cluster import Observer
+from vaultdb.health.evaluation import evaluate, is_fault
 from vaultdb.health.findings import Finding
-from vaultdb.health.judge import is_fault, judge
+from vaultdb.health.observations import Observer
+from vaultdb.runtime import clock
 
 _POLL_MS = 200
 
 
-class Health(NamedTuple):
-    seen: ClusterView
-    judged: list[str]
+class HealthReport(NamedTuple):
+    view: ClusterView
+    node_names: list[str]
     """Names of the nodes that were looked at."""
     findings: list[Finding]
     """Everything about them and the whole cluster."""
@@ -31,42 +31,44 @@ class Health(NamedTuple):
         """Of the findings, those that keep a member from being up, admitted and caught up, with free disk space."""
         return [finding for finding in self.findings if is_fault(finding)]
 
-    def told(self, findings: Iterable[Finding]) -> list[str]:
+    def format(self, findings: Iterable[Finding]) -> list[str]:
         return [finding.text(self.now_ms) for finding in findings]
 
 
-def judged(seen: ClusterView, observer: Observer) -> Health:
+def report_of(view: ClusterView, observer: Observer) -> HealthReport:
     """All members."""
-    cluster = seen.judged(observer)
-    return Health(seen, [one.node.name for one in seen.nodes], judge(cluster), cluster.now_ms)
+    cluster = view.observation(observer)
+    return HealthReport(view, [one.node.name for one in view.nodes], evaluate(cluster), cluster.now_ms)
 
 
-def examine(config: Config, observer: Observer, *, everywhere: bool) -> Health:
+def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthReport:
     """Judge every member, or only those that have their data on this machine.
 
     Raises Unavailable when there is none to judge.
     """
-    health = judged(discovery.look(config), observer)
-    names = [one.node.name for one in health.seen.nodes if everywhere or _is_here(one)]
+    health = report_of(discovery.discover(config), observer)
+    names = [one.node.name for one in health.view.nodes if everywhere or _is_local(one)]
     if not names:
         raise Unavailable(
             f"no member has its data in {config.data_path} on this machine; use --all to check the other machines too"
         )
-    return health._replace(judged=names, findings=[one for one in health.findings if one.node in (*names, "")])
+    return health._replace(node_names=names, findings=[one for one in health.findings if one.node in (*names, "")])
 
 
-def wait(config: Config, observer: Observer, patience_ms: float, say: Callable[[str], None]) -> Health:
-    """Examine all members until they are well or the time is over. `say` hears when others than before are not."""
-    deadline_ns = clock.deadline_after_ms(patience_ms)
-    told: set[tuple[str, str, str]] = set()
-    while (health := examine(config, observer, everywhere=True)).faults and clock.ms_until(deadline_ns) > 0:
+def wait_until_healthy(
+    config: Config, observer: Observer, timeout_ms: float, notify: Callable[[str], None]
+) -> HealthReport:
+    """Examine all members until they are well or the time is over. `notify` hears when others than before are not."""
+    deadline_ns = clock.deadline_after_ms(timeout_ms)
+    reported: set[tuple[str, str, str]] = set()
+    while (health := check(config, observer, everywhere=True)).faults and clock.ms_until(deadline_ns) > 0:
         subjects = {fault.subject for fault in health.faults}
-        if subjects != told:
-            told = subjects
-            say("\n".join(health.told(health.faults)))
+        if subjects != reported:
+            reported = subjects
+            notify("\n".join(health.format(health.faults)))
         clock.sleep_ms(_POLL_MS)
     return health
 
 
-def _is_here(node: NodeView) -> bool:
+def _is_local(node: ProbedNode) -> bool:
     return node.supervisor is not None or os.path.isdir(node.node.data_dir)

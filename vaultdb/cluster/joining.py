@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from vaultdb import config as configuration
-from vaultdb import hosts
 from vaultdb.cluster import preflight
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ChangeRefused, ConfigInvalid, IoFailed, Unavailable, Unknown, VaultError, WrongIdentity
+from vaultdb.net import hosts
 from vaultdb.supervisor import status
 from vaultdb.supervisor.ownership import check_space, make_data_dir
 
@@ -31,7 +31,7 @@ _SOURCE = "node --join"
 Document = dict[str, Any]
 
 
-class Cluster(Protocol):
+class JoinTarget(Protocol):
     """The running cluster, as a node that joins needs it."""
 
     def members(self) -> Document: ...
@@ -40,7 +40,7 @@ class Cluster(Protocol):
 
 
 @dataclass(frozen=True)
-class Identity:
+class JoinedIdentity:
     """The identity of a joined node, as `identity.json` holds it."""
 
     cluster: str
@@ -77,14 +77,14 @@ class Identity:
             raise IoFailed(f"{path}: {error.strerror}") from error
 
     @classmethod
-    def read(cls, path: Path) -> Identity | None:
+    def read(cls, path: Path) -> JoinedIdentity | None:
         """None when there is none. Raises IoFailed, or WrongIdentity for what is no identity."""
         try:
             record = json.loads(path.read_bytes())
             me = configuration.node_address(record["me"], str(path))
             members = tuple(configuration.node_address(row, str(path)) for row in record["members"])
             listen = record.get("listen")
-            listen = None if listen is None else _canonical(listen, me, str(path))
+            listen = None if listen is None else _canonical_host(listen, me, str(path))
             return cls(str(record["cluster"]), str(record["cluster_id"]), me, members, listen)
         except FileNotFoundError:
             return None
@@ -95,7 +95,7 @@ class Identity:
 
 
 def join(
-    config: Config, name: str, wanted: Mapping[str, Any], cluster: Cluster, listen: str | None = None
+    config: Config, name: str, wanted: Mapping[str, Any], cluster: JoinTarget, listen: str | None = None
 ) -> NodeConfig:
     """The joined node, ready to be run. `wanted`: those of ADDRESS_FIELDS that the operator chose. `listen`: where it
     listens, if not at its host; None: as it was told last, else as the configuration says.
@@ -104,55 +104,57 @@ def join(
     AddressTaken or AlreadyOwned when the node could not run here, and what the cluster refuses.
     """
     path = config.data_path / name / "identity.json"
-    identity = Identity.read(path)
+    identity = JoinedIdentity.read(path)
     if listen is not None:
-        listen = _canonical(listen, config.nodes[0], "--listen")
+        listen = _canonical_host(listen, config.nodes[0], "--listen")
     elif identity is not None:
         listen = identity.listen
     if listen is not None:
         config = replace(config, listen={**config.listen, name: listen})
     if identity is None:
-        identity = _join_anew(config, name, wanted, cluster)
+        identity = _join_first_time(config, name, wanted, cluster)
     else:
-        identity = _return(config, identity, wanted, cluster, path)
+        identity = _rejoin(config, identity, wanted, cluster, path)
     joined = configuration.with_nodes(config, identity.members, _SOURCE)
     replace(identity, listen=listen).write(path)
     return joined.node(identity.me.id, joins=True)
 
 
-def _canonical(host: Any, like: NodeAddress, source: str) -> str:
+def _canonical_host(host: Any, like: NodeAddress, source: str) -> str:
     """`host` as the configuration would spell it. Raises ConfigInvalid, naming `source`, if it would refuse it."""
     return configuration.node_address({**asdict(like), "host": host}, source).host
 
 
-def _join_anew(config: Config, name: str, wanted: Mapping[str, Any], cluster: Cluster) -> Identity:
-    document = _formed(cluster.members())
+def _join_first_time(config: Config, name: str, wanted: Mapping[str, Any], cluster: JoinTarget) -> JoinedIdentity:
+    document = _require_cluster_id(cluster.members())
     row = _row_of(document, name)
     listed = next((address for address in config.nodes if address.name == name), None)
-    me = _address(config, name, wanted, document, _details(row) if row else asdict(listed) if listed else None)
-    if row is not None and (row["incarnation"] or asdict(me) != _details(row)):
+    me = _choose_address(
+        config, name, wanted, document, _address_fields(row) if row else asdict(listed) if listed else None
+    )
+    if row is not None and (row["incarnation"] or asdict(me) != _address_fields(row)):
         where = hosts.with_port(row["host"], row["http_port"])
         raise ChangeRefused(
             f"{name} is already a member (id {row['id']}, {where}); remove it first, or use another --name"
         )
     change: Document = {"change": "add", **asdict(me)}
     if config.security.peers_file:
-        from vaultdb.cluster import credentials  # cryptography takes a while to load
+        from vaultdb.cluster.provisioning import credentials  # cryptography takes a while to load
 
-        change["public_key"] = credentials.make_for_joining(config, name, document["members"])
+        change["public_key"] = credentials.prepare_joining_node(config, name, document["members"])
     _check_can_run(config, me, document)
     if row is None:
         if listed is None:
             del change["id"]  # the cluster gives one
-        document, row = _added(cluster, name, change)
+        document, row = _add_member(cluster, name, change)
     me = replace(me, id=row["id"])
-    return Identity(config.cluster.name, document["cluster_id"], me, (*_others_of(document, name), me))
+    return JoinedIdentity(config.cluster.name, document["cluster_id"], me, (*_other_members(document, name), me))
 
 
-def _added(cluster: Cluster, name: str, change: Document) -> tuple[Document, Document]:
+def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Document, Document]:
     """The members with the new one, and its row."""
     try:
-        document = _formed(cluster.change(change))
+        document = _require_cluster_id(cluster.change(change))
     except Unknown as error:
         raise Unknown(f"{error}; run the same command again to find out") from error
     row = _row_of(document, name)
@@ -161,16 +163,18 @@ def _added(cluster: Cluster, name: str, change: Document) -> tuple[Document, Doc
     return document, row
 
 
-def _return(config: Config, identity: Identity, wanted: Mapping[str, Any], cluster: Cluster, path: Path) -> Identity:
+def _rejoin(
+    config: Config, identity: JoinedIdentity, wanted: Mapping[str, Any], cluster: JoinTarget, path: Path
+) -> JoinedIdentity:
     """A node that has joined before. The cluster need not answer: what was known at the last start then does."""
     me = identity.me
     if identity.cluster != config.cluster.name:
         raise WrongIdentity(f"{path} belongs to the cluster {identity.cluster!r}, not to {config.cluster.name!r}")
-    asked = configuration.node_address({**asdict(me), **wanted}, _SOURCE)
+    requested = configuration.node_address({**asdict(me), **wanted}, _SOURCE)
     faults = [
         f"{field} {value!r} is not {getattr(me, field)!r}, with which it joined"
         for field, value in wanted.items()
-        if getattr(asked, field) != getattr(me, field)
+        if getattr(requested, field) != getattr(me, field)
     ]
     if faults:
         raise ConfigInvalid(str(path), faults)
@@ -184,16 +188,16 @@ def _return(config: Config, identity: Identity, wanted: Mapping[str, Any], clust
         raise WrongIdentity(
             f"{me.name} (id {me.id}) was removed from the cluster; to join it again, empty {path.parent} first"
         )
-    return replace(identity, members=(*_others_of(document, me.name), me))
+    return replace(identity, members=(*_other_members(document, me.name), me))
 
 
-def _address(
-    config: Config, name: str, wanted: Mapping[str, Any], document: Document, known: Mapping[str, Any] | None
+def _choose_address(
+    config: Config, name: str, wanted: Mapping[str, Any], document: Document, existing: Mapping[str, Any] | None
 ) -> NodeAddress:
-    """Where it will listen: as wanted, else as `known` of a node of this name, else with ports above all others."""
-    defaults = known
+    """Where it will listen: as wanted, else as `existing` of a node of this name, else with ports above all others."""
+    defaults = existing
     if defaults is None:
-        others = [*config.nodes, *_others_of(document, name)]
+        others = [*config.nodes, *_other_members(document, name)]
         free = {port: max(getattr(address, port) for address in others) + 1 for port in PORTS}
         defaults = {"id": 1 + max(address.id for address in others), "host": DEFAULT_HOST, **free}
     me = configuration.node_address({**defaults, **wanted, "name": name}, _SOURCE)
@@ -211,7 +215,7 @@ def _address(
 
 def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
     """Before anything is changed: a member that cannot run is worse than none."""
-    node = NodeConfig(configuration.with_nodes(config, (*_others_of(document, me.name), me), _SOURCE), me)
+    node = NodeConfig(configuration.with_nodes(config, (*_other_members(document, me.name), me), _SOURCE), me)
     if node.log_dir.exists():
         raise WrongIdentity(
             f"{node.data_dir} has the log of a node that did not join; empty it first, or use another --name"
@@ -220,7 +224,7 @@ def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
     check_space(node.data_dir)
 
 
-def _formed(document: Document) -> Document:
+def _require_cluster_id(document: Document) -> Document:
     """Raises Unavailable when the cluster is too young to have an id."""
     if not document["cluster_id"]:
         raise Unavailable("the cluster is still being formed; try again")
@@ -231,11 +235,11 @@ def _row_of(document: Document, name: str) -> Document | None:
     return next((row for row in document["members"] if row["name"] == name), None)
 
 
-def _details(row: Document) -> dict[str, Any]:
+def _address_fields(row: Document) -> dict[str, Any]:
     return {field: row[field] for field in ("id", "name", *ADDRESS_FIELDS)}
 
 
-def _others_of(document: Document, name: str) -> list[NodeAddress]:
+def _other_members(document: Document, name: str) -> list[NodeAddress]:
     """The members but the one called `name`, and those of which the leader knows no address yet."""
     rows = [row for row in document["members"] if row["name"] not in (name, None)]
-    return [configuration.node_address(_details(row), "the members of the cluster") for row in rows]
+    return [configuration.node_address(_address_fields(row), "the members of the cluster") for row in rows]

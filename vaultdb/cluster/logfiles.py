@@ -9,16 +9,17 @@ from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 
-from vaultdb import clock, limits
-from vaultdb.cluster import units
+from vaultdb import limits
+from vaultdb.cluster import systemd_units
 from vaultdb.config import Config
 from vaultdb.errors import IoFailed
+from vaultdb.runtime import clock
 from vaultdb.supervisor.ownership import make_data_dir
 
 ROTATE_BYTES = 16 * limits.MIB
 _TAIL_BYTES = 64 * limits.KIB
 _FOLLOW_INTERVAL_MS = 200
-_SENTENCE_CHARS_MAX = 400
+_MESSAGE_CHARS_MAX = 400
 
 
 def paths(config: Config) -> dict[str, Path]:
@@ -27,12 +28,12 @@ def paths(config: Config) -> dict[str, Path]:
     return {**nodes, "monitor": config.data_path / "monitor.log", "launcher": config.data_path / "launcher.log"}
 
 
-def elsewhere(config: Config, known: dict[str, Path]) -> list[str]:
-    """One sentence for each node among `known` that runs here and writes to no log file."""
-    running = units.of_running(config)
+def other_destinations(config: Config, log_paths: dict[str, Path]) -> list[str]:
+    """One sentence for each node among `log_paths` that runs here and writes to no log file."""
+    running = systemd_units.of_running(config)
     return [
         f"{name} logs to the journal: {unit.journalctl}" if unit else f"{name} logs to standard error, not to {path}"
-        for name, path in known.items()
+        for name, path in log_paths.items()
         if name in running and ((unit := running[name]) or not path.exists())
     ]
 
@@ -66,19 +67,19 @@ def redirect_to(path: Path) -> None:
 
 def last_error(path: Path, offset: int) -> str | None:
     """The sentence of the last error logged after `offset`; a process's own error goes before its supervisor's."""
-    own, supervisors, plain = None, None, None
+    from_process, from_supervisor, plain = None, None, None
     for line in _text_after(path, offset).splitlines():
         plain = line.strip() or plain
         with contextlib.suppress(ValueError):
             entry = json.loads(line)
             if isinstance(entry, dict) and entry.get("level") in ("error", "critical"):
-                sentence = str(entry.get("error") or entry.get("event"))
+                message = str(entry.get("error") or entry.get("event"))
                 if entry.get("process") == "supervisor":
-                    supervisors = sentence
+                    from_supervisor = message
                 else:
-                    own = f"{entry['process']}: {sentence}" if "process" in entry else sentence
-    found = own or supervisors or plain
-    return found[:_SENTENCE_CHARS_MAX] if found else None
+                    from_process = f"{entry['process']}: {message}" if "process" in entry else message
+    found = from_process or from_supervisor or plain
+    return found[:_MESSAGE_CHARS_MAX] if found else None
 
 
 def _text_after(path: Path, offset: int) -> str:
@@ -100,12 +101,12 @@ def tail(path: Path, lines: int, end: int = -1) -> list[str]:
         return []
 
 
-class Follower:
+class LogFollower:
     """Lines that are appended to `path` from now on, over a rotation too."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._offset = self.begins_at = path.stat().st_size if path.exists() else 0
+        self._offset = self.start_offset = path.stat().st_size if path.exists() else 0
         self._rest = b""
 
     def new_lines(self) -> Iterator[str]:
@@ -121,7 +122,7 @@ class Follower:
                 yield line.decode(errors="replace")
 
 
-def follow(followers: dict[str, Follower]) -> Iterator[tuple[str, str]]:
+def follow(followers: dict[str, LogFollower]) -> Iterator[tuple[str, str]]:
     """(name, line) of each line that is appended to one of the files, for ever."""
     while True:
         for name, follower in followers.items():

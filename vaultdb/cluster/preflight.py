@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 import psutil
 
-from vaultdb import hosts
 from vaultdb.cluster import record
 from vaultdb.config import NAME_PATTERN, Config, NodeConfig
 from vaultdb.consensus.log.files import has_been_written
 from vaultdb.errors import AddressTaken, AlreadyOwned, ConfigInvalid, WrongIdentity
+from vaultdb.net import hosts
 from vaultdb.supervisor.ownership import check_restored, check_space, lock_holder
 
 
@@ -47,23 +47,23 @@ def check_keys(node: NodeConfig) -> None:
     security = node.config.security
     if not security.has_tls and not security.peers_file:
         return
-    from vaultdb.certificates import certificates_of  # who has no keys need not wait for it
-    from vaultdb.consensus.peers.keys import keys_of
+    from vaultdb.consensus.peers.keys import load_peer_keys
+    from vaultdb.net.certificates import certificates_of  # who has no keys need not wait for it
 
     try:
         certificates_of(security, node.name)
-        keys_of(node)
+        load_peer_keys(node)
     except ConfigInvalid as error:
-        cure = f"to create new keys, use `vaultdb config keys {node.name}` (docs/security.md)"
-        raise ConfigInvalid(error.source, [*error.faults, cure]) from error
+        advice = f"to create new keys, use `vaultdb config keys {node.name}` (docs/security.md)"
+        raise ConfigInvalid(error.source, [*error.faults, advice]) from error
 
 
 def check_data_free(config: Config) -> None:
     """Raises AlreadyOwned when the data has a living launcher, or nodes of it have living owners; names all."""
     launcher = lock_holder(record.lock_path(config))
     if launcher is not None:
-        cure = "the cluster is already running; `status` shows it, and `stop` stops it"
-        raise AlreadyOwned(f"{config.data_path} is in use by {launcher}: {cure}")
+        advice = "the cluster is already running; `status` shows it, and `stop` stops it"
+        raise AlreadyOwned(f"{config.data_path} is in use by {launcher}: {advice}")
     nodes = [config.node(address.id) for address in config.nodes]
     taken = [
         f"{node.data_dir} is in use by {holder}"
@@ -118,12 +118,12 @@ def _ports_of(node: NodeConfig) -> list[_Port]:
 
 
 def _check_free(wanted: list[_Port]) -> None:
-    faults = [f"{hosts.with_port(*port[:2])} ({port.use}): {fault}" for port in wanted if (fault := _fault_of(port))]
+    faults = [f"{hosts.with_port(*port[:2])} ({port.use}): {fault}" for port in wanted if (fault := _bind_error(port))]
     if faults:
         raise AddressTaken(f"cannot listen on {', '.join(faults)}")
 
 
-def _fault_of(port: _Port) -> str | None:
+def _bind_error(port: _Port) -> str | None:
     """Listens for a moment as the node will."""
     try:
         if port.is_for_peers:  # ZeroMQ takes one address, of IPv4 if there is one
@@ -132,13 +132,13 @@ def _fault_of(port: _Port) -> str | None:
             listeners = hosts.listen(port.host, port.number, backlog=1)
     except OSError as error:
         taken = error.errno == errno.EADDRINUSE
-        return f"{error.strerror}{_user_of(port.number) if taken else ''}"
+        return f"{error.strerror}{_describe_port_user(port.number) if taken else ''}"
     for listener in listeners:
         listener.close()
     return None
 
 
-def _user_of(port: int) -> str:
+def _describe_port_user(port: int) -> str:
     """The program that has it, as far as this user may see that."""
     try:
         found = [one for one in psutil.net_connections("tcp") if one.laddr and one.laddr.port == port]

@@ -9,15 +9,15 @@ from dataclasses import replace
 
 import psutil
 
-from vaultdb import clock
 from vaultdb.cluster import record, view
 from vaultdb.config import NAME_PATTERN, Config, NodeConfig
-from vaultdb.supervisor.identity import Identity
+from vaultdb.runtime import clock
+from vaultdb.supervisor.identity import ProcessIdentity
 
 _POLL_MS = 50
 
 
-def of_cluster(cluster: record.Cluster) -> list[Identity]:
+def of_cluster(cluster: record.RunningCluster) -> list[ProcessIdentity]:
     """The living: the launcher, and every process of every node."""
     found = [cluster.launcher] if cluster.launcher else []
     for address in cluster.config.nodes:
@@ -38,29 +38,29 @@ def nodes_with_data(config: Config) -> list[NodeConfig]:
     return [NodeConfig(config, address) for address in addresses.values()]
 
 
-def of_node(node: NodeConfig, name: str | None = None) -> list[Identity]:
+def of_node(node: NodeConfig, name: str | None = None) -> list[ProcessIdentity]:
     """The supervisor first, then its children, as its status file names them; or the one with `name`.
 
     The file may be a moment old, so for a whole node its supervisor's children of now are added.
     """
-    seen = view.look_at_files(node)
-    chosen = [entry for entry in seen.processes if name in (None, entry.get("name"))]
-    found = [identity for entry in chosen if (identity := Identity.parse(entry)) is not None]
-    supervisor = Identity.parse(seen.supervisor)
+    observed = view.read_node_files(node)
+    chosen = [entry for entry in observed.processes if name in (None, entry.get("name"))]
+    found = [identity for entry in chosen if (identity := ProcessIdentity.parse(entry)) is not None]
+    supervisor = ProcessIdentity.parse(observed.supervisor)
     if name is None and supervisor is not None:
-        known = {identity.pid for identity in found}
-        found += [child for child in _children_of(supervisor) if child.pid not in known]
+        pids = {identity.pid for identity in found}
+        found += [child for child in _children_of(supervisor) if child.pid not in pids]
     return found
 
 
-def _children_of(parent: Identity) -> Iterator[Identity]:
+def _children_of(parent: ProcessIdentity) -> Iterator[ProcessIdentity]:
     with contextlib.suppress(psutil.Error):
         for child in psutil.Process(parent.pid).children(recursive=True):
             with contextlib.suppress(psutil.Error):
-                yield Identity.of(child.pid)
+                yield ProcessIdentity.of(child.pid)
 
 
-def wait_until_gone(identities: list[Identity], deadline_ms: float) -> list[Identity]:
+def wait_until_gone(identities: list[ProcessIdentity], deadline_ms: float) -> list[ProcessIdentity]:
     """Those of `identities` that still live after `deadline_ms`."""
     deadline_ns = clock.deadline_after_ms(deadline_ms)
     left = [identity for identity in identities if identity.is_alive()]

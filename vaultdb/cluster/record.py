@@ -11,7 +11,7 @@ from typing import Any
 
 from vaultdb.config import Config, NodeAddress
 from vaultdb.supervisor import status
-from vaultdb.supervisor.identity import Identity
+from vaultdb.supervisor.identity import ProcessIdentity
 
 _MONITOR_FIELDS = ("host", "port", "poll_ms")
 """Where the monitor is. The receivers of its alerts concern nobody else."""
@@ -25,15 +25,15 @@ def runtime_dir(config: Config) -> Path:
 
     The lock in the data directory names the launcher, which holds that directory open.
     """
-    own = config.runtime_dir
-    owner = Identity.parse(status.read(lock_path(config)))
+    default_dir = config.runtime_dir
+    owner = ProcessIdentity.parse(status.read(lock_path(config)))
     if owner is not None and owner.is_alive():
         with contextlib.suppress(OSError):
             for opened in Path(f"/proc/{owner.pid}/fd").iterdir():
                 with contextlib.suppress(OSError):  # closed meanwhile
-                    if Path(os.readlink(opened)).name == own.name:
-                        return own if own.exists() and own.samefile(opened) else opened
-    return own
+                    if Path(os.readlink(opened)).name == default_dir.name:
+                        return default_dir if default_dir.exists() and default_dir.samefile(opened) else opened
+    return default_dir
 
 
 def record_path(config: Config) -> Path:
@@ -45,7 +45,7 @@ def lock_path(config: Config) -> Path:
     return config.data_path / "launcher.lock"
 
 
-def write(config: Config, config_path: Path, identity: Identity, started_at: float) -> None:
+def write(config: Config, config_path: Path, identity: ProcessIdentity, started_at: float) -> None:
     status.write(
         record_path(config),
         {
@@ -60,35 +60,35 @@ def write(config: Config, config_path: Path, identity: Identity, started_at: flo
 
 
 @dataclass(frozen=True)
-class Cluster:
+class RunningCluster:
     """The configuration as the running cluster has it, and its launcher if that lives."""
 
     config: Config
-    launcher: Identity | None
+    launcher: ProcessIdentity | None
     started_at: float | None = None
     is_outdated: bool = False
     """The launcher is of a release that does not read the configuration again for a restart."""
 
 
-def find(config: Config) -> Cluster:
+def find(config: Config) -> RunningCluster:
     """The cluster that runs on the data of `config`; its launcher may have been started with other nodes and ports."""
     found = status.read(record_path(config))
-    identity = Identity.parse(found)
+    identity = ProcessIdentity.parse(found)
     if found is None or identity is None or not identity.is_alive():
-        return Cluster(config, None)
+        return RunningCluster(config, None)
     try:
-        return Cluster(_as_recorded(config, found), identity, float(found["started_at"]), "data" not in found)
+        return RunningCluster(_as_recorded(config, found), identity, float(found["started_at"]), "data" not in found)
     except (KeyError, TypeError, ValueError):  # written by another version: what is asked for must do
-        return Cluster(config, identity)
+        return RunningCluster(config, identity)
 
 
-def launched(config: Config) -> set[str]:
+def launched_node_names(config: Config) -> set[str]:
     """Names of the nodes that a launcher keeps here."""
     cluster = find(config)
     return {address.name for address in cluster.config.nodes} if cluster.launcher else set()
 
 
-def started_with(config: Config, path: Path) -> list[str]:
+def data_dirs_started_with(config: Config, path: Path) -> list[str]:
     """Return the data directories of this user's running launchers that were started with the file `path`."""
     records = (status.read(found) or {} for found in sorted(config.runtime_dir.parent.glob(f"*/{_NAME}")))
     return [
@@ -96,7 +96,7 @@ def started_with(config: Config, path: Path) -> list[str]:
         for found in records
         if "data" in found
         and os.path.realpath(found["config"]) == os.path.realpath(path)
-        and (launcher := Identity.parse(found)) is not None
+        and (launcher := ProcessIdentity.parse(found)) is not None
         and launcher.is_alive()
     ]
 

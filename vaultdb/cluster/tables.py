@@ -8,10 +8,11 @@ from typing import Any
 from rich.table import Table
 from rich.text import Text
 
-from vaultdb import hosts, limits
+from vaultdb import limits
 from vaultdb.cluster.view import ClusterView
 from vaultdb.config import Config
 from vaultdb.health.findings import duration
+from vaultdb.net import hosts
 
 _ROLE_STYLES = {"leader": "bold green", "follower": "green", "down": "red", "failed": "bold red"}
 _WHOLE_URL = len("http://127.0.0.1:11000")
@@ -39,8 +40,8 @@ def nodes(view: ClusterView) -> Table:
         table.add_column(heading, justify="right", no_wrap=True)
     for node in view.nodes:
         answer = node.answer or {}
-        numbers = [_shown(answer.get(name)) for name in ("term", "commit_index", "applied_index")]
-        style = _ROLE_STYLES.get(node.role if node.refusal is None else "", "yellow")
+        numbers = [_cell(answer.get(name)) for name in ("term", "commit_index", "applied_index")]
+        style = _ROLE_STYLES.get(node.role if node.not_ready_reason is None else "", "yellow")
         table.add_row(node.node.name, Text(node.node.http_url), f"[{style}]{node.activity}[/]", *numbers)
     return table
 
@@ -55,7 +56,7 @@ def processes(view: ClusterView) -> Table:
         table.add_column(heading, justify="right", no_wrap=True)
     for node in view.nodes:
         for process in node.processes:
-            table.add_row(node.node.name, *_process(process))
+            table.add_row(node.node.name, *_process_cells(process))
     return table
 
 
@@ -74,15 +75,15 @@ def members(document: dict[str, Any]) -> Table:
     for row in document["members"]:
         leads = row["id"] == document["leader"]
         role = "[bold green]leader[/]" if leads else f"[{_MEMBER_STYLES.get(row['role'], 'yellow')}]{row['role']}[/]"
-        told = [_yes_or_no(row["connected"]), _shown(row["match_index"]), _shown(row["state"])]
+        cells = [_yes_or_no(row["connected"]), _cell(row["match_index"]), _cell(row["state"])]
         http = Text(hosts.with_port(row["host"], row["http_port"]) if row["host"] else "-")
-        table.add_row(str(row["id"]), _shown(row["name"]), http, role, *told, _yes_or_no(row["caught_up"]))
+        table.add_row(str(row["id"]), _cell(row["name"]), http, role, *cells, _yes_or_no(row["caught_up"]))
     return table
 
 
 def tokens(found: Sequence[dict[str, Any]], now_ms: int) -> Table:
     """The tokens of /auth/tokens."""
-    table = _of_rights("token", "role", "reads", "writes", "may", "expires")
+    table = _rights_table("token", "role", "reads", "writes", "may", "expires")
     for token in found:
         left_ms = token["expires_ms"] - now_ms
         expires = "never" if not token["expires_ms"] else f"in {duration(left_ms / 1000)}" if left_ms > 0 else "expired"
@@ -92,13 +93,13 @@ def tokens(found: Sequence[dict[str, Any]], now_ms: int) -> Table:
 
 def roles(found: Sequence[dict[str, Any]]) -> Table:
     """The roles of /auth/roles."""
-    table = _of_rights("role", "reads", "writes", "may")
+    table = _rights_table("role", "reads", "writes", "may")
     for role in found:
         table.add_row(role["name"], *_rights(role))
     return table
 
 
-def _of_rights(*headings: str) -> Table:
+def _rights_table(*headings: str) -> Table:
     table = Table(show_edge=False, pad_edge=False)
     for heading in headings:
         table.add_column(heading, overflow="fold")
@@ -118,8 +119,8 @@ def versions(document: dict[str, Any]) -> Table:
         table.add_column(heading)
     for row in document["members"]:
         newest = row["newest"] or {}
-        told = [_shown(newest.get(name)) for name in document["in_use"]]
-        table.add_row(_shown(row["name"] or row["id"]), _shown(row["release"]), *told)
+        cells = [_cell(newest.get(name)) for name in document["in_use"]]
+        table.add_row(_cell(row["name"] or row["id"]), _cell(row["release"]), *cells)
     table.add_row("in use", "", *map(str, document["in_use"].values()))
     return table
 
@@ -128,13 +129,13 @@ def _yes_or_no(value: bool | None) -> str:
     return "-" if value is None else "yes" if value else "no"
 
 
-def _process(process: dict[str, Any]) -> list[str]:
+def _process_cells(process: dict[str, Any]) -> list[str]:
     return [
         str(process.get("name")),
         str(process.get("state")),
-        _shown(process.get("pid")),
+        _cell(process.get("pid")),
         duration(float(process.get("uptime_s") or 0)),
-        _shown(process.get("restarts")),
+        _cell(process.get("restarts")),
         f"{_memory(process) / limits.MIB:.1f} MiB",
         f"{float(process.get('cpu_percent') or 0):.0f} %",
     ]
@@ -144,5 +145,5 @@ def _memory(process: dict[str, Any]) -> int:
     return int(process.get("pss_bytes") or process.get("rss_bytes") or 0)
 
 
-def _shown(value: object) -> str:
+def _cell(value: object) -> str:
     return "-" if value is None else str(value)

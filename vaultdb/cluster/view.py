@@ -13,24 +13,32 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from vaultdb import limits, tls, tokens
-from vaultdb.clock import wall_ms
+from vaultdb import limits
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode, Forbidden, Unauthorized, Unavailable
-from vaultdb.health.cluster import Cluster, Observer, Seen, clock_ahead_ms
-from vaultdb.health.reading import REFUSAL_FIELDS, NodeStatus, read_process, read_service, read_status, rebuild_told
+from vaultdb.health.node_status import (
+    REFUSAL_FIELDS,
+    NodeStatus,
+    parse_process,
+    parse_service,
+    parse_status,
+    rebuild_processes,
+)
+from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer, clock_ahead_ms
+from vaultdb.net import tls, tokens
+from vaultdb.runtime.clock import wall_ms
 from vaultdb.supervisor import status
-from vaultdb.supervisor.identity import Identity
+from vaultdb.supervisor.identity import ProcessIdentity
 
 HTTP_TIMEOUT_S = 1.0
 """One node that hangs must not hide the others for long."""
-_STRANGER = "something other than a VaultDB node answers there"
-PATIENCE_S = 3.0
+_NOT_A_NODE = "something other than a VaultDB node answers there"
+PARALLEL_TIMEOUT_S = 3.0
 """For nodes that are asked all at once: one whose processes hang says so after a second."""
 
 
 @dataclass(frozen=True)
-class NodeView:
+class ProbedNode:
     node: NodeConfig
     answer: dict[str, Any] | None
     """Of /status; None when the node did not answer."""
@@ -39,19 +47,19 @@ class NodeView:
     failure: str | None = None
     """Why the node ended, when it said so."""
     processes: list[dict[str, Any]] = field(default_factory=list)
-    silence: str | None = None
+    error: str | None = None
     """Why it did not answer, when it was asked."""
     is_refused: bool = False
     """Nobody listens at its address."""
-    is_refusing: bool = False
+    refuses_status: bool = False
     """It answers, but does not say how it is."""
-    refusal: str | None = None
-    """Why it does not serve, in its own words (api/node/readiness.py)."""
-    wants_token: bool = False
+    not_ready_reason: str | None = None
+    """Why it does not serve, in its own words (api/gateway/readiness.py)."""
+    rejects_token: bool = False
     """It answers, but tells nothing to whom this program shows itself as."""
     awaits_cluster: bool = False
     """It cannot check this program's token, because it has no data and waits to be added to a cluster."""
-    distrust: str = ""
+    certificate_error: str = ""
     """Why its certificate is not accepted, when that is why it did not answer."""
     clock_ahead_ms: int = 0
     """By how much its wall clock was ahead of this machine's when it answered, at least; negative: behind."""
@@ -62,23 +70,23 @@ class NodeView:
     def status(self) -> NodeStatus | None:
         if self.answer is None:
             return None
-        status = read_status(self.answer)
-        return status if self.refusal is None else replace(status, unready=self.refusal)
+        status = parse_status(self.answer)
+        return status if self.not_ready_reason is None else replace(status, not_ready_reason=self.not_ready_reason)
 
     @property
-    def seen(self) -> Seen:
+    def observation(self) -> NodeObservation:
         """As the judge takes it."""
-        return Seen(
+        return NodeObservation(
             address=self.node.me,
             status=self.status,
-            silence=self.failure or self.silence or "",
-            is_down=self.supervisor is None and (self.is_refused or self.silence is None),
-            is_refusing=self.is_refusing,
-            wants_token=self.wants_token,
-            distrust=self.distrust,
-            processes=tuple(read_process(process) for process in self.processes),
+            error=self.failure or self.error or "",
+            is_down=self.supervisor is None and (self.is_refused or self.error is None),
+            refuses_status=self.refuses_status,
+            rejects_token=self.rejects_token,
+            certificate_error=self.certificate_error,
+            processes=tuple(parse_process(process) for process in self.processes),
             clock_ahead_ms=self.clock_ahead_ms,
-            service=read_service((self.supervisor or {}).get("service")),
+            service=parse_service((self.supervisor or {}).get("service")),
             has_lost_data=self.has_lost_data,
             awaits_cluster=self.awaits_cluster,
         )
@@ -93,10 +101,10 @@ class NodeView:
 
     @property
     def serves(self) -> bool:
-        return self.seen.serves
+        return self.observation.serves
 
     @property
-    def has_spoken(self) -> bool:
+    def has_role(self) -> bool:
         """Its consensus process has said what its log holds."""
         return (self.answer or {}).get("role") is not None
 
@@ -112,7 +120,7 @@ class NodeView:
         """
         if self.status is not None and self.status.received_percent is not None:
             return f"receiving a snapshot {self.status.received_percent} %"
-        return self.role if self.refusal is None else f"{self.role}, not ready"
+        return self.role if self.not_ready_reason is None else f"{self.role}, not ready"
 
     @property
     def notice(self) -> str | None:
@@ -120,9 +128,9 @@ class NodeView:
         return None if self.status is None else self.status.notice
 
     @property
-    def is_awaited(self) -> bool:
+    def is_waiting_to_join(self) -> bool:
         """It has heard of a cluster that it is no member of, and has no data."""
-        return self.awaits_cluster or (self.status is not None and self.status.is_awaited)
+        return self.awaits_cluster or (self.status is not None and self.status.awaits_cluster)
 
     @property
     def cluster_id(self) -> str | None:
@@ -134,12 +142,12 @@ class NodeView:
         """The members as it knows them: `cluster_id`, `index`, and one row of each in `members`."""
         return ((self.answer or {}).get("consensus") or {}).get("membership") or None
 
-    def record(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         answer = self.answer or {}
         fields = {name: answer.get(name) for name in ("term", "commit_index", "applied_index")}
         return {
             "node": self.node.name, "id": self.node.id, "http": self.node.http_url, "role": self.role, **fields,
-            "ready": self.serves, "not_ready_reason": self.refusal or self.silence,
+            "ready": self.serves, "not_ready_reason": self.not_ready_reason or self.error,
             "not_ready_ms": answer.get("not_ready_ms"),
             "failure": self.failure, "processes": self.processes,
         }  # fmt: skip
@@ -147,28 +155,28 @@ class NodeView:
 
 @dataclass(frozen=True)
 class ClusterView:
-    nodes: list[NodeView]
+    nodes: list[ProbedNode]
 
-    def judged(self, observer: Observer | None = None) -> Cluster:
+    def observation(self, observer: Observer | None = None) -> ClusterObservation:
         """What the nodes say, put together."""
-        return Cluster(tuple(view.seen for view in self.nodes), wall_ms(), observer or Observer())
+        return ClusterObservation(tuple(view.observation for view in self.nodes), wall_ms(), observer or Observer())
 
     @property
-    def word(self) -> dict[str, Any] | None:
+    def leader_answer(self) -> dict[str, Any] | None:
         """The leader's answer, or that of a node that follows it."""
-        leader = self.judged().leader
+        leader = self.observation().leader
         if leader is None:
             return None
-        told = [
+        reporters = [
             view
             for view in self.nodes
             if view.status is not None and leader.node_id in (view.node.id, view.status.leader_id)
         ]
-        return max(told, key=lambda view: view.node.id == leader.node_id).answer
+        return max(reporters, key=lambda view: view.node.id == leader.node_id).answer
 
     @property
     def leader_name(self) -> str | None:
-        cluster = self.judged()
+        cluster = self.observation()
         if cluster.leader is None:
             return None
         names = {member["id"]: member["name"] for member in self.members if member["name"]}
@@ -177,7 +185,7 @@ class ClusterView:
     @property
     def members(self) -> list[dict[str, Any]]:
         """As the leader told them; empty when none did."""
-        membership = ((self.word or {}).get("consensus") or {}).get("membership") or {}
+        membership = ((self.leader_answer or {}).get("consensus") or {}).get("membership") or {}
         return list(membership.get("members") or [])
 
     @property
@@ -185,41 +193,47 @@ class ClusterView:
         """Whether fewer voters are up than must agree, as far as the nodes that answer know them. False while a node of
         this machine starts: with a long log that may take minutes.
         """
-        cluster = self.judged()
-        is_known = any(status.voters for status in cluster.answers.values())
-        return is_known and len(cluster.reached) < cluster.quorum and not any(view.is_starting for view in self.nodes)
+        cluster = self.observation()
+        is_known = any(status.voters for status in cluster.statuses.values())
+        return (
+            is_known
+            and len(cluster.reachable_voters) < cluster.quorum
+            and not any(view.is_starting for view in self.nodes)
+        )
 
     @property
     def serves(self) -> bool:
-        return self.judged().serves
+        return self.observation().serves
 
-    def serves_but_for(self, missing: Collection[int] = ()) -> bool:
+    def all_serve_except(self, missing: Collection[int] = ()) -> bool:
         """A leader and every node do, but for `missing` ones and those that were removed from the cluster."""
         ids = {member["id"] for member in self.members}
         expected = [view for view in self.nodes if view.node.id not in missing and (not ids or view.node.id in ids)]
-        return self.word is not None and all(view.serves for view in expected)
+        return self.leader_answer is not None and all(view.serves for view in expected)
 
 
-def look_at(config: Config, timeout_s: float = HTTP_TIMEOUT_S) -> ClusterView:
-    return ClusterView([look_at_node(config.node(address.id), timeout_s) for address in config.nodes])
+def probe_cluster(config: Config, timeout_s: float = HTTP_TIMEOUT_S) -> ClusterView:
+    return ClusterView([probe_node(config.node(address.id), timeout_s) for address in config.nodes])
 
 
-def examine(nodes: Sequence[NodeConfig]) -> list[NodeView]:
-    """Ask all of them at once, also whether they are ready: several hosts that drop packets cost one PATIENCE_S."""
+def probe_in_parallel(nodes: Sequence[NodeConfig]) -> list[ProbedNode]:
+    """Ask all of them at once, also whether they are ready: several hosts that drop packets cost one
+    PARALLEL_TIMEOUT_S.
+    """
 
-    def ask(node: NodeConfig) -> NodeView:
-        seen = look_at_node(node, PATIENCE_S)
-        if seen.answer is None:
-            return seen
+    def ask(node: NodeConfig) -> ProbedNode:
+        observed = probe_node(node, PARALLEL_TIMEOUT_S)
+        if observed.answer is None:
+            return observed
         refusal = None
         try:
-            fetch(node, "/health/ready", PATIENCE_S)
+            fetch(node, "/health/ready", PARALLEL_TIMEOUT_S)
         except Unavailable as error:
             refusal = str(error)
-        if refusal != seen.refusal:  # that has just changed, and with it what /status says
-            again = look_at_node(node, PATIENCE_S)
-            seen = seen if again.answer is None else again
-        return replace(seen, refusal=refusal)
+        if refusal != observed.not_ready_reason:  # that has just changed, and with it what /status says
+            again = probe_node(node, PARALLEL_TIMEOUT_S)
+            observed = observed if again.answer is None else again
+        return replace(observed, not_ready_reason=refusal)
 
     if not nodes:
         return []
@@ -227,63 +241,63 @@ def examine(nodes: Sequence[NodeConfig]) -> list[NodeView]:
         return list(threads.map(ask, nodes))
 
 
-def look_at_files_only(config: Config) -> ClusterView:
+def read_cluster_files(config: Config) -> ClusterView:
     """For a cluster of which nothing runs here: whoever answers on its ports is somebody else's."""
-    return ClusterView([look_at_files(config.node(address.id)) for address in config.nodes])
+    return ClusterView([read_node_files(config.node(address.id)) for address in config.nodes])
 
 
-def look_at_node(node: NodeConfig, timeout_s: float = HTTP_TIMEOUT_S) -> NodeView:
+def probe_node(node: NodeConfig, timeout_s: float = HTTP_TIMEOUT_S) -> ProbedNode:
     """Its answer over HTTP beside what its files say."""
-    seen = look_at_files(node)
+    observed = read_node_files(node)
     try:
         asked_ms = wall_ms()
         answer = fetch(node, "/status", timeout_s)
-        ahead_ms = clock_ahead_ms(read_status(answer).time_ms, asked_ms, wall_ms())
+        ahead_ms = clock_ahead_ms(parse_status(answer).time_ms, asked_ms, wall_ms())
         refusal = answer.get("not_ready_reason")
-        return replace(seen, answer=answer, clock_ahead_ms=ahead_ms, refusal=refusal, has_lost_data=False)
+        return replace(observed, answer=answer, clock_ahead_ms=ahead_ms, not_ready_reason=refusal, has_lost_data=False)
     except ValueError:
-        return replace(seen, silence=_STRANGER)
+        return replace(observed, error=_NOT_A_NODE)
     except (Unavailable, Unauthorized, Forbidden) as error:
         is_refusing = error.__cause__ is None  # then it runs, and a failure in its files is an old one
         return replace(
-            seen,
-            silence=str(error),
+            observed,
+            error=str(error),
             is_refused=isinstance(error.__cause__, ConnectionRefusedError),
-            is_refusing=is_refusing,
-            wants_token=not isinstance(error, Unavailable),
+            refuses_status=is_refusing,
+            rejects_token=not isinstance(error, Unavailable),
             awaits_cluster=bool(error.about.get("awaits_cluster")),
-            has_lost_data=bool(error.about.get("lost_data")) if is_refusing else seen.has_lost_data,
-            distrust=tls.distrust(error.__cause__),
-            processes=seen.processes or rebuild_told(error.about),
+            has_lost_data=bool(error.about.get("lost_data")) if is_refusing else observed.has_lost_data,
+            certificate_error=tls.verification_error(error.__cause__),
+            processes=observed.processes or rebuild_processes(error.about),
         )
 
 
-def look_at_files(node: NodeConfig) -> NodeView:
+def read_node_files(node: NodeConfig) -> ProbedNode:
     """The status file of a supervisor on this machine, read without asking the node."""
     written = status.read(node.supervisor_status_path)
-    if not _is_of_the_living(written):
-        elsewhere = _read_elsewhere(node)
-        if not _is_of_the_living(elsewhere):
+    if not _writer_is_alive(written):
+        elsewhere = _read_through_proc(node)
+        if not _writer_is_alive(elsewhere):
             failed = written if written and written.get("state") == "failed" else {}
             is_damaged = failed.get("exit_code") == ExitCode.CORRUPT_DATA
-            return NodeView(node, None, None, failed.get("reason"), has_lost_data=is_damaged)
+            return ProbedNode(node, None, None, failed.get("reason"), has_lost_data=is_damaged)
         written = elsewhere
     assert written is not None
-    return NodeView(node, None, written, None, list(written.get("processes", [])))
+    return ProbedNode(node, None, written, None, list(written.get("processes", [])))
 
 
-def _is_of_the_living(written: dict[str, Any] | None) -> bool:
-    identity = Identity.parse(written)
+def _writer_is_alive(written: dict[str, Any] | None) -> bool:
+    identity = ProcessIdentity.parse(written)
     return identity is not None and identity.is_alive()
 
 
-def _read_elsewhere(node: NodeConfig) -> dict[str, Any] | None:
+def _read_through_proc(node: NodeConfig) -> dict[str, Any] | None:
     """The status file of a supervisor that another user started, or one with another TMPDIR.
 
     The lock in the data directory names the supervisor, which holds its runtime directory open. None where this user
     may not look, and on systems without /proc.
     """
-    owner = Identity.parse(status.read(node.lock_path))
+    owner = ProcessIdentity.parse(status.read(node.lock_path))
     if owner is None or not owner.is_alive():
         return None
     with contextlib.suppress(OSError):
@@ -294,7 +308,7 @@ def _read_elsewhere(node: NodeConfig) -> dict[str, Any] | None:
     return None
 
 
-def note_failure(node: NodeConfig, reason: str) -> None:
+def record_failure(node: NodeConfig, reason: str) -> None:
     """Leave a status file for a supervisor that ended without one of its own."""
     with contextlib.suppress(OSError):  # it is information, not state
         node.runtime_dir.mkdir(mode=0o700, exist_ok=True)
@@ -315,11 +329,11 @@ def fetch(node: NodeConfig, path: str, timeout_s: float) -> dict[str, Any]:
     except OSError as error:
         raise Unavailable(tls.reason(error).lower().replace("tls", "TLS")) from error
     except (http.client.HTTPException, ValueError) as error:
-        raise Unavailable(_STRANGER) from error
+        raise Unavailable(_NOT_A_NODE) from error
     finally:
         connection.close()
     if not isinstance(body, dict):
-        raise Unavailable(_STRANGER)
+        raise Unavailable(_NOT_A_NODE)
     if response.status != 200:
         kind = {401: Unauthorized, 403: Forbidden}.get(response.status, Unavailable)
         refusal = kind(str(body.get("detail") or f"HTTP status {response.status}"))

@@ -13,7 +13,6 @@ from typing import Annotated
 from pydantic import AfterValidator
 from pydantic.dataclasses import dataclass
 
-from vaultdb import hosts
 from vaultdb.config.fields import STRICT, FileName, Host, without_faults
 from vaultdb.config.sections import (
     ApiSettings,
@@ -31,6 +30,7 @@ from vaultdb.config.sections import (
     SupervisorSettings,
 )
 from vaultdb.errors import ConfigInvalid
+from vaultdb.net import hosts
 
 
 def _members_are_consistent(nodes: tuple[NodeAddress, ...]) -> tuple[NodeAddress, ...]:

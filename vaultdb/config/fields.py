@@ -8,7 +8,8 @@ from typing import Annotated, Literal, TypeVar
 from pydantic import AfterValidator, ConfigDict, Field
 from pydantic_core import PydanticCustomError
 
-from vaultdb import hosts, limits
+from vaultdb import limits
+from vaultdb.net import hosts
 
 Port = Annotated[int, Field(ge=1, le=65535)]
 Ms = Annotated[int, Field(ge=1, le=3_600_000)]
@@ -20,44 +21,44 @@ MemberId = Annotated[int, Field(ge=0, le=10_000)]
 def _name(text: str) -> str:
     if re.fullmatch(NAME_PATTERN, text):
         return text
-    raise _fault("must be 1 to 32 small letters, digits and hyphens, the first no hyphen")
+    raise _field_error("must be 1 to 32 small letters, digits and hyphens, the first no hyphen")
 
 
 def _host(text: str) -> str:
     try:
         return hosts.canonical(text)
     except ValueError as error:
-        raise _fault(str(error)) from error
+        raise _field_error(str(error)) from error
 
 
 def _digest(text: str) -> str:
     if re.fullmatch("([0-9a-f]{64})?", text):
         return text
-    raise _fault("must be the SHA-256 of a token, 64 hexadecimal digits in small letters")
+    raise _field_error("must be the SHA-256 of a token, 64 hexadecimal digits in small letters")
 
 
 def _url(text: str) -> str:
     try:
         return hosts.checked_url(text)
     except ValueError as error:
-        raise _fault(str(error)) from error
+        raise _field_error(str(error)) from error
 
 
 def _mail_address(text: str) -> str:
     if re.fullmatch(r"[!-~]+@[!-~]+", text) and not re.search(r"[<>,;:\"()]", text) and text.count("@") == 1:
         return text
-    raise _fault("must be a mail address like oncall@example.com")
+    raise _field_error("must be a mail address like oncall@example.com")
 
 
 def _path(text: str) -> str:
     if "\0" in text:
-        raise _fault("must have no NUL character")
+        raise _field_error("must have no NUL character")
     return text
 
 
-def _fault(sentence: str) -> PydanticCustomError:
+def _field_error(message: str) -> PydanticCustomError:
     """The sentence of a fault: pydantic puts words of its own before that of a ValueError."""
-    return PydanticCustomError("fault", "{sentence}", {"sentence": sentence})
+    return PydanticCustomError("fault", "{sentence}", {"sentence": message})
 
 
 FileName = Annotated[str, AfterValidator(_path)]

@@ -21,11 +21,11 @@ from vaultdb.config.sections import NodeAddress
 from vaultdb.errors import ConfigInvalid
 
 ENVIRONMENT_PREFIX = "VAULTDB_"
-_OF_KUBERNETES = re.compile(
+_KUBERNETES_VARIABLE = re.compile(
     r"VAULTDB_(\w*[A-Z0-9]_)?(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_[A-Z]+(_PROTO|_PORT|_ADDR)?=|PORT=\w+://)"
 )
 """Kubernetes puts such variables into every container, for each Service: these for one called vaultdb or vaultdb-…."""
-_OF_CLIENTS = ("VAULTDB_NODES", "VAULTDB_CACERT", "VAULTDB_CERT", "VAULTDB_TOKEN", "VAULTDB_TOKEN_FILE")
+_CLIENT_VARIABLES = ("VAULTDB_NODES", "VAULTDB_CACERT", "VAULTDB_CERT", "VAULTDB_TOKEN", "VAULTDB_TOKEN_FILE")
 """The client reads these (client/environment.py), and they may be set for all programs of a machine."""
 
 _CONFIG: TypeAdapter[Config] = TypeAdapter(Config)
@@ -36,7 +36,9 @@ def node_address(fields: Mapping[str, Any], source: str) -> NodeAddress:
     try:
         return NodeAddress(**fields)
     except ValidationError as error:
-        raise ConfigInvalid(source, [_sentence(f["loc"], f["msg"], f["input"], {}) for f in error.errors()]) from error
+        raise ConfigInvalid(
+            source, [_format_error(f["loc"], f["msg"], f["input"], {}) for f in error.errors()]
+        ) from error
 
 
 def with_nodes(config: Config, nodes: Sequence[NodeAddress], source: str) -> Config:
@@ -44,8 +46,10 @@ def with_nodes(config: Config, nodes: Sequence[NodeAddress], source: str) -> Con
     try:
         changed = dataclasses.replace(config, nodes=tuple(nodes))
     except ValidationError as error:
-        raise ConfigInvalid(source, [_sentence(f["loc"], f["msg"], f["input"], {}) for f in error.errors()]) from error
-    if faults := _relations(changed):
+        raise ConfigInvalid(
+            source, [_format_error(f["loc"], f["msg"], f["input"], {}) for f in error.errors()]
+        ) from error
+    if faults := _check_across_sections(changed):
         raise ConfigInvalid(source, faults)
     return changed
 
@@ -91,9 +95,9 @@ def load(
         # As JSON, because there strict validation takes an array for a tuple and an object for a dataclass.
         config = _CONFIG.validate_json(json.dumps(tree, default=_not_json))
     except ValidationError as error:
-        faults += [_sentence(fault["loc"], fault["msg"], fault["input"], origins) for fault in error.errors()]
+        faults += [_format_error(fault["loc"], fault["msg"], fault["input"], origins) for fault in error.errors()]
         raise ConfigInvalid(source, faults) from error
-    faults += _relations(config)
+    faults += _check_across_sections(config)
     if faults:
         raise ConfigInvalid(source, faults)
     return config
@@ -107,12 +111,12 @@ def _read(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
     except tomllib.TOMLDecodeError as error:
-        raise ConfigInvalid(str(path), [f"is not TOML: {error}{_slip_in(text, str(error))}"]) from error
+        raise ConfigInvalid(str(path), [f"is not TOML: {error}{_typo_hint(text, str(error))}"]) from error
     directory = _directory_of(path)
     data_dir = tree.setdefault("data_dir", "data")
     if isinstance(data_dir, str):
         tree["data_dir"] = str(directory / data_dir)
-    _place_files(tree, directory, path.absolute().parent)
+    _resolve_paths(tree, directory, path.absolute().parent)
     return tree
 
 
@@ -127,7 +131,7 @@ def _directory_of(path: Path) -> Path:
     return mounted.parent if os.path.realpath(mounted) == str(target) else target.parent
 
 
-def _place_files(table: dict[str, Any], directory: Path, link_directory: Path) -> None:
+def _resolve_paths(table: dict[str, Any], directory: Path, link_directory: Path) -> None:
     """Make the names of files and directories absolute, in all tables below this one too.
 
     They are relative to `directory`. A file that is missing there may be next to the link to the configuration instead.
@@ -138,7 +142,7 @@ def _place_files(table: dict[str, Any], directory: Path, link_directory: Path) -
             table[name] = str((link_directory if is_by_link else directory) / value)
         for inner in value if isinstance(value, list) else [value]:
             if isinstance(inner, dict):
-                _place_files(inner, directory, link_directory)
+                _resolve_paths(inner, directory, link_directory)
 
 
 def _exists(directory: Path, name: str) -> bool:
@@ -160,8 +164,8 @@ def _text_of(path: Path) -> str:
     encoding = json.detect_encoding(data)
     if not encoding.startswith("utf-8"):
         name = encoding[:6].upper()
-        cure = f"save it as UTF-8 (iconv -f {name} -t UTF-8 does)"
-        raise ConfigInvalid(str(path), [f"is {name} text, as PowerShell's > writes it; {cure}"])
+        advice = f"save it as UTF-8 (iconv -f {name} -t UTF-8 does)"
+        raise ConfigInvalid(str(path), [f"is {name} text, as PowerShell's > writes it; {advice}"])
     try:
         return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
@@ -170,7 +174,7 @@ def _text_of(path: Path) -> str:
         raise ConfigInvalid(str(path), [fault]) from error
 
 
-_SLIPS = (
+_TYPOS = (
     (re.compile("[\u2018-\u201f\u00ab\u00bb\u2032\u2033`\u00b4]"), '{0} is no quote in TOML; write "'),
     (re.compile("[^\\S \t\r\n]|[\u200b-\u200f\u2060\ufeff]"), "it has an invisible character, {0!a}"),
     (re.compile(r"^\s*[\w.-]+\s*:"), "a value is set with =, not with :"),
@@ -179,13 +183,13 @@ _SLIPS = (
 """Slips of people and their editors that make a line no TOML."""
 
 
-def _slip_in(text: str, fault: str) -> str:
+def _typo_hint(text: str, fault: str) -> str:
     """The line of which the parser's `fault` tells, and what is probably wrong with it."""
     place = re.search(r"at line (\d+)", fault)
     if place is None:
         return ""
     line = text.split("\n")[int(place[1]) - 1].strip()
-    found = ((slip.search(line.partition("#")[0]), words) for slip, words in _SLIPS)
+    found = ((typo.search(line.partition("#")[0]), words) for typo, words in _TYPOS)
     hint = next((f"; {words.format(match[0])}" for match, words in found if match), "")
     return f": {line[:80]}{hint}"
 
@@ -196,8 +200,8 @@ def _assignments(environment: Mapping[str, str], overrides: Sequence[str]) -> li
         (name, name.removeprefix(ENVIRONMENT_PREFIX).lower().replace("__", "."), value.removesuffix("\r"))
         for name, value in sorted(environment.items())  # a \r is the rest of a line end in a file of variables
         if name.startswith(ENVIRONMENT_PREFIX)
-        and name not in _OF_CLIENTS
-        and not _OF_KUBERNETES.match(f"{name}={value}")
+        and name not in _CLIENT_VARIABLES
+        and not _KUBERNETES_VARIABLE.match(f"{name}={value}")
     ]
     for override in overrides:
         dotted, _, value = override.partition("=")
@@ -256,7 +260,7 @@ def _not_json(value: object) -> dict[str, str]:
     return {"date or time": str(value)}
 
 
-def _sentence(where: tuple[int | str, ...], message: str, value: object, origins: Mapping[str, str]) -> str:
+def _format_error(where: tuple[int | str, ...], message: str, value: object, origins: Mapping[str, str]) -> str:
     dotted = ".".join(str(part) for part in where)
     message = message.removeprefix("Value error, ")
     if message == "Unexpected keyword argument":
@@ -269,7 +273,7 @@ def _sentence(where: tuple[int | str, ...], message: str, value: object, origins
     return f"{named}: {message[0].lower()}{message[1:]}{shown}{origin}"
 
 
-def _relations(config: Config) -> list[str]:
+def _check_across_sections(config: Config) -> list[str]:
     """Faults between sections."""
     faults = []
     monitor = (config.monitor.host, config.monitor.port)

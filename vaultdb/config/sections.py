@@ -8,7 +8,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 from pydantic.dataclasses import dataclass
 
-from vaultdb import hosts, limits
+from vaultdb import limits
 from vaultdb.config.alerts import HeartbeatSettings, MailSettings, WebhookSettings
 from vaultdb.config.fields import (
     STRICT,
@@ -23,6 +23,7 @@ from vaultdb.config.fields import (
     Port,
     without_faults,
 )
+from vaultdb.net import hosts
 
 
 @dataclass(frozen=True, config=STRICT)

@@ -22,21 +22,21 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Set
 from itertools import takewhile
 
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.conditions import Condition
+from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.interfaces import Disk, Peers
-from vaultdb.consensus.peers.format import Item, Offer, Space
+from vaultdb.consensus.peers.format import Offer, PeerItem, SpaceReport
 from vaultdb.errors import InsufficientStorage
 from vaultdb.raft.messages import Append, Entry, EntryKind, NodeId
 from vaultdb.raft.quorum import has_quorum
+from vaultdb.runtime.clock import NS_PER_MS
 
 _INTERVAL_NS = 100 * NS_PER_MS
-_TELL_INTERVAL_NS = 1_000 * NS_PER_MS
+_REPORT_INTERVAL_NS = 1_000 * NS_PER_MS
 _BEHIND_AFTER_NS = 1_000 * NS_PER_MS
 """Entries that were dropped once may be taken when they come again: only then it is known whose disks are full."""
 
 
-class DiskSpace:
+class DiskSpaceMonitor:
     """Looks at the disk ten times a second, and tells the peers what it saw: every second, and at once when that is
     another thing.
     """
@@ -47,17 +47,19 @@ class DiskSpace:
         self._peers = peers
         self._reserve_bytes = reserve_bytes
         self._full: set[NodeId] = set()
-        self._next_ns = self._tell_ns = 0
-        self._refuses_commands = self._refuses_leftovers = False
+        self._next_ns = self._next_report_ns = 0
+        self._refuses_commands = self._refuses_earlier_terms = False
         self._spare_bytes = 0
         """Of what is missing while nobody can write, so much may be taken until the next look."""
-        self._drops = False
+        self._is_dropping = False
         """The last entries that came were not all taken."""
-        self._drops_since_ns: int | None = None
-        self._turned_ns = 0
+        self._dropping_since_ns: int | None = None
+        self._now_ns = 0
         self.free_bytes = disk.free_bytes()
-        self._fullness = Condition("the disk is full: writes are refused", "the disk has room again", level="error")
-        self._look()
+        self._full_condition = LoggedCondition(
+            "the disk is full: writes are refused", "the disk has room again", level="error"
+        )
+        self._apply_limits()
 
     @property
     def is_full(self) -> bool:
@@ -72,56 +74,58 @@ class DiskSpace:
     @property
     def is_behind(self) -> bool:
         """For some time it has not taken all that its leader sent, so it lacks entries until there is space."""
-        return self._drops_since_ns is not None and self._turned_ns - self._drops_since_ns >= _BEHIND_AFTER_NS
+        return self._dropping_since_ns is not None and self._now_ns - self._dropping_since_ns >= _BEHIND_AFTER_NS
 
-    def turn(self, now_ns: int) -> None:
-        self._turned_ns = now_ns
-        if not self._drops:
-            self._drops_since_ns = None
-        elif self._drops_since_ns is None:
-            self._drops_since_ns = now_ns
+    def update(self, now_ns: int) -> None:
+        self._now_ns = now_ns
+        if not self._is_dropping:
+            self._dropping_since_ns = None
+        elif self._dropping_since_ns is None:
+            self._dropping_since_ns = now_ns
         if now_ns < self._next_ns:
             return
         self._next_ns = now_ns + _INTERVAL_NS
         was_full = self.is_full
         self.free_bytes = self._disk.free_bytes()
-        self._look()
-        self._fullness.tell(self.is_full, now_ns, free_bytes=self.free_bytes, reserve_bytes=self._reserve_bytes)
-        if self.is_full != was_full or now_ns >= self._tell_ns:
-            self._tell_ns = now_ns + _TELL_INTERVAL_NS
+        self._apply_limits()
+        self._full_condition.report(self.is_full, now_ns, free_bytes=self.free_bytes, reserve_bytes=self._reserve_bytes)
+        if self.is_full != was_full or now_ns >= self._next_report_ns:
+            self._next_report_ns = now_ns + _REPORT_INTERVAL_NS
             for peer in self._peers.connected:
-                self.tell(peer)
+                self.report_to(peer)
 
-    def tell(self, peer: NodeId) -> None:
-        self._peers.send(peer, Space(not self.is_full))
+    def report_to(self, peer: NodeId) -> None:
+        self._peers.send(peer, SpaceReport(not self.is_full))
 
-    def on_space(self, peer: NodeId, space: Space) -> None:
+    def on_space(self, peer: NodeId, space: SpaceReport) -> None:
         (self._full.discard if space.has_space else self._full.add)(peer)
 
     def disconnected(self, peer: NodeId) -> None:
         """Its last report is out of date: it reports again when it is connected."""
         self._full.discard(peer)
 
-    def what_fits(self, item: Item, voter_sets: Collection[Collection[NodeId]] = ()) -> Item | None:
+    def trim_to_fit(self, item: PeerItem, voter_sets: Collection[Collection[NodeId]] = ()) -> PeerItem | None:
         """The part of a peer's item for which there is space: all of it, the first entries of an append, or nothing. A
         leader sends the rest again. `voter_sets`: of the membership.
         """
         if type(item) is Append and item.entries:
             fits = self._entries_that_fit(item, voter_sets) if self._refuses_commands else item.entries
-            self._drops = len(fits) < len(item.entries)
+            self._is_dropping = len(fits) < len(item.entries)
             # Without any, it would only be acknowledged where it begins, and come again at once.
             return item._replace(entries=fits) if fits else None
         return None if self._refuses_commands and type(item) is Offer else item
 
     def _entries_that_fit(self, item: Append, voter_sets: Collection[Collection[NodeId]]) -> list[Entry]:
-        is_last = item.src in self._full or self._leaves_no_quorum(voter_sets)
-        return list(takewhile(lambda entry: self._takes(entry, item.term, is_last=is_last), item.entries))
+        writes_stopped = item.src in self._full or self._leaves_no_quorum(voter_sets)
+        return list(
+            takewhile(lambda entry: self._accepts(entry, item.term, writes_stopped=writes_stopped), item.entries)
+        )
 
-    def _takes(self, entry: Entry, term: int, *, is_last: bool) -> bool:
-        """`is_last`: nobody can write, so few others follow."""
-        if entry.kind != EntryKind.COMMAND or (entry.term < term and not self._refuses_leftovers):
+    def _accepts(self, entry: Entry, term: int, *, writes_stopped: bool) -> bool:
+        """`writes_stopped`: nobody can write, so few others follow."""
+        if entry.kind != EntryKind.COMMAND or (entry.term < term and not self._refuses_earlier_terms):
             return True
-        if not is_last or len(entry.payload) > self._spare_bytes:
+        if not writes_stopped or len(entry.payload) > self._spare_bytes:
             return False
         self._spare_bytes -= len(entry.payload)
         return True
@@ -135,7 +139,7 @@ class DiskSpace:
         return bool(self._full) and not has_quorum(voter_sets, {self._me, *self._peers.connected} - self._full)
 
     @property
-    def why_behind(self) -> str:
+    def behind_reason(self) -> str:
         """While `is_behind`."""
         return (
             f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left, so it does not take the newest entries:"
@@ -150,13 +154,13 @@ class DiskSpace:
             )
         return InsufficientStorage(f"the disks of the nodes {', '.join(map(str, sorted(self._full)))} are full")
 
-    def _look(self) -> None:
+    def _apply_limits(self) -> None:
         free_bytes, reserve_bytes = self.free_bytes, self._reserve_bytes
         if free_bytes < reserve_bytes:
             self._full.add(self._me)
         elif free_bytes >= reserve_bytes + reserve_bytes // 4:
             self._full.discard(self._me)
         self._refuses_commands = self.is_full and free_bytes < reserve_bytes // 2
-        self._refuses_leftovers = self.is_full and free_bytes < reserve_bytes // 4
+        self._refuses_earlier_terms = self.is_full and free_bytes < reserve_bytes // 4
         self._spare_bytes = max(0, free_bytes - reserve_bytes // 16) // (1 + len(self._peers.connected))
-        self._drops = self._drops and self._refuses_commands
+        self._is_dropping = self._is_dropping and self._refuses_commands

@@ -1,7 +1,7 @@
 """The time that a sync of the log takes on this node's disk, and since when that is slow.
 
 A disk is slow if its typical sync takes SLOW_MS for some seconds, or as soon as one write is under way for STALLED_MS.
-It is quick again once the typical sync has taken less than QUICK_MS for as long.
+It is quick again once the typical sync has taken less than FAST_MS for as long.
 
 Where little is written, there is little to learn from. So after a slow sync the driver writes its notes again whenever
 the log is idle (`wants_sync`), until syncs are quick.
@@ -13,35 +13,35 @@ from collections import deque
 from statistics import median
 from typing import Any
 
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.conditions import Condition
-from vaultdb.disks import slowness
+from vaultdb.consensus.conditions import LoggedCondition
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.disks import slow_disk_message
 
 SLOW_MS = 100
 """A sync of a healthy disk takes less than 1 ms with flash memory, and less than 30 ms without."""
-QUICK_MS = 50
+FAST_MS = 50
 STALLED_MS = 1_000
 """A leader whose disk has kept one write waiting for longer takes no proposals, and hands over leadership."""
-_COUNTED = 9
+_SAMPLES = 9
 """The number of syncs that count, the last ones."""
-_PATIENCE_NS = 2_000 * NS_PER_MS
-_LOOK_INTERVAL_NS = 100 * NS_PER_MS
+_DEBOUNCE_NS = 2_000 * NS_PER_MS
+_CHECK_INTERVAL_NS = 100 * NS_PER_MS
 _IDLE_NS = 500 * NS_PER_MS
 
 
-class DiskSpeed:
+class DiskSpeedMonitor:
     def __init__(self, node: str) -> None:
         """`node`: its name."""
         self._node = node
-        self._recent_ns: deque[int] = deque([0], maxlen=_COUNTED)
-        self._is_new = False
+        self._recent_ns: deque[int] = deque([0], maxlen=_SAMPLES)
+        self._has_new_sample = False
         self._synced_ns = self._next_ns = 0
-        self._changes_since: tuple[int, int] | None = None
+        self._transition_since: tuple[int, int] | None = None
         """Since when the disk is not what it is called: by the monotonic clock (ns) and by the wall clock (ms)."""
-        self._slowness = Condition("the disk is slow", "the disk is quick again")
+        self._slow_condition = LoggedCondition("the disk is slow", "the disk is quick again")
         self.typical_ms = 0.0
         """The median of the last syncs, or the time that the write under way has taken so far, if it has stalled."""
-        self._told_ms = 0.0
+        self._reported_ms = 0.0
         """The same, but while the disk is slow the last time that was not quick."""
         self.since_ms: int | None = None
         """The wall clock's time since which the disk is slow, or None if it is not."""
@@ -57,44 +57,44 @@ class DiskSpeed:
     @property
     def slow_ms(self) -> int:
         """The typical time while the disk is slow; else 0."""
-        return round(self._told_ms) if self.is_slow else 0
+        return round(self._reported_ms) if self.is_slow else 0
 
     @property
-    def sentence(self) -> str:
-        return slowness(self._node, self._told_ms)
+    def description(self) -> str:
+        return slow_disk_message(self._node, self._reported_ms)
 
-    def figures(self) -> dict[str, Any]:
-        return {"typical_ms": round(self._told_ms, 3), "since_ms": self.since_ms}
+    def stats(self) -> dict[str, Any]:
+        return {"typical_ms": round(self._reported_ms, 3), "since_ms": self.since_ms}
 
     def synced(self, took_ns: int) -> None:
         """A write of the log has ended."""
         self._recent_ns.append(took_ns)
-        self._is_new = True
+        self._has_new_sample = True
 
-    def turn(self, now_ns: int, wall_ms: int, busy_ms: float) -> None:
+    def update(self, now_ns: int, wall_ms: int, busy_ms: float) -> None:
         """`busy_ms`: how long the write under way has taken so far, or 0."""
-        if self._is_new:
-            self._is_new, self._synced_ns = False, now_ns
+        if self._has_new_sample:
+            self._has_new_sample, self._synced_ns = False, now_ns
         was_stalled, self.is_stalled = self.is_stalled, busy_ms > STALLED_MS
         self.wants_sync = False
         if now_ns < self._next_ns and was_stalled == self.is_stalled:
             return
-        self._next_ns = now_ns + _LOOK_INTERVAL_NS
+        self._next_ns = now_ns + _CHECK_INTERVAL_NS
         self.typical_ms = max(median(self._recent_ns) / NS_PER_MS, busy_ms if self.is_stalled else 0)
-        self._judge(now_ns, wall_ms)
+        self._evaluate(now_ns, wall_ms)
         is_doubtful = self.is_slow or self._recent_ns[-1] >= SLOW_MS * NS_PER_MS
         if is_doubtful and not busy_ms and now_ns - self._synced_ns >= _IDLE_NS:
             self.wants_sync, self._synced_ns = True, now_ns
 
-    def _judge(self, now_ns: int, wall_ms: int) -> None:
+    def _evaluate(self, now_ns: int, wall_ms: int) -> None:
         is_slow = self.is_slow
-        if self.typical_ms >= QUICK_MS if is_slow else self.typical_ms < SLOW_MS:
-            self._changes_since = None
+        if self.typical_ms >= FAST_MS if is_slow else self.typical_ms < SLOW_MS:
+            self._transition_since = None
         else:
-            since_ns, since_ms = self._changes_since = self._changes_since or (now_ns, wall_ms)
-            if self.is_stalled or now_ns - since_ns >= _PATIENCE_NS:
-                self._changes_since = None
+            since_ns, since_ms = self._transition_since = self._transition_since or (now_ns, wall_ms)
+            if self.is_stalled or now_ns - since_ns >= _DEBOUNCE_NS:
+                self._transition_since = None
                 self.since_ms = None if is_slow else since_ms
-        if not self.is_slow or self.typical_ms >= QUICK_MS:
-            self._told_ms = self.typical_ms
-        self._slowness.tell(self.is_slow, now_ns, sentence=self.sentence)
+        if not self.is_slow or self.typical_ms >= FAST_MS:
+            self._reported_ms = self.typical_ms
+        self._slow_condition.report(self.is_slow, now_ns, sentence=self.description)

@@ -1,9 +1,9 @@
-"""The driver runs the Raft core: every input is a method here, every output an injected object (`Interfaces`).
+"""The driver runs the Raft core: every input is a method here, every output an injected object (`DriverInterfaces`).
 
 It obeys Ready (persist, then send, then report), passes requests to those who look after them (`placement` the
 proposals, `reads` the read indexes, `administration` the members), decides who is listened to (`admission`) and streams
 committed entries to storage. It owns no clock and no socket: `process.py` does. One turn of the loop is:
-`pass_ticks`, hand in everything that arrived (`on_*`), then `turn`.
+`advance_ticks`, hand in everything that arrived (`on_*`), then `run_once`.
 """
 
 from __future__ import annotations
@@ -12,53 +12,53 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from vaultdb.clock import NS_PER_MS
 from vaultdb.config import NodeConfig
 from vaultdb.consensus import status
+from vaultdb.consensus.apply_pacer import ApplyPacer
 from vaultdb.consensus.availability import Availability
-from vaultdb.consensus.disk_space import DiskSpace
-from vaultdb.consensus.disk_speed import DiskSpeed
-from vaultdb.consensus.dispatcher import Dispatcher, Receivers
-from vaultdb.consensus.fitness import Fitness
-from vaultdb.consensus.handover import Handover
-from vaultdb.consensus.interfaces import Interfaces
+from vaultdb.consensus.disk_space import DiskSpaceMonitor
+from vaultdb.consensus.disk_speed import DiskSpeedMonitor
+from vaultdb.consensus.dispatcher import FrameDispatcher, ItemHandlers
+from vaultdb.consensus.fitness import LeaderFitness
+from vaultdb.consensus.handover import HandoverPolicy
+from vaultdb.consensus.interfaces import DriverInterfaces
 from vaultdb.consensus.log.wal import WriteAheadLog
-from vaultdb.consensus.log.writer import Completion, Write
-from vaultdb.consensus.members.administration import Administration, View
+from vaultdb.consensus.log.writer import Completion, LogWrite
+from vaultdb.consensus.members.administration import AdminRequests, LeadershipView
 from vaultdb.consensus.members.admission import Admission
+from vaultdb.consensus.members.data_loss import DataLossDetector
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.members.key_exchange import KeyExchange
-from vaultdb.consensus.members.loss import Loss
-from vaultdb.consensus.members.upgrade import Outlook, introduction, outlook
-from vaultdb.consensus.members.upkeep import Upkeep
+from vaultdb.consensus.members.reconciler import RosterReconciler
+from vaultdb.consensus.members.upgrade import UpgradeStatus, upgrade_status, version_announcement
 from vaultdb.consensus.peers import roster as rosters
-from vaultdb.consensus.peers.addresses import AddressBook, own_config
-from vaultdb.consensus.peers.answer_times import AnswerTimes
-from vaultdb.consensus.peers.format import Frame, Hello, Offer, Sender
+from vaultdb.consensus.peers.addresses import AddressBook, configured_members
+from vaultdb.consensus.peers.append_latency import AppendLatencies
+from vaultdb.consensus.peers.format import Hello, Offer, PeerFrame, Sender
 from vaultdb.consensus.peers.reachability import Reachability
-from vaultdb.consensus.requests.answers import Answers
 from vaultdb.consensus.requests.log_time import LogTime, newest_command
-from vaultdb.consensus.requests.placement import Placement
-from vaultdb.consensus.requests.reads import ReadQuestions, Reads
-from vaultdb.consensus.requests.stages import Stages
+from vaultdb.consensus.requests.reads import PendingReads, ReadIndexService
+from vaultdb.consensus.requests.replies import ApiReplies
+from vaultdb.consensus.requests.router import ProposalRouter
 from vaultdb.consensus.requests.time_of_day import TimeOfDay
-from vaultdb.consensus.retention import Retention
-from vaultdb.consensus.snapshots.installation import Installation
-from vaultdb.consensus.steps import Steps
+from vaultdb.consensus.requests.write_latency import WriteLatencies
+from vaultdb.consensus.retention import LogRetention
+from vaultdb.consensus.snapshots.installer import SnapshotInstaller
 from vaultdb.errors import BadRequest
-from vaultdb.logs import logger
 from vaultdb.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Ready, Role, Snapshot
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
 
 _EXPIRY_INTERVAL_NS = 50 * NS_PER_MS
-_COMMIT_PATIENCE_NS = 5 * NS_PER_MS
+_COMMIT_NOTICE_DELAY_NS = 5 * NS_PER_MS
 """Followers at which no writer waits hear of a commit so much later at most: the next entries often tell it sooner."""
 
 
 @dataclass(frozen=True, slots=True)
-class Drawn:
+class RandomIds:
     """The random values of one process."""
 
     instance_id: int
@@ -71,7 +71,7 @@ class Drawn:
 
 class Driver:
     def __init__(
-        self, node: NodeConfig, raft: RaftNode, log: WriteAheadLog, interfaces: Interfaces, drawn: Drawn
+        self, node: NodeConfig, raft: RaftNode, log: WriteAheadLog, interfaces: DriverInterfaces, ids: RandomIds
     ) -> None:
         """`raft` was just made from the state that `log` restored. Each group of parts needs those made before it."""
         self._id = node.id
@@ -81,60 +81,64 @@ class Driver:
         self._peers = interfaces.peers
         self._storage = interfaces.storage
         self._snapshots = interfaces.snapshots
-        self._received = interfaces.received
+        self._snapshot_receiver = interfaces.snapshot_receiver
         self._scrub = interfaces.scrub
         self._lease = interfaces.lease
         self._clock = interfaces.clock
         self._logger = logger("consensus")
-        self._begin_log()
-        self._make_membership(node, interfaces, drawn)
-        self._make_disk(node, interfaces)
-        self._make_requests(node, interfaces, drawn.first_number)
-        self._dispatcher = Dispatcher(raft, self._peers, self._admission, self._durable_positions, self._receivers())
-        self._take_membership()
+        self._init_log_state()
+        self._init_membership(node, interfaces, ids)
+        self._init_disk(node, interfaces)
+        self._init_requests(node, interfaces, ids.first_number)
+        self._dispatcher = FrameDispatcher(
+            raft, self._peers, self._admission, self._durable_positions, self._item_handlers()
+        )
+        self._apply_membership()
         self._connect()
-        self._tell_lease()  # of a predecessor there may be one
+        self._publish_lease()  # of a predecessor there may be one
 
-    def _begin_log(self) -> None:
+    def _init_log_state(self) -> None:
         """How far the log has come, and when a turn is due for it."""
-        self._time = LogTime(newest_command(self._log, self._log.base_index, self._raft.last_index))
+        self._log_time = LogTime(newest_command(self._log, self._log.base_index, self._raft.last_index))
         self._after_sync: dict[int, list[Message]] = {}
         """Messages of Readys that are not durable yet, by the Ready's number; ascending."""
         self._submitted = 0
         """The number of the last write."""
         self._commit_index = 0
-        self._led_from = (0, 0)
+        self._term_start = (0, 0)
         """(term, index): this node leads that term; once it has committed that index, it has committed in its term."""
         self.leader_changes_total = 0
         self._wakes_at_ns: int | None = None
-        self._tell_commit_at_ns: int | None = None
-        self._next_expiry_ns = self._turned_ns = self._turned_boot_ns = 0
+        self._commit_notice_at_ns: int | None = None
+        self._next_expiry_ns = self._now_ns = self._now_boot_ns = 0
 
-    def _make_membership(self, node: NodeConfig, interfaces: Interfaces, drawn: Drawn) -> None:
+    def _init_membership(self, node: NodeConfig, interfaces: DriverInterfaces, ids: RandomIds) -> None:
         """Create the parts that know the members and their addresses, and decide which nodes to listen to."""
         raft, log, peers = self._raft, self._log, self._peers
         self._durable_positions = PositionTable(log.notes)
-        me = Sender(node.config.cluster.name, "", node.id, log.log_id, drawn.instance_id, raft.term, raft.last_index)
+        me = Sender(node.config.cluster.name, "", node.id, log.log_id, ids.instance_id, raft.term, raft.last_index)
         self._admission = Admission(me, self._durable_positions)
-        self._loss = Loss(is_rebuilt=node.config.cluster.auto_rebuild)
+        self._data_loss = DataLossDetector(auto_rebuild=node.config.cluster.auto_rebuild)
         self._hello = Hello(node.me.host, node.me.peer_port)
         self._addresses = AddressBook(node)
-        self._parted_ns: dict[NodeId, int] = {}
+        self._disconnected_ns: dict[NodeId, int] = {}
         """The time at which the connection broke, for each peer that has none."""
         self._reachability = Reachability(self._addresses, peers)
         self._keys = KeyExchange(node.id, peers, interfaces.keys)
-        self._upkeep = Upkeep(node, raft, self._admission, self._reachability, self._keys, drawn.new_cluster_id)
+        self._reconciler = RosterReconciler(
+            node, raft, self._admission, self._reachability, self._keys, ids.new_cluster_id
+        )
 
-    def _make_disk(self, node: NodeConfig, interfaces: Interfaces) -> None:
+    def _init_disk(self, node: NodeConfig, interfaces: DriverInterfaces) -> None:
         """Create the parts that watch the disk and leave the leadership to others if it fails, decide what the log must
         keep, and give storage its entries or a whole state.
         """
         raft, log, peers, storage = self._raft, self._log, self._peers, self._storage
-        self._disk_space = DiskSpace(node.id, interfaces.disk, peers, node.config.disk.reserve_bytes)
-        self._disk_speed = DiskSpeed(node.name)
-        self._answer_times = AnswerTimes()
+        self._disk_space = DiskSpaceMonitor(node.id, interfaces.disk, peers, node.config.disk.reserve_bytes)
+        self._disk_speed = DiskSpeedMonitor(node.name)
+        self._append_latencies = AppendLatencies()
         self._availability = Availability(raft, peers, self._disk_speed, self._admission)
-        self._fitness = Fitness(
+        self._fitness = LeaderFitness(
             node.name,
             raft,
             peers,
@@ -142,58 +146,60 @@ class Driver:
             interfaces.recent_starts,
             node.config.raft.election_timeout_min_ms,
         )
-        self._handover = Handover(
+        self._handover = HandoverPolicy(
             raft,
             peers,
-            self._answer_times,
+            self._append_latencies,
             self._disk_speed,
             self._disk_space,
             self._fitness,
-            heals=node.config.cluster.self_healing,
+            self_healing=node.config.cluster.self_healing,
         )
-        self._retention = Retention(
+        self._retention = LogRetention(
             node.config.log, raft, log, storage, peers, self._admission, self._durable_positions, self._snapshots
         )
-        self._steps = Steps(storage, interfaces.is_read)
-        self._installation = Installation(raft, log, self._received)
+        self._apply_pacer = ApplyPacer(storage, interfaces.has_recent_reads)
+        self._installer = SnapshotInstaller(raft, log, self._snapshot_receiver)
 
-    def _make_requests(self, node: NodeConfig, interfaces: Interfaces, first_number: int) -> None:
+    def _init_requests(self, node: NodeConfig, interfaces: DriverInterfaces, first_number: int) -> None:
         """Create the parts that serve the api: proposals, read indexes, and changes of the members."""
         raft, peers, settings = self._raft, self._peers, node.config.api
-        self._answers = Answers(interfaces.api)
-        self._stages = Stages(interfaces.clock, settings.request_timeout_ms)
+        self._replies = ApiReplies(interfaces.api)
+        self._write_latencies = WriteLatencies(interfaces.clock, settings.request_timeout_ms)
         self._time_of_day = TimeOfDay()
         self._wall_ms = 0
         """In this turn."""
-        self._placement = Placement(node.id, raft, peers, self._answers, self._stages, settings.leader_wait_ms)
-        questions = ReadQuestions(settings.leader_wait_ms, node.config.raft.election_timeout_min_ms, first_number)
-        self._reads = Reads(raft, self._answers, questions, self._why_behind)
-        self._administration = Administration(
+        self._router = ProposalRouter(
+            node.id, raft, peers, self._replies, self._write_latencies, settings.leader_wait_ms
+        )
+        pending_reads = PendingReads(settings.leader_wait_ms, node.config.raft.election_timeout_min_ms, first_number)
+        self._reads = ReadIndexService(raft, self._replies, pending_reads, self._behind_reason)
+        self._administration = AdminRequests(
             node.id,
             raft,
             peers,
-            self._answers,
+            self._replies,
             self._members_document,
-            self._outlook,
-            {address.id: rosters.member_of(address) for address in own_config(node)},
-            self._keys.listed,
+            self._upgrade_status,
+            {address.id: rosters.member_of(address) for address in configured_members(node)},
+            self._keys.keys_in_file,
             leader_wait_ms=settings.leader_wait_ms,
             request_timeout_ms=settings.request_timeout_ms,
             first_number=first_number,
         )
 
-    def _receivers(self) -> Receivers:
+    def _item_handlers(self) -> ItemHandlers:
         """Those that take what peers send and the core does not."""
-        return Receivers(
+        return ItemHandlers(
             self._addresses,
-            self._placement,
+            self._router,
             self._retention,
             self._administration,
             self._disk_space,
             self._keys,
-            self._answer_times,
+            self._append_latencies,
             self._fitness,
-            self._loss,
+            self._data_loss,
             on_offer=self._on_offer,
             on_fetch=self._snapshots.serve,
         )
@@ -204,33 +210,33 @@ class Driver:
         """PROPOSE, READ_INDEX, ADMIN or STATUS of wire/ipc.py; anything else raises BadRequest."""
         match message:
             case [ipc.PROPOSE, instance_id, batch, deadline_ns, queued, payload] if ipc.is_well_formed(message):
-                self._placement.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
+                self._router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
             case [ipc.READ_INDEX, instance_id, batch, deadline_ns, max_staleness_ms] if ipc.is_well_formed(message):
                 self._reads.add(instance_id, batch, deadline_ns, now_ns, max_staleness_ms)
             case [ipc.ADMIN, int(instance_id), int(batch), int(deadline_ns), str(operation), argument]:
                 self._administration.add(instance_id, batch, deadline_ns, operation, argument, now_ns)
             case [ipc.STATUS, int(instance_id), int(batch)]:
                 fields = self.status() | {"log_time_ms": self._log_time_ms(now_ns)}
-                self._answers.send([ipc.STATUS_IS, instance_id, batch, fields])
+                self._replies.send([ipc.STATUS_REPLY, instance_id, batch, fields])
             case _:
                 raise BadRequest("not a message of the api that is known here")
 
     def on_storage(self, message: Any) -> None:
-        """SUBSCRIBE, APPLIED or CHECKPOINT_IS of wire/ipc.py; anything else raises BadRequest.
+        """SUBSCRIBE, APPLIED or CHECKPOINT_REPLY of wire/ipc.py; anything else raises BadRequest.
 
         Raises CorruptData when storage and log do not meet.
         """
         match message:
             case [ipc.SUBSCRIBE, int(instance_id), int(applied), int(flushed), int(clock_ms), int(next_due_ms)]:
                 self._snapshots.storage_subscribed()
-                if self._installation.subscribed(applied):
+                if self._installer.subscribed(applied):
                     self._storage.subscribed(instance_id, applied, flushed)
                     self._applied(applied, clock_ms, next_due_ms)
                     self._logger.info("storage subscribed", applied_index=applied, flushed_index=flushed)
                 else:
                     self._logger.info("storage is to take another state first", applied_index=applied)
-            case [ipc.CHECKPOINT_IS, int(instance_id), int(batch), bool(made), str(name), int(index), int(_)]:
-                self._snapshots.checkpoint_is(instance_id, batch, made, name, index)
+            case [ipc.CHECKPOINT_REPLY, int(instance_id), int(batch), bool(made), str(name), int(index), int(_)]:
+                self._snapshots.on_checkpoint(instance_id, batch, made, name, index)
             case [ipc.APPLIED, instance_id, applied, flushed, clock_ms, next_due_ms] if ipc.is_well_formed(message):
                 if self._storage.applied(instance_id, applied, flushed):
                     self._applied(applied, clock_ms, next_due_ms)
@@ -239,26 +245,26 @@ class Driver:
 
     def _applied(self, index: int, clock_ms: int, next_due_ms: int) -> None:
         self._raft.applied(index)
-        self._placement.already_applied(index)
-        self._time.reported(index, clock_ms, next_due_ms)
+        self._router.already_applied(index)
+        self._log_time.reported(index, clock_ms, next_due_ms)
 
-    def on_frame(self, frame: Frame, now_ns: int) -> None:
+    def on_frame(self, frame: PeerFrame, now_ns: int) -> None:
         """A peer's items of one turn, if they are for this node and of its cluster's name."""
-        self._dispatcher.take(frame, now_ns)
+        self._dispatcher.dispatch(frame, now_ns)
 
     def on_connection(self, peer: NodeId, *, connected: bool) -> None:
         """A connection was made or broke: either way messages may be lost, so replication begins with a probe."""
         self._logger.info("peer connected" if connected else "peer disconnected", peer=peer)
         self._raft.peer_unreachable(peer)
-        self._answer_times.forget(peer)
+        self._append_latencies.forget(peer)
         if connected:
-            self._parted_ns.pop(peer, None)
-            self._peers.send(peer, introduction(self._admission.in_use))
+            self._disconnected_ns.pop(peer, None)
+            self._peers.send(peer, version_announcement(self._admission.in_use))
             self._peers.send(peer, self._hello)
-            self._disk_space.tell(peer)
-            self._keys.tell(peer)
+            self._disk_space.report_to(peer)
+            self._keys.send_to(peer)
             return
-        self._parted_ns[peer] = self._turned_ns
+        self._disconnected_ns[peer] = self._now_ns
         self._disk_space.disconnected(peer)
         if peer == self._raft.leader:
             self._raft.leader_unreachable()
@@ -274,35 +280,39 @@ class Driver:
             while self._after_sync and (first := next(iter(self._after_sync))) <= number:
                 self._send_all(self._after_sync.pop(first))
             self._raft.persisted(number)
-            self._stages.synced(self._raft.stable_index)
-            self._installation.durable(number)
+            self._write_latencies.synced(self._raft.stable_index)
+            self._installer.durable(number)
 
     def snapshot_made(self, peer: NodeId, index: int) -> None:
-        """`Snapshots.make` has a state of applied `index` ready; `Snapshots.carry` follows, if it is still wanted."""
+        """`SnapshotSending.prepare` has a state of applied `index` ready; `SnapshotSending.send` follows, if it is
+        still wanted.
+        """
         if index < self._log.base_index:
             self._raft.snapshot_failed(peer)  # the log was cut above it meanwhile
         else:
             self._raft.send_snapshot(peer, index)
 
     def snapshot_failed(self, peer: NodeId) -> None:
-        """`Snapshots` could not make or carry it."""
+        """`SnapshotSending` could not make or carry it."""
         self._raft.snapshot_failed(peer)
 
     def snapshot_received(self, sender: Sender, message: InstallSnapshot) -> None:
-        """`Received` has the state that `sender` offered with `message`: the core hears of it, if it still counts."""
-        self._dispatcher.take(Frame(sender, self._id, [message]), 0)
-        self._keep_received()  # at once: if the core took it, the next offer must not take it away
+        """`SnapshotReceiving` has the state that `sender` offered with `message`: the core hears of it, if it still
+        counts.
+        """
+        self._dispatcher.dispatch(PeerFrame(sender, self._id, [message]), 0)
+        self._prune_received_snapshots()  # at once: if the core took it, the next offer must not take it away
 
     def _on_offer(self, sender: Sender, offer: Offer) -> None:
         """The core itself answers an offer that comes too late; the state is not needed for that."""
         message, raft = offer.message, self._raft
         if message.term < raft.term or message.index <= raft.commit_index:
-            self._dispatcher.take(Frame(sender, self._id, [message]), 0)
+            self._dispatcher.dispatch(PeerFrame(sender, self._id, [message]), 0)
         elif (addresses := self._addresses.all.get(sender.src)) is not None and message.src == sender.src:
             address, *_ = self._peers.reached_at(sender.src) or addresses
-            self._received.take(offer, sender, address, self._admission.me)
+            self._snapshot_receiver.on_offer(offer, sender, address, self._admission.me)
 
-    def pass_ticks(self, ticks: int) -> None:
+    def advance_ticks(self, ticks: int) -> None:
         """Time passed, up to an instant after all frames of this turn were received: promises rely on that. A node
         that is not listened to does not campaign, so time means nothing to it.
         """
@@ -316,73 +326,73 @@ class Driver:
 
     # One turn.
 
-    def turn(self, now_ns: int, wall_ms: int, boot_ns: int) -> None:
+    def run_once(self, now_ns: int, wall_ms: int, boot_ns: int) -> None:
         """Act once on everything that was handed in. `boot_ns` was read after all of it had arrived; leases, log time
         and the age of reads rely on it, and it never stands still.
         """
-        self._turned_ns, self._turned_boot_ns = now_ns, boot_ns
-        self._time.turn(boot_ns, wall_ms)
+        self._now_ns, self._now_boot_ns = now_ns, boot_ns
+        self._log_time.update(boot_ns, wall_ms)
         self._wall_ms = wall_ms
-        self._disk_speed.turn(now_ns, wall_ms, self._writer.busy_ms(now_ns))
-        self._availability.look(now_ns)
-        self._disk_space.turn(now_ns)
-        self._fitness.turn(now_ns)
-        self._handover.turn(now_ns)
+        self._disk_speed.update(now_ns, wall_ms, self._writer.busy_ms(now_ns))
+        self._availability.update(now_ns)
+        self._disk_space.update(now_ns)
+        self._fitness.update(now_ns)
+        self._handover.update(now_ns)
         if now_ns >= self._next_expiry_ns:
-            self._expire(now_ns)
+            self._run_periodic_tasks(now_ns)
         self._follow_membership()
         leads_quorum = self._availability.leads_quorum
         self._change_membership(now_ns, leads_quorum=leads_quorum)
-        entries_before = self._placement.entries_total
-        proposes = self._place_proposals(now_ns, boot_ns, leads_quorum=leads_quorum)
-        self._reads.turn(now_ns, boot_ns, may_ask=not self._admission.is_silenced)
+        entries_before = self._router.entries_total
+        proposes = self._route_proposals(now_ns, boot_ns, leads_quorum=leads_quorum)
+        self._reads.update(now_ns, boot_ns, may_request=not self._admission.is_silenced)
         self._raft.clock(boot_ns // 1_000)
-        if self._tell_commit_at_ns is not None and boot_ns >= self._tell_commit_at_ns:
-            self._raft.tell_commit()
-            self._tell_commit_at_ns = None
-        self._obey_all(now_ns, boot_ns)
+        if self._commit_notice_at_ns is not None and boot_ns >= self._commit_notice_at_ns:
+            self._raft.broadcast_commit()
+            self._commit_notice_at_ns = None
+        self._process_readys(now_ns, boot_ns)
         if self._addresses.is_changed:
             self._connect()
-        self._retention.turn(now_ns)
+        self._retention.update(now_ns)
         if self._durable_positions.is_urgent or self._disk_speed.wants_sync:
-            self._writer.submit(Write(self._submitted, None, [], None, self._durable_positions.notes()))
-        self._send()
+            self._writer.submit(LogWrite(self._submitted, None, [], None, self._durable_positions.notes()))
+        self._flush_peers()
         while completions := self._writer.finish_turn():  # after the others have got what they write at the same time
             self.on_durable(completions)
-            self._obey_all(now_ns, boot_ns)
-            self._send()
-        if self._placement.entries_total > entries_before:
-            self._placement.group_commit.took(self._clock() - now_ns)
+            self._process_readys(now_ns, boot_ns)
+            self._flush_peers()
+        if self._router.entries_total > entries_before:
+            self._router.group_commit.record_duration(self._clock() - now_ns)
         self._wakes_at_ns = self._next_wake(boot_ns, proposes=proposes)
 
     def _next_wake(self, boot_ns: int, *, proposes: bool) -> int | None:
         if not self._raft.owes_commit:
-            self._tell_commit_at_ns = None
-        elif self._tell_commit_at_ns is None:
-            self._tell_commit_at_ns = boot_ns + _COMMIT_PATIENCE_NS
-        due_ns = (self._placement.group_commit.wakes_at_ns or self._time.due_ns()) if proposes else None
-        times_ns = (due_ns, self._tell_commit_at_ns, self._steps.wakes_at_ns(boot_ns))
+            self._commit_notice_at_ns = None
+        elif self._commit_notice_at_ns is None:
+            self._commit_notice_at_ns = boot_ns + _COMMIT_NOTICE_DELAY_NS
+        due_ns = (self._router.group_commit.wakes_at_ns or self._log_time.due_ns()) if proposes else None
+        times_ns = (due_ns, self._commit_notice_at_ns, self._apply_pacer.wakes_at_ns(boot_ns))
         return min((time_ns for time_ns in times_ns if time_ns is not None), default=None)
 
-    def _obey_all(self, now_ns: int, boot_ns: int) -> None:
+    def _process_readys(self, now_ns: int, boot_ns: int) -> None:
         while self._raft.has_ready():
-            self._obey(self._raft.ready(), now_ns, boot_ns)
+            self._process_ready(self._raft.ready(), now_ns, boot_ns)
             self._follow_membership()
-        self._tell_lease()
-        self._steps.pump(self._commit_index, self._raft.entries, boot_ns)
+        self._publish_lease()
+        self._apply_pacer.pump(self._commit_index, self._raft.entries, boot_ns)
 
-    def _tell_lease(self) -> None:
+    def _publish_lease(self) -> None:
         """To the api, before anybody hears of a commit, or may take over."""
         if self._lease is not None:
             until_us = 0 if self._admission.is_silenced else self._raft.lease_until_us
-            self._lease.tell(until_us, self._raft.commit_index)
+            self._lease.publish(until_us, self._raft.commit_index)
 
-    def _send(self) -> None:
+    def _flush_peers(self) -> None:
         """Send the items that the turn has collected for the peers."""
         for peer, dropped in self._peers.flush().items():
             self._raft.peer_unreachable(peer)
-            self._answer_times.forget(peer)
-            self._placement.not_sent(dropped)
+            self._append_latencies.forget(peer)
+            self._router.not_sent(dropped)
 
     @property
     def wakes_at_ns(self) -> int | None:
@@ -401,43 +411,43 @@ class Driver:
     @property
     def is_waiting(self) -> bool:
         """Whether requests wait for time to pass (a leader, a deadline)."""
-        return len(self._placement) > 0 or len(self._reads) > 0 or len(self._administration) > 0
+        return len(self._router) > 0 or len(self._reads) > 0 or len(self._administration) > 0
 
-    def _obey(self, ready: Ready, now_ns: int, boot_ns: int) -> None:
+    def _process_ready(self, ready: Ready, now_ns: int, boot_ns: int) -> None:
         """The order that Ready prescribes."""
-        self._tell_lease()
+        self._publish_lease()
         if ready.soft_state is not None:
             self._leadership_changed(ready)
-        self._answer_times.sent(ready.messages_now, now_ns)
+        self._append_latencies.sent(ready.messages_now, now_ns)
         self._send_all(ready.messages_now)
         if ready.snapshot is not None:
-            self._begin_anew(ready.snapshot)
-        self._time.appended(ready.entries, self._raft.term if self._raft.role is Role.LEADER else 0, boot_ns)
+            self._reset_to_snapshot(ready.snapshot)
+        self._log_time.appended(ready.entries, self._raft.term if self._raft.role is Role.LEADER else 0, boot_ns)
         if ready.must_sync:
             if ready.snapshot is not None:
-                self._installation.begin(ready.number)
+                self._installer.begin(ready.number)
             self._after_sync[ready.number] = ready.messages_after_sync
             entries, notes = list(ready.entries), self._retention.take_notes()
             self._submitted = ready.number
-            self._writer.submit(Write(ready.number, ready.hard_state, entries, ready.snapshot, notes))
+            self._writer.submit(LogWrite(ready.number, ready.hard_state, entries, ready.snapshot, notes))
         else:
             self._send_all(ready.messages_after_sync)
         if ready.commit_index > self._commit_index:
             self._commit_index = ready.commit_index
-            self._stages.committed(self._commit_index)
-            if self._placement.committed(self._commit_index, self._raft.entries, now_ns):
-                self._steps.hurry(self._commit_index)
+            self._write_latencies.committed(self._commit_index)
+            if self._router.committed(self._commit_index, self._raft.entries, now_ns):
+                self._apply_pacer.expedite(self._commit_index)
         if ready.read_states:
             self._reads.answer(ready.read_states, boot_ns)
-            self._steps.asked(max(index for _, index in ready.read_states), boot_ns)
+            self._apply_pacer.on_read(max(index for _, index in ready.read_states), boot_ns)
         for peer in ready.snapshots_wanted:
-            if not self._snapshots.make(peer):
+            if not self._snapshots.prepare(peer):
                 self._raft.snapshot_failed(peer)
 
     def _send_all(self, messages: Iterable[Message]) -> None:
         for message in messages:
             if type(message) is InstallSnapshot:
-                if not self._snapshots.carry(message):
+                if not self._snapshots.send(message):
                     self._raft.snapshot_failed(message.dst)
             else:
                 self._peers.send(message.dst, message)
@@ -446,180 +456,186 @@ class Driver:
         state = ready.soft_state
         assert state is not None
         self._reads.leadership_changed()
-        self._placement.leadership_changed()
-        self._answer_times.begin()
-        self._led_from = (state.term, self._raft.last_index) if state.role is Role.LEADER else (0, 0)
+        self._router.leadership_changed()
+        self._append_latencies.reset()
+        self._term_start = (state.term, self._raft.last_index) if state.role is Role.LEADER else (0, 0)
         if state.leader != NOBODY:
             self.leader_changes_total += 1
         if state.role is not Role.LEADER:
-            self._stages.deposed()
+            self._write_latencies.deposed()
         if state.role is not Role.FOLLOWER:
             for peer in self._peers.connected:
                 self._peers.send(peer, self._hello)
         self._logger.info("role", role=state.role.value, leader=state.leader, term=state.term)
 
-    def _begin_anew(self, snapshot: Snapshot) -> None:
+    def _reset_to_snapshot(self, snapshot: Snapshot) -> None:
         """A received state takes the place of storage's and of the log up to it."""
         self._logger.info("log begins anew after a snapshot", index=snapshot.index, term=snapshot.term)
         self._storage.reset()
-        self._time = LogTime()
-        self._placement.replaced(snapshot.index, snapshot.term)
+        self._log_time = LogTime()
+        self._router.replaced(snapshot.index, snapshot.term)
 
     # Membership.
 
     def _follow_membership(self) -> None:
         raft = self._raft
-        if raft.membership is not self._membership or raft.committed_membership is not self._decided:
-            self._take_membership()
+        if raft.membership is not self._membership or raft.committed_membership is not self._committed_membership:
+            self._apply_membership()
 
-    def _take_membership(self) -> None:
+    def _apply_membership(self) -> None:
         """The newest membership is another one, or was committed: tell all parts that depend on it."""
-        self._membership, self._decided = self._raft.membership, self._raft.committed_membership
-        is_decided = self._membership is self._decided
-        if is_decided:
+        self._membership, self._committed_membership = self._raft.membership, self._raft.committed_membership
+        is_committed = self._membership is self._committed_membership
+        if is_committed:
             self._logger.info(
                 "members",
                 index=self._raft.membership_index,
                 **{name: value for name, value in self._membership._asdict().items() if value and name != "context"},
             )
         self._roster = rosters.parse(self._membership.context)
-        decided = None if is_decided else rosters.parse(self._decided.context)
+        committed_roster = None if is_committed else rosters.parse(self._committed_membership.context)
         in_use = self._admission.in_use
-        self._admission.membership_changed(self._membership, self._raft.membership_index, self._roster, decided)
+        self._admission.membership_changed(
+            self._membership, self._raft.membership_index, self._roster, committed_roster
+        )
         if in_use != self._admission.in_use:
             self._versions_changed()
         self._addresses.membership_changed(self._membership, self._roster, self._peers.connected)
         self._retention.membership_changed()
-        self._keys.membership_changed(self._raft.membership_index, self._roster, decided)
+        self._keys.membership_changed(self._raft.membership_index, self._roster, committed_roster)
 
     def _versions_changed(self) -> None:
         """Newer formats are in use: tell all peers in the first version, which also programs that lack them read."""
         in_use = self._admission.in_use
         self._logger.info("formats in use", **in_use._asdict())
         for peer in self._peers.connected:
-            self._peers.send(peer, introduction(in_use))
+            self._peers.send(peer, version_announcement(in_use))
 
     def _connect(self) -> None:
         self._addresses.is_changed = False
         self._peers.set_members(self._addresses.all, self._admission.me)
 
     def _change_membership(self, now_ns: int, *, leads_quorum: bool) -> None:
-        term, index = self._led_from
+        term, index = self._term_start
         leads = leads_quorum and self._raft.term == term and self._raft.commit_index >= index
         if leads:
-            self._upkeep.turn(now_ns, self._roster)
+            self._reconciler.update(now_ns, self._roster)
         if len(self._administration):
-            about = self._availability
-            view = View(self._roster, leads, about.reaches_leader, about.why_not)
-            self._administration.turn(now_ns, view)
+            availability = self._availability
+            view = LeadershipView(self._roster, leads, availability.reaches_leader, availability.unavailable_reason)
+            self._administration.update(now_ns, view)
 
     def _members_document(self) -> dict[str, Any]:
         return status.members_of(self._raft, self._roster, self._peers.connected)
 
-    def _outlook(self) -> Outlook:
+    def _upgrade_status(self) -> UpgradeStatus:
         reached = {*self._peers.connected, self._id}
-        return outlook(self._admission.in_use, self._membership, self._roster, self._admission.speakers, reached)
+        return upgrade_status(
+            self._admission.in_use, self._membership, self._roster, self._admission.peer_versions, reached
+        )
 
     # Proposals and reads.
 
-    def _why_behind(self) -> str | None:
-        return self._disk_space.why_behind if self._disk_space.is_behind else None
+    def _behind_reason(self) -> str | None:
+        return self._disk_space.behind_reason if self._disk_space.is_behind else None
 
-    def _place_proposals(self, now_ns: int, boot_ns: int, *, leads_quorum: bool) -> bool:
+    def _route_proposals(self, now_ns: int, boot_ns: int, *, leads_quorum: bool) -> bool:
         """Returns whether entries can be made here."""
         disk_space = self._disk_space
         if disk_space.is_full and leads_quorum:
             self._handover.disk_full(now_ns)
         if self._raft.transferring != NOBODY:
-            self._placement.hold()
+            self._router.hold()
             if disk_space.is_full:
-                self._placement.refuse_own(disk_space.refusal())
+                self._router.refuse_local(disk_space.refusal())
         elif disk_space.is_full or (leads_quorum and disk_space.lacks_quorum(self._raft.membership.voter_sets)):
-            self._placement.refuse(disk_space.refusal())
-        elif leads_quorum and not self._time.is_known:
-            self._placement.hold()
+            self._router.refuse(disk_space.refusal())
+        elif leads_quorum and not self._log_time.is_known:
+            self._router.hold()
         elif leads_quorum:
             return self._propose(boot_ns)
         elif self._availability.reaches_leader:
-            self._placement.forward(now_ns)
+            self._router.forward(now_ns)
         else:
-            self._placement.wait()
+            self._router.wait()
         return False
 
     def _propose(self, boot_ns: int) -> bool:
         """Propose what waits, or else an entry without commands, if one is due. False: the core is full."""
-        if self._led_from[0] != self._raft.term:  # elected in this very turn, which may have brought others' entries
-            self._time.appended(self._raft.unwritten, self._raft.term, boot_ns)
-        if self._placement.waits_for_more(boot_ns):
+        if self._term_start[0] != self._raft.term:  # elected in this very turn, which may have brought others' entries
+            self._log_time.appended(self._raft.unwritten, self._raft.term, boot_ns)
+        if self._router.waits_for_more(boot_ns):
             return True
-        stamp_ms, due_ns = self._time.now_ms(boot_ns), self._time.due_ns()
+        stamp_ms, due_ns = self._log_time.now_ms(boot_ns), self._log_time.due_ns()
         term = self._raft.term
         behind_ms = self._time_of_day.behind_ms(self._admission.in_use, term, stamp_ms, self._wall_ms)
-        if self._placement.propose(stamp_ms, behind_ms):
-            self._time_of_day.told(term, behind_ms)
+        if self._router.propose(stamp_ms, behind_ms):
+            self._time_of_day.record(term, behind_ms)
             return True
         if due_ns is None or boot_ns < due_ns:
             return True
-        index = self._placement.propose_empty(stamp_ms, behind_ms)
+        index = self._router.propose_empty(stamp_ms, behind_ms)
         if index is not None:
-            self._time_of_day.told(term, behind_ms)
-            self._time.marked(index)
+            self._time_of_day.record(term, behind_ms)
+            self._log_time.marked(index)
         return index is not None
 
     # Time.
 
-    def _expire(self, now_ns: int) -> None:
+    def _run_periodic_tasks(self, now_ns: int) -> None:
         self._next_expiry_ns = now_ns + _EXPIRY_INTERVAL_NS
-        self._placement.expire(now_ns, self._availability.why_not)
-        self._reads.expire(now_ns, self._availability.why_not)
-        self._keep_received()
-        self._installation.tend(now_ns)
-        self._reachability.turn(now_ns)
-        self._admission.turn(now_ns)
-        self._loss.check()
-        self._keys.turn(now_ns)
+        self._router.expire(now_ns, self._availability.unavailable_reason)
+        self._reads.expire(now_ns, self._availability.unavailable_reason)
+        self._prune_received_snapshots()
+        self._installer.retry(now_ns)
+        self._reachability.update(now_ns)
+        self._admission.update(now_ns)
+        self._data_loss.check()
+        self._keys.update(now_ns)
 
-    def _keep_received(self) -> None:
-        self._received.keep(self._storage.applied_index, self._raft.last_index)
+    def _prune_received_snapshots(self) -> None:
+        self._snapshot_receiver.prune(self._storage.applied_index, self._raft.last_index)
 
     def _log_time_ms(self, now_ns: int) -> int | None:
         """The stamp that this node would give an entry: never more than the leader's. None until that is known."""
-        if not self._time.is_known:
+        if not self._log_time.is_known:
             return None
-        return self._time.now_ms(self._turned_boot_ns + now_ns - self._turned_ns)
+        return self._log_time.now_ms(self._now_boot_ns + now_ns - self._now_ns)
 
     def status(self) -> dict[str, Any]:
         """The figures of this process, for /status."""
         counters = {
             "leader_changes_total": self.leader_changes_total,
-            "entries_proposed_total": self._placement.entries_total,
-            "proposals_refused_total": self._answers.refused_total,
-            "proposals_resent_total": self._placement.resent_total,
-            "proposals_waiting": len(self._placement),
+            "entries_proposed_total": self._router.entries_total,
+            "proposals_refused_total": self._replies.refused_total,
+            "proposals_resent_total": self._router.resent_total,
+            "proposals_waiting": len(self._router),
             "reads_waiting": len(self._reads),
-            "unsent_answers_total": self._answers.unsent_total,
+            "unsent_answers_total": self._replies.unsent_total,
             "inadmissible_items_total": self._admission.dropped_total,
         }
-        parted_ms = {peer: (self._turned_ns - parted_ns) // NS_PER_MS for peer, parted_ns in self._parted_ns.items()}
-        return status.figures(self._raft, self._log, self._storage) | {
+        disconnected_ms = {
+            peer: (self._now_ns - since_ns) // NS_PER_MS for peer, since_ns in self._disconnected_ns.items()
+        }
+        return status.raft_status(self._raft, self._log, self._storage) | {
             "disk_free_bytes": self._disk_space.free_bytes,
             "disk_full": self._disk_space.is_full,
-            "sync": self._disk_speed.figures(),
+            "sync": self._disk_speed.stats(),
             "admitted": not self._admission.is_silenced,
             "notice": self._admission.notice,
             "lost_data": self._admission.has_lost_data,
-            "foreign": self._admission.foreign(self._turned_ns),
+            "foreign": self._admission.foreign(self._now_ns),
             "address_faults": self._reachability.faults,
             "peers": status.peers_of(
                 self._raft,
                 self._peers.connected,
-                parted_ms,
-                lambda peer: self._fitness.links.figures(peer, self._turned_ns),
+                disconnected_ms,
+                lambda peer: self._fitness.links.stats(peer, self._now_ns),
             ),
             "membership": self._members_document(),
-            "transfers": [*self._snapshots.transfers(), *self._received.transfers()],
-            "snapshot_failure": self._received.failure,
+            "transfers": [*self._snapshots.transfers(), *self._snapshot_receiver.transfers()],
+            "snapshot_failure": self._snapshot_receiver.failure,
             "log_scrub": self._scrub(),
-            "times": self._stages.figures(),
-            "counters": counters | self._snapshots.counters() | self._received.counters(),
+            "times": self._write_latencies.stats(),
+            "counters": counters | self._snapshots.counters() | self._snapshot_receiver.counters(),
         }

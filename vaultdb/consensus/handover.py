@@ -7,25 +7,25 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from vaultdb.clock import NS_PER_MS, NS_PER_S
-from vaultdb.consensus.disk_space import DiskSpace
-from vaultdb.consensus.disk_speed import SLOW_MS, DiskSpeed
-from vaultdb.consensus.fitness import Fitness
+from vaultdb.consensus.disk_space import DiskSpaceMonitor
+from vaultdb.consensus.disk_speed import SLOW_MS, DiskSpeedMonitor
+from vaultdb.consensus.fitness import LeaderFitness
 from vaultdb.consensus.interfaces import Peers
-from vaultdb.consensus.peers.answer_times import AnswerTimes
+from vaultdb.consensus.peers.append_latency import AppendLatencies
 from vaultdb.errors import ChangeRefused
-from vaultdb.logs import logger
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.progress import ProgressState
 from vaultdb.raft.state import Role
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
+from vaultdb.runtime.logs import logger
 
 STOP_DEADLINE_MS = 1_000
 """A node that leads is stopped only when another one leads, or after this."""
 _RETRY_NS = 100 * NS_PER_MS
 _FULL_RETRY_NS = 1_000 * NS_PER_MS
 """Proposals wait while a leader hands over. Between two tries that failed they are refused for so long."""
-CLEARLY_QUICKER = 3
+SPEEDUP_MIN = 3
 """A successor's disk must be quicker by this factor: where all disks are slow, nobody moves."""
 PAUSE_NS = 30 * NS_PER_S
 HOURLY_MAX = 6
@@ -33,26 +33,26 @@ HOURLY_MAX = 6
 _HOUR_NS = 3_600 * NS_PER_S
 
 
-class Handover:
+class HandoverPolicy:
     def __init__(
         self,
         raft: RaftNode,
         peers: Peers,
-        answer_times: AnswerTimes,
-        disk_speed: DiskSpeed,
-        disk_space: DiskSpace,
-        fitness: Fitness,
+        append_latencies: AppendLatencies,
+        disk_speed: DiskSpeedMonitor,
+        disk_space: DiskSpaceMonitor,
+        fitness: LeaderFitness,
         *,
-        heals: bool,
+        self_healing: bool,
     ) -> None:
-        """`heals`: also hand over when this node could go on leading, but another would do better."""
+        """`self_healing`: also hand over when this node could go on leading, but another would do better."""
         self._raft = raft
         self._peers = peers
-        self._answer_times = answer_times
+        self._append_latencies = append_latencies
         self._disk_speed = disk_speed
         self._disk_space = disk_space
         self._fitness = fitness
-        self._heals = heals
+        self._self_healing = self_healing
         self._voluntary_ns: deque[int] = deque(maxlen=HOURLY_MAX)
         """The times of the last handovers of that kind."""
         self._next_ns = self._next_full_ns = 0
@@ -60,7 +60,7 @@ class Handover:
         self._refusal = ""
         self._logger = logger("consensus")
 
-    def turn(self, now_ns: int) -> None:
+    def update(self, now_ns: int) -> None:
         """Hand over if this node leads and its disk is slow or has stalled, or it is unfit otherwise, and another voter
         would do better.
         """
@@ -69,18 +69,20 @@ class Handover:
         if self._raft.role is not Role.LEADER or not (is_slow or unfitness):
             return
         if disk.is_stalled:
-            self._leave(now_ns, disk.sentence, lambda peer: self._is_quicker(peer, now_ns, if_unknown=True))
-        elif self._may_leave(now_ns):
+            self._transfer_to_better(
+                now_ns, disk.description, lambda peer: self._is_faster(peer, now_ns, if_unknown=True)
+            )
+        elif self._may_transfer_voluntarily(now_ns):
             if is_slow:
-                has_left = self._leave(
+                has_successor = self._transfer_to_better(
                     now_ns,
-                    disk.sentence,
-                    lambda peer: self._is_quicker(peer, now_ns) and not self._fitness.is_unfit(peer, now_ns),
+                    disk.description,
+                    lambda peer: self._is_faster(peer, now_ns) and not self._fitness.is_unfit(peer, now_ns),
                 )
-                if has_left:
+                if has_successor:
                     return
             if unfitness is not None:
-                self._leave(now_ns, unfitness.why, lambda peer: self._fitness.is_fitter(peer, now_ns))
+                self._transfer_to_better(now_ns, unfitness.reason, lambda peer: self._fitness.is_fitter(peer, now_ns))
 
     def disk_full(self, now_ns: int) -> None:
         """Hand over to the voter that is best prepared of those with disk space, if there is one. To be called in every
@@ -92,7 +94,7 @@ class Handover:
             return
         successor = self._successor(now_ns)
         if successor != NOBODY:
-            self._try(now_ns, "the disk of this node is full", successor)
+            self._try_transfer(now_ns, "the disk of this node is full", successor)
 
     def may_stop(self, now_ns: int) -> bool:
         """Whether there is nothing to wait for any more. To be called in every turn once the node is to stop.
@@ -108,51 +110,56 @@ class Handover:
         if now_ns >= self._stop_by_ns or self._peers.connected.isdisjoint(raft.membership.voters):
             return True
         if leads:
-            self._try(now_ns, "this node is stopping", self._successor(now_ns))
+            self._try_transfer(now_ns, "this node is stopping", self._successor(now_ns))
             return False
         return raft.leader != NOBODY
 
-    def _may_leave(self, now_ns: int) -> bool:
+    def _may_transfer_voluntarily(self, now_ns: int) -> bool:
         """Whether the limits allow a handover that is not necessary."""
         times_ns = self._voluntary_ns
-        if not self._heals or (times_ns and now_ns - times_ns[-1] < PAUSE_NS):
+        if not self._self_healing or (times_ns and now_ns - times_ns[-1] < PAUSE_NS):
             return False
         return len(times_ns) < HOURLY_MAX or now_ns - times_ns[0] >= _HOUR_NS
 
-    def _leave(self, now_ns: int, why: str, is_better: Callable[[NodeId], bool]) -> bool:
+    def _transfer_to_better(self, now_ns: int, why: str, is_better: Callable[[NodeId], bool]) -> bool:
         """Hand over to a better voter. False: there is none now."""
         successor = self._successor(now_ns, is_better)
-        if successor != NOBODY and self._try(now_ns, why, successor):
+        if successor != NOBODY and self._try_transfer(now_ns, why, successor):
             self._voluntary_ns.append(now_ns)
         return successor != NOBODY
 
-    def _is_quicker(self, peer: NodeId, now_ns: int, *, if_unknown: bool = False) -> bool:
+    def _is_faster(self, peer: NodeId, now_ns: int, *, if_unknown: bool = False) -> bool:
         """Whether the peer makes entries durable in clearly less time than this node."""
-        answers_ms = self._answer_times.typical_ms(peer, now_ns)
-        return if_unknown if answers_ms is None else answers_ms <= self._disk_speed.typical_ms / CLEARLY_QUICKER
+        latency_ms = self._append_latencies.typical_ms(peer, now_ns)
+        return if_unknown if latency_ms is None else latency_ms <= self._disk_speed.typical_ms / SPEEDUP_MIN
 
-    def _successor(self, now_ns: int, suits: Callable[[NodeId], bool] = lambda _: True) -> NodeId:
+    def _successor(self, now_ns: int, is_suitable: Callable[[NodeId], bool] = lambda _: True) -> NodeId:
         """The voter that is best prepared of those that suit, with disk space, and with a quick disk if any has one.
         NOBODY if there is none.
         """
-        able = (self._peers.connected & set(self._raft.membership.voters)) - self._disk_space.full
+        eligible = (self._peers.connected & set(self._raft.membership.voters)) - self._disk_space.full
         candidates = []
         for peer, progress in self._raft.progress.items():
-            if peer in able and progress.is_alive and progress.state is ProgressState.REPLICATE and suits(peer):
-                answers_ms = self._answer_times.typical_ms(peer, now_ns)
-                is_quick = answers_ms is None or answers_ms < SLOW_MS
-                candidates.append((is_quick, progress.match_index, -peer))
+            if (
+                peer in eligible
+                and progress.is_alive
+                and progress.state is ProgressState.REPLICATE
+                and is_suitable(peer)
+            ):
+                latency_ms = self._append_latencies.typical_ms(peer, now_ns)
+                is_fast = latency_ms is None or latency_ms < SLOW_MS
+                candidates.append((is_fast, progress.match_index, -peer))
         return -max(candidates)[2] if candidates else NOBODY
 
-    def _try(self, now_ns: int, why: str, target: NodeId) -> bool:
+    def _try_transfer(self, now_ns: int, why: str, target: NodeId) -> bool:
         """Begin to hand over, to any voter if `target` is NOBODY. Returns whether that was begun now. Between two tries
         there is a pause, in which those whose proposals wait here hear that nobody leads.
         """
-        is_under_way = self._raft.transferring != NOBODY
-        if not is_under_way and now_ns < self._next_ns:
+        in_progress = self._raft.transferring != NOBODY
+        if not in_progress and now_ns < self._next_ns:
             return False
         self._next_ns = now_ns + _RETRY_NS
-        if is_under_way:
+        if in_progress:
             return False
         try:
             self._raft.transfer_leadership(target)
@@ -161,6 +168,6 @@ class Handover:
                 self._refusal = str(error)
                 self._logger.info("leadership cannot be handed over now", why=why, reason=self._refusal)
             return False
-        tell = self._logger.warning if self._stop_by_ns is None else self._logger.info
-        tell("handing over leadership", why=why, target=self._raft.transferring)
+        log = self._logger.warning if self._stop_by_ns is None else self._logger.info
+        log("handing over leadership", why=why, target=self._raft.transferring)
         return True

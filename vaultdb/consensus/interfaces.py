@@ -6,15 +6,15 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from vaultdb.consensus.log.writer import Completion, Write
-from vaultdb.consensus.peers.addresses import Address, Addresses
-from vaultdb.consensus.peers.format import Fetch, Item, Offer, Sender
+from vaultdb.consensus.log.writer import Completion, LogWrite
+from vaultdb.consensus.peers.addresses import PeerAddress, PeerAddresses
+from vaultdb.consensus.peers.format import Fetch, Offer, PeerItem, Sender
 from vaultdb.consensus.peers.keys import PeerKeys
-from vaultdb.consensus.requests.answers import Api
+from vaultdb.consensus.requests.replies import ApiChannel
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import InstallSnapshot, NodeId
-from vaultdb.wire.lease import Lease
-from vaultdb.wire.sockets import Packets
+from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.sockets import PacketCounts
 
 
 class Peers(Protocol):
@@ -23,29 +23,29 @@ class Peers(Protocol):
     @property
     def connected(self) -> Set[NodeId]: ...
 
-    def set_members(self, addresses: Mapping[NodeId, Addresses], sender: Sender) -> None:
+    def set_members(self, addresses: Mapping[NodeId, PeerAddresses], sender: Sender) -> None:
         """Be connected to exactly these, and introduce this node as `sender` from now on."""
         ...
 
-    def reached_at(self, peer: NodeId) -> Addresses:
+    def reached_at(self, peer: NodeId) -> PeerAddresses:
         """The addresses of `peer` at which it was reached, and not somebody else; none while that is not known."""
         ...
 
-    def packets(self, peer: NodeId) -> Packets | None:
+    def packets(self, peer: NodeId) -> PacketCounts | None:
         """Those of the connection to `peer`, as far as they are counted."""
         ...
 
-    def send(self, peer: NodeId, item: Item) -> None: ...
+    def send(self, peer: NodeId, item: PeerItem) -> None: ...
 
-    def flush(self) -> Mapping[NodeId, list[Item]]:
+    def flush(self) -> Mapping[NodeId, list[PeerItem]]:
         """Returns what of it was dropped: items that certainly did not leave."""
         ...
 
 
-class Writer(Protocol):
+class DurableWriter(Protocol):
     """Makes writes durable, in order."""
 
-    def submit(self, write: Write) -> None: ...
+    def submit(self, write: LogWrite) -> None: ...
 
     def finish_turn(self) -> list[Completion]:
         """Nothing more is submitted in this turn. Returns the writes that are durable already."""
@@ -62,7 +62,7 @@ class Disk(Protocol):
     def free_bytes(self) -> int: ...
 
 
-class Snapshots(Protocol):
+class SnapshotSending(Protocol):
     """Brings states of the state machine to peers that need entries which the log no longer has."""
 
     @property
@@ -74,8 +74,8 @@ class Snapshots(Protocol):
         """A member asks for a piece of a state."""
         ...
 
-    def checkpoint_is(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """CHECKPOINT_IS of wire/ipc.py: storage has made a state, or tells why not."""
+    def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
+        """CHECKPOINT_REPLY of wire/ipc.py: storage has made a state, or tells why not."""
         ...
 
     def storage_subscribed(self) -> None:
@@ -88,18 +88,18 @@ class Snapshots(Protocol):
 
     def counters(self) -> dict[str, int]: ...
 
-    def make(self, peer: NodeId) -> bool:
+    def prepare(self, peer: NodeId) -> bool:
         """Begin to prepare a state for `peer`; `Driver.snapshot_made` or `snapshot_failed` tells the end. False: it
         cannot be done.
         """
         ...
 
-    def carry(self, message: InstallSnapshot) -> bool:
+    def send(self, message: InstallSnapshot) -> bool:
         """Bring the state, and then this message, to `message.dst`. False: it cannot be done."""
         ...
 
 
-class Received(Protocol):
+class SnapshotReceiving(Protocol):
     """Takes the states that other nodes bring, and gives them to storage."""
 
     @property
@@ -111,7 +111,7 @@ class Received(Protocol):
 
     def counters(self) -> dict[str, int]: ...
 
-    def take(self, offer: Offer, sender: Sender, address: Address, me: Sender) -> None:
+    def on_offer(self, offer: Offer, sender: Sender, address: PeerAddress, me: Sender) -> None:
         """`sender`, at `address`, leads and offers a state that this node needs; `me` introduces this node there.
         `Driver.snapshot_received` tells when it is here, complete and durable.
         """
@@ -121,25 +121,25 @@ class Received(Protocol):
         """Have storage take a state of an index in [first, last]; it subscribes from there. False: there is none."""
         ...
 
-    def keep(self, above: int, last_index: int) -> None:
+    def prune(self, above: int, last_index: int) -> None:
         """Where storage and the log end: states that are older than storage can be needed no more."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Interfaces:
+class DriverInterfaces:
     """Everything that one driver is connected to."""
 
-    writer: Writer
+    writer: DurableWriter
     peers: Peers
-    api: Api
+    api: ApiChannel
     storage: StorageStream
-    snapshots: Snapshots
-    received: Received
+    snapshots: SnapshotSending
+    snapshot_receiver: SnapshotReceiving
     disk: Disk
     scrub: Callable[[], dict[str, int]] = dict
     """Figures about the reading of old log segments, for the status."""
-    is_read: Callable[[], bool] = lambda: True
+    has_recent_reads: Callable[[], bool] = lambda: True
     """Whether clients have read at this node lately."""
     recent_starts: Callable[[], int] = int
     """How often the node was started in the last hour, and its processes again."""
@@ -147,5 +147,5 @@ class Interfaces:
     """Monotonic nanoseconds, to measure how long things take. Nothing that matters to safety is decided by them."""
     keys: PeerKeys | None = None
     """Where nodes have some."""
-    lease: Lease | None = None
+    lease: SharedLeaderLease | None = None
     """By which the api answers reads alone, where it can."""

@@ -12,11 +12,10 @@ from typing import Any
 
 import zmq
 
-from vaultdb import limits, listening
-from vaultdb.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
+from vaultdb import limits
 from vaultdb.config import NodeConfig, RaftSettings
-from vaultdb.consensus.driver import Drawn, Driver
-from vaultdb.consensus.interfaces import Interfaces
+from vaultdb.consensus.driver import Driver, RandomIds
+from vaultdb.consensus.interfaces import DriverInterfaces
 from vaultdb.consensus.log.files import holds_log
 from vaultdb.consensus.log.loop_writer import LoopWriter
 from vaultdb.consensus.log.scrub import LogScrub
@@ -25,33 +24,35 @@ from vaultdb.consensus.log.writer import LogWriter
 from vaultdb.consensus.members import bootstrap
 from vaultdb.consensus.members.new_log import begin_log
 from vaultdb.consensus.peers.bus import PeerBus
-from vaultdb.consensus.peers.keys import PeerKeys, keys_of
-from vaultdb.consensus.peers.names import PeerNames
+from vaultdb.consensus.peers.keys import PeerKeys, load_peer_keys
+from vaultdb.consensus.peers.resolver import PeerResolver
 from vaultdb.consensus.snapshots.receiver import SnapshotReceiver
 from vaultdb.consensus.snapshots.sender import SnapshotSender
 from vaultdb.consensus.snapshots.store import free_disk_space
 from vaultdb.consensus.storage_stream import StorageStream
-from vaultdb.disks import free_bytes
 from vaultdb.errors import BadRequest, ExitCode, IoFailed
-from vaultdb.logs import logger
+from vaultdb.net import listen_address
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, lease_us_max
-from vaultdb.supervision import BEAT_INTERVAL_MS, Supervision, calm_garbage_collector
+from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
+from vaultdb.runtime.disks import free_bytes
+from vaultdb.runtime.logs import logger
+from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.wire import ipc, sockets
-from vaultdb.wire.applied import AppliedTable
+from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.codec import unpack
-from vaultdb.wire.lease import Lease
+from vaultdb.wire.lease import SharedLeaderLease
 
 _WAITING_POLL_MS = 50
 """How late a refusal may be while requests wait."""
 
 
-def run(node: NodeConfig, supervision: Supervision) -> int:
+def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     """Serve until told to stop. Raises ConfigInvalid, or Fatal: AddressTaken, CorruptData, IoFailed, WrongIdentity,
     BrokenInvariant.
     """
-    found = listening.addresses(node, supervision)
+    found = listen_address.addresses(node, supervision)
     if not found:
         return ExitCode.CLEAN
     node = node.listening_at(found[0])
@@ -59,7 +60,7 @@ def run(node: NodeConfig, supervision: Supervision) -> int:
     return ExitCode.CLEAN if log is None else ConsensusProcess(node, supervision, log).run()
 
 
-def open_log(node: NodeConfig, supervision: Supervision) -> WriteAheadLog | None:
+def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | None:
     """The log, which a node without one begins as its cluster does; None when told to stop meanwhile."""
     if DataDisk(node.data_dir).free_bytes() < node.config.disk.reserve_bytes:
         free_disk_space(node.received_dir, node.checkpoints_dir)
@@ -67,7 +68,7 @@ def open_log(node: NodeConfig, supervision: Supervision) -> WriteAheadLog | None
     first = first_membership(node) if is_alone or holds_log(node.log_dir) else NOBODY_YET
 
     def opened() -> WriteAheadLog:
-        return WriteAheadLog(node.log_dir, node.config.cluster.name, node.id, first, beat=supervision.beat)
+        return WriteAheadLog(node.log_dir, node.config.cluster.name, node.id, first, heartbeat=supervision.heartbeat)
 
     log = opened()
     if node.joins or not log.is_blank:
@@ -84,7 +85,7 @@ def open_log(node: NodeConfig, supervision: Supervision) -> WriteAheadLog | None
 class ConsensusProcess:
     """Owns the log, the local ROUTER and the peers' sockets."""
 
-    def __init__(self, node: NodeConfig, supervision: Supervision, log: WriteAheadLog) -> None:
+    def __init__(self, node: NodeConfig, supervision: SupervisorLink, log: WriteAheadLog) -> None:
         self._supervision = supervision
         self._logger = logger("consensus")
         self._log = log
@@ -102,7 +103,7 @@ class ConsensusProcess:
         self._tick_ns = node.config.raft.tick_ms * NS_PER_MS
         self._ticks_max = max(1, node.config.raft.election_timeout_min_ms // (3 * node.config.raft.tick_ms))
         self.malformed_total = 0
-        keys = keys_of(node)
+        keys = load_peer_keys(node)
         self._open_sockets(node, keys)
         self._make_driver(node, keys)
         self._ticked_ns = monotonic_ns()
@@ -111,25 +112,27 @@ class ConsensusProcess:
         """To the api and storage, to the peers, and for states that these bring. `keys`: see Interfaces."""
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._local = sockets.bind_router(self._context, node.consensus_endpoint)
-        names = PeerNames()
-        self._received = SnapshotReceiver(
+        resolver = PeerResolver()
+        self._snapshot_receiver = SnapshotReceiver(
             node.received_dir,
             node.config.cluster.name,
             self._context,
             node.config.disk.reserve_bytes,
-            self._tell_storage,
-            names,
+            self._send_to_storage,
+            resolver,
             keys,
         )
-        self._waiter = sockets.Waiter(two_way=[self._local], descriptors=[self._writer.fd, self._received.fd])
-        self._peers = PeerBus(self._context, node, self._waiter, names, keys)
+        self._waiter = sockets.SocketPoller(
+            two_way=[self._local], descriptors=[self._writer.fd, self._snapshot_receiver.fd]
+        )
+        self._peers = PeerBus(self._context, node, self._waiter, resolver, keys)
 
     def _make_driver(self, node: NodeConfig, keys: PeerKeys | None) -> None:
         """With the core that it runs, and everything that it is connected to."""
         generator = random.Random(secrets.randbits(64))  # not the kernel's: the core draws a number for every message
         raft = RaftNode(raft_config(node), self._log.restored, self._log, generator)
-        storage = StorageStream(self._tell_storage)
-        drawn = Drawn(secrets.randbits(62), first_number=secrets.randbits(62), new_cluster_id=secrets.token_hex(16))
+        storage = StorageStream(self._send_to_storage)
+        ids = RandomIds(secrets.randbits(62), first_number=secrets.randbits(62), new_cluster_id=secrets.token_hex(16))
         self._snapshots = SnapshotSender(
             node.checkpoints_dir,
             node.config.snapshots.bytes_per_s,
@@ -137,11 +140,11 @@ class ConsensusProcess:
             self._log,
             storage,
             self._peers,
-            self._tell_storage,
-            drawn.instance_id,
+            self._send_to_storage,
+            ids.instance_id,
         )
         self._waiter.add_descriptor(self._snapshots.fd)
-        interfaces = Interfaces(
+        interfaces = DriverInterfaces(
             writer=LoopWriter(
                 self._writer,
                 stall_timeout_ms=self._stall_timeout_ms,
@@ -151,41 +154,41 @@ class ConsensusProcess:
             api=LocalApi(self._local),
             storage=storage,
             snapshots=self._snapshots,
-            received=self._received,
+            snapshot_receiver=self._snapshot_receiver,
             disk=DataDisk(node.data_dir),
-            scrub=self._scrub.figures,
-            is_read=self._is_read,
+            scrub=self._scrub.stats,
+            has_recent_reads=self._has_recent_reads,
             recent_starts=self._supervision.recent_starts,
             clock=monotonic_ns,
             keys=keys,
-            lease=Lease.of(self._supervision.shared),
+            lease=SharedLeaderLease.of(self._supervision.shared),
         )
-        self._driver = Driver(node, raft, self._log, interfaces, drawn)
-        self._snapshots.reports_to(self._driver)
-        self._received.reports_to(self._driver)
+        self._driver = Driver(node, raft, self._log, interfaces, ids)
+        self._snapshots.set_listener(self._driver)
+        self._snapshot_receiver.set_listener(self._driver)
 
     def run(self) -> int:
-        calm_garbage_collector()
+        tune_garbage_collector()
         try:
             while not self._supervision.stopping or not self._driver.may_stop(monotonic_ns()):
-                self._turn()
+                self._run_once()
             self._scrub.close()
             self._writer.close()
             self._log.close()
         finally:
             self._snapshots.close()
-            self._received.close()
+            self._snapshot_receiver.close()
             self._context.destroy(linger=0)
         return ExitCode.CLEAN
 
-    def _turn(self) -> None:
-        self._supervision.beat()
-        ready = self._waiter.wait(self._patience_ms())
-        self._peers.attend(ready)
+    def _run_once(self) -> None:
+        self._supervision.heartbeat()
+        ready = self._waiter.wait(self._poll_timeout_ms())
+        self._peers.authenticate(ready)
         frames = list(self._peers.receive()) if self._peers.listener in ready else []
         # Read when the frames are here: what passed before a heartbeat came must not count for the promise made to it.
         now_ns = monotonic_ns()
-        self._driver.pass_ticks(self._ticks_passed(now_ns))
+        self._driver.advance_ticks(self._ticks_passed(now_ns))
         for monitor in self._peers.monitors.keys() & ready:
             for change in self._peers.connection_changes(monitor):
                 self._driver.on_connection(change.peer, connected=change.connected)
@@ -200,12 +203,12 @@ class ConsensusProcess:
             self._receive_local(now_ns)
         if self._snapshots.fd in ready:
             self._snapshots.send_pieces()
-        if self._received.fd in ready:
-            self._received.hear()
-        self._snapshots.tend(now_ns)
-        self._driver.turn(now_ns, wall_ms(), boot_ns())
+        if self._snapshot_receiver.fd in ready:
+            self._snapshot_receiver.collect_results()
+        self._snapshots.clean_up(now_ns)
+        self._driver.run_once(now_ns, wall_ms(), boot_ns())
         if self._applied is not None:
-            self._applied.tell_sync(self._driver.slow_sync_ms)
+            self._applied.publish_slow_sync(self._driver.slow_sync_ms)
 
     def _receive_local(self, now_ns: int) -> None:
         for frames in sockets.drain(self._local):
@@ -219,21 +222,21 @@ class ConsensusProcess:
                 self.malformed_total += 1
                 self._logger.warning("local message dropped", reason=str(error), total=self.malformed_total)
 
-    def _is_read(self) -> bool:
+    def _has_recent_reads(self) -> bool:
         """Where nobody can tell, it is."""
-        return self._applied is None or self._applied.is_read(monotonic_ns())
+        return self._applied is None or self._applied.has_recent_reads(monotonic_ns())
 
-    def _tell_storage(self, message: bytes) -> bool:
+    def _send_to_storage(self, message: bytes) -> bool:
         return sockets.try_send(self._local, ipc.STORAGE, message)
 
-    def _patience_ms(self) -> int:
+    def _poll_timeout_ms(self) -> int:
         """The time until the next tick that matters to the core, or until an entry is due that nobody asks for."""
         due_ns = self._ticked_ns + self._driver.ticks_until_due() * self._tick_ns
         wait_ms = -(-(due_ns - monotonic_ns()) // NS_PER_MS)
         if (wakes_at_ns := self._driver.wakes_at_ns) is not None:
             wait_ms = min(wait_ms, -(-(wakes_at_ns - boot_ns()) // NS_PER_MS))
         is_hurried = self._driver.is_waiting or self._supervision.stopping
-        longest_ms = _WAITING_POLL_MS if is_hurried else BEAT_INTERVAL_MS
+        longest_ms = _WAITING_POLL_MS if is_hurried else HEARTBEAT_INTERVAL_MS
         # A sleep that was meant must not be taken for a stall.
         return max(0, min(wait_ms, longest_ms, self._ticks_max * self._tick_ns // NS_PER_MS))
 

@@ -14,9 +14,8 @@ The leader also tells the durable positions of all members' logs (DURABLE_POSITI
 
 from __future__ import annotations
 
-from vaultdb.clock import NS_PER_MS
 from vaultdb.config import LogSettings
-from vaultdb.consensus.interfaces import Peers, Snapshots
+from vaultdb.consensus.interfaces import Peers, SnapshotSending
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.admission import Admission
 from vaultdb.consensus.members.durable_positions import PositionTable
@@ -24,11 +23,12 @@ from vaultdb.consensus.peers.format import DurablePositions, Floor
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
+from vaultdb.runtime.clock import NS_PER_MS
 
 _INTERVAL_NS = 1_000 * NS_PER_MS
 
 
-class Retention:
+class LogRetention:
     def __init__(
         self,
         settings: LogSettings,
@@ -38,7 +38,7 @@ class Retention:
         peers: Peers,
         admission: Admission,
         durable_positions: PositionTable,
-        snapshots: Snapshots,
+        snapshots: SnapshotSending,
     ) -> None:
         self._settings = settings
         self._raft = raft
@@ -72,20 +72,20 @@ class Retention:
         self._notes_are_due = False
         return self._durable_positions.notes()
 
-    def turn(self, now_ns: int) -> None:
+    def update(self, now_ns: int) -> None:
         if now_ns >= self._next_ns:
             self._next_ns = now_ns + _INTERVAL_NS
-            self._remember()
+            self._share_positions()
             self._cut()
         elif self._is_cutting:
             self._cut()
 
-    def _remember(self) -> None:
+    def _share_positions(self) -> None:
         self._notes_are_due = self._durable_positions.is_changed
         raft = self._raft
         if raft.role is Role.LEADER:
             me = self._admission.me
-            self._durable_positions.note(me.log_id, me.instance_id, raft.term, raft.stable_index)
+            self._durable_positions.record(me.log_id, me.instance_id, raft.term, raft.stable_index)
             self._floor = min([raft.stable_index, *(progress.match_index for progress in raft.progress.values())])
             rows = self._durable_positions.rows()
             for peer in raft.progress:

@@ -16,7 +16,7 @@ _PROMOTION_LAG_MAX = RaftConfig(NOBODY).promotion_lag_max
 """Nothing sets another."""
 
 
-def figures(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[str, Any]:
+def raft_status(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[str, Any]:
     return {
         "role": raft.role.value,
         "term": raft.term,
@@ -39,10 +39,10 @@ def figures(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[
 def peers_of(
     raft: RaftNode,
     connected: Collection[NodeId],
-    parted_ms: Mapping[NodeId, int],
+    disconnected_ms: Mapping[NodeId, int],
     link: Callable[[NodeId], dict[str, Any]],
 ) -> list[dict[str, Any]]:
-    """`parted_ms`: how long ago the connection to a peer broke that has none now."""
+    """`disconnected_ms`: how long ago the connection to a peer broke that has none now."""
     found = []
     for peer in raft.membership.nodes:
         if peer != raft.id:
@@ -51,7 +51,7 @@ def peers_of(
                 {
                     "id": peer,
                     "connected": peer in connected,
-                    "disconnected_ms": parted_ms.get(peer),
+                    "disconnected_ms": disconnected_ms.get(peer),
                     **link(peer),
                     "match_index": None if progress is None else progress.match_index,
                     "state": None if progress is None else progress.state.value,

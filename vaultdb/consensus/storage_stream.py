@@ -84,5 +84,5 @@ def payload_of(entry: Entry) -> bytes:
         return entry.payload
     if entry.kind != EntryKind.MEMBERSHIP:
         return b""
-    newer = versions.named(rosters.parse(membership.decode(entry.payload).context).versions)
+    newer = versions.to_dict(rosters.parse(membership.decode(entry.payload).context).versions)
     return pack([newer]) if newer else b""

@@ -13,7 +13,7 @@ LATEST_KEY = "price/{symbol}"
 DAY_KEY = "price/{symbol}/{date}"
 
 
-class Day(NamedTuple):
+class TradingDay(NamedTuple):
     date: str
     prices: dict[str, str]
     """By symbol, as written in the file."""
@@ -24,8 +24,8 @@ class Day(NamedTuple):
         return pairs | {LATEST_KEY.format(symbol=symbol): price for symbol, price in self.prices.items()}
 
 
-def trading_days() -> list[Day]:
+def trading_days() -> list[TradingDay]:
     """The data set, in order of the dates."""
     packed = resources.files("vaultdb.demo").joinpath("sp500_prices.csv.gz").read_bytes()
     rows = csv.DictReader(io.StringIO(gzip.decompress(packed).decode("ascii")))
-    return [Day(row.pop("Date"), row) for row in rows]
+    return [TradingDay(row.pop("Date"), row) for row in rows]

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from vaultdb.files import formulas
-from vaultdb.files.records import Unreadable
+from vaultdb.files.records import UnreadableFile
 
 DELIMITERS = {"\t": "tabs", ";": "semicolons", ",": "commas", "|": "bars"}
 """The delimiters that are looked for; any other character can be told."""
@@ -28,8 +28,8 @@ _LETTERS_OF_VALUES = re.compile(
     r"|\b(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:t|tember)?"
     r"|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)\b"
 )
-_ROWS = 100
-_MOST = 0.8
+_SAMPLE_ROWS = 100
+_FULL_ROWS_SHARE = 0.8
 """Of the rows from the first full one on, if they are a table below a title."""
 
 
@@ -37,7 +37,7 @@ def name_of(delimiter: str) -> str:
     return DELIMITERS.get(delimiter, repr(delimiter))
 
 
-def declared(first_line: str) -> str | None:
+def declared_delimiter(first_line: str) -> str | None:
     """The delimiter that a first line `sep=;` tells, as Excel reads and writes it."""
     found = _DECLARED.fullmatch(first_line.rstrip("\r\n"))
     return found[1] if found else None
@@ -53,7 +53,7 @@ def find_delimiter(sample: str) -> str:
         if counts:
             scores[delimiter] = counts.most_common(1)[0][1] / len(lines)
     if not scores:
-        raise Unreadable(
+        raise UnreadableFile(
             "found only one column, but a key and a value need two; the columns are not separated by tabs, semicolons,"
             " commas or bars, so name the separator with --delimiter"
         )
@@ -62,7 +62,7 @@ def find_delimiter(sample: str) -> str:
         best.remove(",")
     if len(best) > 1 and best[0] != "\t":
         names = " or ".join(DELIMITERS[one] for one in best)
-        raise Unreadable(f"the delimiter could be {names}; choose one with --delimiter '{best[0]}' or '{best[1]}'")
+        raise UnreadableFile(f"the delimiter could be {names}; choose one with --delimiter '{best[0]}' or '{best[1]}'")
     return best[0]
 
 
@@ -81,7 +81,7 @@ def _plain_lines(sample: str) -> list[str]:
 def lines_above(rows: Sequence[tuple[int, Sequence[str]]]) -> int:
     """How many lines stand above the table: a title, remarks. Each row comes with the number of its line."""
     is_full = [sum(map(bool, row)) > 1 or (len(row) > 1 and all(row[1:])) for _, row in rows]  # pandas names no index
-    if is_full[0] or sum(is_full) < 2 or sum(is_full) < _MOST * len(is_full[is_full.index(True) :]):
+    if is_full[0] or sum(is_full) < 2 or sum(is_full) < _FULL_ROWS_SHARE * len(is_full[is_full.index(True) :]):
         return 0
     return rows[is_full.index(True)][0] - 1
 
@@ -96,14 +96,14 @@ def has_header(rows: Sequence[list[str]], names: Sequence[str] = ()) -> bool:
     first = trimmed(rows[0])
     cells = [cell.strip().lower() for cell in first]
     plain = {cell.removeprefix(formulas.MARK) for cell in cells}
-    if "key" in plain and (plain & {"value", "value_base64"} or formulas.marks(cells)):
+    if "key" in plain and (plain & {"value", "value_base64"} or formulas.is_escaped_header(cells)):
         return True
     if names and cells == [name.lower() for name in names]:
         return True
     if _names_typed_columns(cells, [row for row in rows[1:] if column_names(row) != cells]):
         return True
     shown_names = ", ".join(first[:5])
-    raise Unreadable(f"the first row ({shown_names}) could be a header or data; use --header or --no-header")
+    raise UnreadableFile(f"the first row ({shown_names}) could be a header or data; use --header or --no-header")
 
 
 def _names_typed_columns(first: Sequence[str], rows: Sequence[Sequence[str]]) -> bool:
@@ -133,7 +133,7 @@ def sample_rows(lines: Sequence[str], delimiter: str, *, has_spaces: bool) -> li
     for row in rows:
         if not is_empty(row):
             found.append((place, row))
-        if len(found) > _ROWS:
+        if len(found) > _SAMPLE_ROWS:
             break
         place = rows.line_num + 1
     return found
@@ -149,7 +149,7 @@ def column_names(row: list[str]) -> list[str]:
     return [cell.strip('\ufeff" ').lower() for cell in trimmed(row)]
 
 
-def is_header_again(row: list[str], header: Sequence[str]) -> bool:
+def is_repeated_header(row: list[str], header: Sequence[str]) -> bool:
     """Whether this row has just the names of `header`, in whatever order."""
     return row[0].strip('\ufeff" ').lower() in header and sorted(column_names(row)) == sorted(header)
 

@@ -12,24 +12,27 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from vaultdb import disks, limits
+from vaultdb import limits
 from vaultdb.errors import shown
-from vaultdb.files import space
-from vaultdb.files.encoding import Advance
-from vaultdb.files.records import Fault, Record, Unreadable, record
+from vaultdb.files import disk_space
+from vaultdb.files.encoding import ProgressCallback
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, make_record
+from vaultdb.runtime import disks
 
-LITTER = {".DS_Store", "Thumbs.db", "desktop.ini"}
+DESKTOP_FILES = {".DS_Store", "Thumbs.db", "desktop.ini"}
 """Desktops leave these in every directory."""
 PARTIAL_NAME = "%export-{}.partial"
 """An export into an existing directory works here. No key has such a file, because a percent sign is encoded."""
-_ESCAPES = {name: name.replace(".", "%2E") for name in (".", "..", *LITTER)}
+_ESCAPES = {name: name.replace(".", "%2E") for name in (".", "..", *DESKTOP_FILES)}
 _ESCAPE = re.compile("%(25|2F|2E|00)")
 
 
 def check_complete(top: Path) -> None:
     """Raises Unreadable if `top` has the temporary directory of an export."""
     for path in top.glob(PARTIAL_NAME.format("*")):
-        raise Unreadable(f"{path.name} belongs to an export that is in progress or was killed, so files are missing")
+        raise UnreadableFile(
+            f"{path.name} belongs to an export that is in progress or was killed, so files are missing"
+        )
 
 
 def files(top: Path) -> Iterator[Path]:
@@ -39,25 +42,25 @@ def files(top: Path) -> Iterator[Path]:
             if entry.name == disks.LOST_AND_FOUND and os.path.ismount(top.resolve()):
                 continue
             if entry.is_symlink():
-                raise Unreadable(f"{entry.path} is a link to another directory; import that directory separately")
+                raise UnreadableFile(f"{entry.path} is a link to another directory; import that directory separately")
             yield from files(Path(entry.path))
-        elif entry.name not in LITTER:
+        elif entry.name not in DESKTOP_FILES:
             yield Path(entry.path)
 
 
-def read(top: Path, prefix: str = "", advance: Advance | None = None) -> Iterator[Record | Fault]:
+def read(top: Path, prefix: str = "", advance: ProgressCallback | None = None) -> Iterator[ImportRecord | RecordError]:
     check_complete(top)
     for path in files(top):
         place = path.relative_to(top).as_posix()
         if not path.is_file():
-            yield Fault(shown(place), "this is not a regular file")
+            yield RecordError(shown(place), "this is not a regular file")
         elif (size := path.stat().st_size) > limits.VALUE_BYTES_MAX:
-            yield Fault(shown(place), f"the file has {size:,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
+            yield RecordError(shown(place), f"the file has {size:,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
         else:
             value = path.read_bytes()
             if advance is not None:
                 advance(len(value))
-            yield record(shown(place), prefix, key_of(place), value)
+            yield make_record(shown(place), prefix, key_of(place), value)
 
 
 def key_of(path: str) -> str:
@@ -90,13 +93,15 @@ def write(top: Path, key: str, value: bytes) -> None:
         place /= name
     path = place / names[-1]
     try:
-        with space.needed_in(place):
+        with disk_space.report_if_full(place):
             place.mkdir(parents=True, exist_ok=True)
             with path.open("xb") as stream:
                 stream.write(value)
     except FileExistsError:
-        raise Unreadable(
+        raise UnreadableFile(
             f"{shown(key)} would have the same file name as another key; export JSON Lines instead"
         ) from None
     except OSError as error:
-        raise Unreadable(f"{shown(key)} cannot be a file name: {error.strerror}; export JSON Lines instead") from error
+        raise UnreadableFile(
+            f"{shown(key)} cannot be a file name: {error.strerror}; export JSON Lines instead"
+        ) from error

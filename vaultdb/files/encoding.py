@@ -15,23 +15,23 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from vaultdb import limits
-from vaultdb.files.records import Unreadable
+from vaultdb.files.records import UnreadableFile
 
 LINE_CHARACTERS_MAX = 16 * limits.MIB
 """A value of the largest size has six times its bytes where JSON escapes all of them."""
 FALLBACK = "windows-1252"
-_ODD = re.compile(r"[^\W\d_][¡-©«-¶¸¹»-¿×÷ƒ†‡ˆ‰‹›˜™\ufffd]+[^\W\d_]|£[^\W\d_]{2}|\ufffd")
+_IMPLAUSIBLE_WORD = re.compile(r"[^\W\d_][¡-©«-¶¸¹»-¿×÷ƒ†‡ˆ‰‹›˜™\ufffd]+[^\W\d_]|£[^\W\d_]{2}|\ufffd")
 """Signs within a word."""
 _SAMPLE_BYTES = 64 * limits.KIB
 _BLOCK_BYTES = limits.MIB
-_MARKS = (
+_BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # begins like the mark of UTF-16
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_NO_TEXT = (
+_BINARY_FORMATS = (
     (
         b"PK\x03\x04",
         "this is a ZIP archive or another kind of workbook; save the sheet as .xlsx or CSV first",
@@ -43,32 +43,32 @@ _NO_TEXT = (
     (b"\x1f\x8b", "this is compressed; unpack it first: gunzip -c FILE | vaultdb import -"),
     (b"%PDF", "this is a PDF document"),
 )
-Advance = Callable[[int], None]
+ProgressCallback = Callable[[int], None]
 
 
-class Coding(NamedTuple):
+class TextEncoding(NamedTuple):
     name: str
     guessed_from: str | None = None
     """A word that shows whether a guess is right."""
 
 
-def detect(path: Path) -> Coding:
+def detect(path: Path) -> TextEncoding:
     """Raises Unreadable for what is no text."""
     with path.open("rb") as stream:
         head = stream.read(_SAMPLE_BYTES)
-        for magic, sentence in _NO_TEXT:
+        for magic, message in _BINARY_FORMATS:
             if head.startswith(magic):
-                raise Unreadable(sentence)
-        for mark, name in _MARKS:
+                raise UnreadableFile(message)
+        for mark, name in _BYTE_ORDER_MARKS:
             if head.startswith(mark):
-                return Coding(name)
-        if wide := _wide(head):
-            return Coding(wide)
+                return TextEncoding(name)
+        if wide := _detect_utf16(head):
+            return TextEncoding(wide)
         stream.seek(0)
-        return _narrow(stream)
+        return _detect_8_bit(stream)
 
 
-def _wide(head: bytes) -> str | None:
+def _detect_utf16(head: bytes) -> str | None:
     """UTF-16 without a mark: every other byte of most of its characters is zero."""
     even, odd = head[0::2].count(0), head[1::2].count(0)
     pairs = len(head) // 2
@@ -77,7 +77,7 @@ def _wide(head: bytes) -> str | None:
     return None
 
 
-def _narrow(stream: BinaryIO) -> Coding:
+def _detect_8_bit(stream: BinaryIO) -> TextEncoding:
     decoder = codecs.getincrementaldecoder("utf-8")()
     has_utf8 = False
     while block := stream.read(_BLOCK_BYTES):
@@ -85,10 +85,12 @@ def _narrow(stream: BinaryIO) -> Coding:
             has_utf8 |= not decoder.decode(block).isascii()
         except UnicodeDecodeError as error:
             return (
-                Coding("utf-8") if has_utf8 or _is_damaged_utf8(error.object) else _fallback(error.object, error.start)
+                TextEncoding("utf-8")
+                if has_utf8 or _is_damaged_utf8(error.object)
+                else _fallback(error.object, error.start)
             )
     unfinished = decoder.getstate()[0]
-    return _fallback(unfinished, 0) if unfinished and not has_utf8 else Coding("utf-8")
+    return _fallback(unfinished, 0) if unfinished and not has_utf8 else TextEncoding("utf-8")
 
 
 def _is_damaged_utf8(text: bytes) -> bool:
@@ -100,19 +102,21 @@ def _is_damaged_utf8(text: bytes) -> bool:
     return right >= wrong
 
 
-def _fallback(text: bytes, at: int) -> Coding:
+def _fallback(text: bytes, at: int) -> TextEncoding:
     """Raises Unreadable if nobody writes so in the languages of Windows-1252."""
     word = _word(text, at)
     decoded = text[max(0, at - 30) : at + _SAMPLE_BYTES].decode(FALLBACK, errors="replace")
     words = re.findall(r"[^\s,;|\"]*[^\x00-\x7f][^\s,;|\"]*", decoded)
     letters = [character for character in "".join(words) if character.isalpha()]
     foreign = sum(not letter.isascii() for letter in letters)
-    if odd := next((one for one in words if _ODD.search(one)), word if foreign > max(2, len(letters) / 2) else None):
-        raise Unreadable(
+    if odd := next(
+        (one for one in words if _IMPLAUSIBLE_WORD.search(one)), word if foreign > max(2, len(letters) / 2) else None
+    ):
+        raise UnreadableFile(
             f"the text is not UTF-8, and as {FALLBACK} it would contain words such as {odd[:30]!r}; name its encoding"
             " with --encoding, such as cp1250, cp1251, gbk or shift_jis"
         )
-    return Coding(FALLBACK, word)
+    return TextEncoding(FALLBACK, word)
 
 
 def _word(text: bytes, at: int) -> str:
@@ -127,20 +131,22 @@ def _word(text: bytes, at: int) -> str:
     return decoded[begin:end]
 
 
-def known(name: str) -> str:
+def check_name(name: str) -> str:
     """The name, if Python knows the coding. Raises Unreadable."""
     try:
         "".encode(name)
         b"".decode(name)
     except LookupError as error:
-        raise Unreadable(f"unknown encoding {name!r}; examples are utf-8, utf-16, windows-1252 and cp1250") from error
+        raise UnreadableFile(
+            f"unknown encoding {name!r}; examples are utf-8, utf-16, windows-1252 and cp1250"
+        ) from error
     return name
 
 
-class Watched(io.FileIO):
+class ProgressFile(io.FileIO):
     """Tells how much of it was read."""
 
-    advance: Advance | None = None
+    advance: ProgressCallback | None = None
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
         count = super().readinto(buffer) or 0
@@ -149,11 +155,11 @@ class Watched(io.FileIO):
         return count
 
 
-def lines(path: Path, coding: str, advance: Advance | None = None) -> Iterator[str]:
+def lines(path: Path, coding: str, advance: ProgressCallback | None = None) -> Iterator[str]:
     """Each with its end as it is: \\n, \\r\\n or \\r. Bytes that the coding does not have become surrogates
-    (`damage`). Raises Unreadable for a line without an end.
+    (`decoding_error`). Raises Unreadable for a line without an end.
     """
-    raw = Watched(path)
+    raw = ProgressFile(path)
     raw.advance = advance
     with io.TextIOWrapper(
         io.BufferedReader(raw), encoding=coding, errors="replace" if _is_wide(coding) else "surrogateescape", newline=""
@@ -162,7 +168,7 @@ def lines(path: Path, coding: str, advance: Advance | None = None) -> Iterator[s
         line = text.readline(LINE_CHARACTERS_MAX).removeprefix("\ufeff")
         while line:
             if len(line) >= LINE_CHARACTERS_MAX:
-                raise Unreadable(
+                raise UnreadableFile(
                     f"line {number} has more than {LINE_CHARACTERS_MAX:,} characters; is this a text file?"
                 )
             yield line
@@ -175,7 +181,7 @@ def _is_wide(coding: str) -> bool:
     return codecs.lookup(coding).name.startswith(("utf-16", "utf-32"))
 
 
-def damage(text: str, coding: str) -> str | None:
+def decoding_error(text: str, coding: str) -> str | None:
     """A sentence about the first byte of `text` that is no character."""
     if text.isascii():
         return None

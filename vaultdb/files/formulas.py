@@ -9,20 +9,20 @@ from __future__ import annotations
 import re
 
 _FORMULA = re.compile(r"'*[=+\-@\t\r＝＋－＠]")
-_GUARDED = re.compile(r"'+[=+\-@\t\r＝＋－＠]")
+_ESCAPED = re.compile(r"'+[=+\-@\t\r＝＋－＠]")
 _NUMBER = re.compile(r"[-+]?(\d+([.,]\d*)?|[.,]\d+)([eE][-+]?\d+)?")
 MARK = "'"
 
 
-def guarded(text: str) -> str:
+def escape(text: str) -> str:
     """Numbers with a sign stay what they are."""
     return MARK + text if _FORMULA.match(text) and not _NUMBER.fullmatch(text) else text
 
 
-def unguarded(text: str) -> str:
-    return text[1:] if _GUARDED.match(text) else text
+def unescape(text: str) -> str:
+    return text[1:] if _ESCAPED.match(text) else text
 
 
-def marks(header: list[str]) -> bool:
+def is_escaped_header(header: list[str]) -> bool:
     """Whether this header says that its file is guarded."""
     return bool(header) and all(name.startswith(MARK) for name in header)

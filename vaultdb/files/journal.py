@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from vaultdb import clock, limits
+from vaultdb import limits
+from vaultdb.runtime import clock
 
 _DAYS_KEPT = 7
 _HOUR_MS = 3_600_000
@@ -27,7 +28,7 @@ def default_directory() -> Path:
 
 
 @dataclass
-class Journal:
+class ImportJournal:
     """Of the import of certain records into one cluster."""
 
     path: Path
@@ -36,9 +37,9 @@ class Journal:
     written: int = 0
     """Records that the cluster has acknowledged, from the first on."""
     is_done: bool = False
-    is_late: bool = False
+    is_expired: bool = False
     """Whether the cluster may have forgotten the names, and would write the group after these records once more."""
-    is_kept: bool = True
+    is_saved: bool = True
     """Whether the file says the same: its directory may be read-only or full. An older one does no harm."""
 
     @classmethod
@@ -57,27 +58,27 @@ class Journal:
     def begin(cls, directory: Path, cluster: str, fingerprint: str) -> Self:
         with contextlib.suppress(OSError):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _forget_old(directory)
+            _delete_old(directory)
         journal = cls(_path(directory, cluster, fingerprint), os.urandom(8).hex())
-        journal.note(0)
+        journal.save(0)
         return journal
 
-    def note(self, written: int, *, is_done: bool = False) -> None:
+    def save(self, written: int, *, is_done: bool = False) -> None:
         self.written, self.is_done = written, is_done
-        beside = self.path.with_suffix(f".{os.getpid()}")
+        temporary = self.path.with_suffix(f".{os.getpid()}")
         try:
-            beside.write_text(json.dumps({"name": self.name, "written": written, "done": is_done}))
-            beside.replace(self.path)
-            self.is_kept = True
+            temporary.write_text(json.dumps({"name": self.name, "written": written, "done": is_done}))
+            temporary.replace(self.path)
+            self.is_saved = True
         except OSError:
-            self.is_kept = False
+            self.is_saved = False
 
 
 def _path(directory: Path, cluster: str, fingerprint: str) -> Path:
     return directory / f"{cluster}-{fingerprint}.json"
 
 
-def _forget_old(directory: Path) -> None:
+def _delete_old(directory: Path) -> None:
     oldest_ns = clock.wall_ns() - _DAYS_KEPT * 24 * 3600 * clock.NS_PER_S
     for path in directory.iterdir():
         with contextlib.suppress(OSError):

@@ -16,19 +16,19 @@ from pathlib import Path
 
 from vaultdb.errors import shown
 from vaultdb.files import encoding
-from vaultdb.files.encoding import Advance
-from vaultdb.files.records import Fault, Record, Unreadable, joined, record
+from vaultdb.files.encoding import ProgressCallback
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record
 
 BASE64 = "value_base64"
 """The field, or the column of a CSV file, whose values are bytes."""
-_OURS = {"key", "value", BASE64, "revision"}
+_EXPORT_FIELDS = {"key", "value", BASE64, "revision"}
 """Fields of a line as an export or a scan over HTTP has it."""
-_FRAME = ({"revision"}, {"count", "more", "cursor"})
+_SCAN_FRAME_FIELDS = ({"revision"}, {"count", "more", "cursor"})
 """The first and the last line of a scan over HTTP, which is no record."""
 _NAMES_SHOWN = 10
 _SPACE = " \t\r\n"
 _DOCUMENT = re.compile(r"\{(.*[,\[{])?$|\[\s*([\[{\]]|$)")
-_SIGNS = re.compile(r'"(?:[^"\\]|\\.)*"|[][{}]')
+_TOKENS = re.compile(r'"(?:[^"\\]|\\.)*"|[][{}]')
 
 
 def _refuse(name: str) -> None:
@@ -56,7 +56,7 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
     number = 0
     for number, line in enumerate(lines, 1):
         begin = 0
-        for found in _SIGNS.finditer(line):
+        for found in _TOKENS.finditer(line):
             sign = found[0]
             if sign[0] == '"' or (sign != "{" and not depth):
                 arrays += {"[": 1, "]": -1}.get(sign, 0)
@@ -75,14 +75,14 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
         if depth:
             size += len(rest)
             if size > encoding.LINE_CHARACTERS_MAX:
-                raise Unreadable(
+                raise UnreadableFile(
                     f"the object in line {place} has more than {encoding.LINE_CHARACTERS_MAX:,} characters"
                 )
             parts.append(f"{rest} " if rest.endswith(",") else rest)
         elif between := rest.strip("[], \t"):
             yield number, between
     if arrays or depth:
-        raise Unreadable(f"the JSON document is incomplete: it ends in line {number}, before its last bracket")
+        raise UnreadableFile(f"the JSON document is incomplete: it ends in line {number}, before its last bracket")
 
 
 def read(
@@ -92,29 +92,31 @@ def read(
     separator: str = "/",
     values: tuple[str, ...] = (),
     prefix: str = "",
-    advance: Advance | None = None,
+    advance: ProgressCallback | None = None,
     *,
     is_document: bool = False,
-) -> Iterator[Record | Fault]:
+) -> Iterator[ImportRecord | RecordError]:
     """Every line but empty ones. `values`: the fields that are the value; by default `value`, or all but the key."""
     lines = encoding.lines(path, coding, advance)
     for place, line in _objects(lines) if is_document else enumerate(lines, 1):
         if not line.strip():
             continue
-        if sentence := encoding.damage(line, coding):
-            yield Fault(place, sentence)
+        if message := encoding.decoding_error(line, coding):
+            yield RecordError(place, message)
             continue
         try:
             fields = fields_of(line.rstrip("\r\n").removeprefix("\ufeff"))  # it begins the next of joined files
-            if fields.keys() in _FRAME:
+            if fields.keys() in _SCAN_FRAME_FIELDS:
                 continue
             names = tuple(_name_in(fields, name) for name in keys) or ("key",)
-            key = joined([_text(fields, name) for name in names], separator)
-            yield record(place, prefix, key, _value(fields, names, tuple(_name_in(fields, name) for name in values)))
+            key = join_key([_text(fields, name) for name in names], separator)
+            yield make_record(
+                place, prefix, key, _value(fields, names, tuple(_name_in(fields, name) for name in values))
+            )
         except json.JSONDecodeError as error:
-            yield Fault(place, f"not a JSON object: {error.msg} at column {error.pos + 1}")
+            yield RecordError(place, f"not a JSON object: {error.msg} at column {error.pos + 1}")
         except (ValueError, RecursionError) as error:
-            yield Fault(place, str(error))
+            yield RecordError(place, str(error))
 
 
 def fields_of(line: str) -> dict[str, str]:
@@ -172,15 +174,15 @@ def _text(fields: dict[str, str], name: str) -> str:
     except KeyError:
         names = ", ".join(map(shown, islice(fields, _NAMES_SHOWN))) or "none"
         more = ", …" if len(fields) > _NAMES_SHOWN else ""
-        way = "; choose the key with --key" if name == "key" else ""
-        raise ValueError(f"there is no field {shown(name)}, only {names}{more}{way}") from None
+        advice = "; choose the key with --key" if name == "key" else ""
+        raise ValueError(f"there is no field {shown(name)}, only {names}{more}{advice}") from None
     if literal == "null":
         raise ValueError(f"the field {shown(name)} is null")
     return text_of(literal)
 
 
 def _value(fields: dict[str, str], keys: tuple[str, ...], values: tuple[str, ...]) -> str | bytes:
-    if not values and keys == ("key",) and fields.keys() <= _OURS:
+    if not values and keys == ("key",) and fields.keys() <= _EXPORT_FIELDS:
         if "value" in fields and BASE64 in fields:
             raise ValueError(f'there are both "value" and "{BASE64}"')
         values = (BASE64,) if BASE64 in fields else ("value",)

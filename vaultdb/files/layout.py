@@ -10,17 +10,17 @@ from pathlib import Path
 
 from vaultdb.errors import shown
 from vaultdb.files import dialect, encoding, formulas
-from vaultdb.files.encoding import Coding
+from vaultdb.files.encoding import TextEncoding
 from vaultdb.files.jsonlines import BASE64
-from vaultdb.files.records import Unreadable
-from vaultdb.files.workbook import Sheet
+from vaultdb.files.records import UnreadableFile
+from vaultdb.files.workbook import WorkbookSheet
 
 _SAMPLE_LINES = 1_000
 _SAMPLE_CHARACTERS = 1 << 18
 
 
 @dataclass(frozen=True)
-class Wishes:
+class ImportOptions:
     """The user's options about a file; None: to be found out."""
 
     encoding: str | None = None
@@ -40,10 +40,10 @@ class Wishes:
 
 
 @dataclass(frozen=True)
-class Layout:
+class TableLayout:
     """The form that a file is taken to have."""
 
-    coding: Coding
+    coding: TextEncoding
     delimiter: str
     has_header: bool
     skip: int
@@ -56,12 +56,12 @@ class Layout:
     separator: str = "/"
     has_spaces: bool = False
     """Behind each delimiter, and not part of a cell."""
-    is_guarded: bool = False
+    is_escaped: bool = False
     is_base64: bool = False
-    sheet: Sheet | None = None
+    sheet: WorkbookSheet | None = None
     """Of a workbook, whose rows have no coding and no delimiter."""
 
-    def sentence(self) -> str:
+    def describe(self) -> str:
         guess = f' (a guess from "{self.coding.guessed_from}")' if self.coding.guessed_from else ""
         names = ", ".join(self.columns[number] for number in self.values)
         value = f"a JSON object of {names}" if self.is_object else names
@@ -80,74 +80,74 @@ class Layout:
         return self.separator.join(self.columns[number] for number in self.keys)
 
 
-def look(path: Path, coding: Coding, wishes: Wishes) -> Layout:
+def detect(path: Path, coding: TextEncoding, options: ImportOptions) -> TableLayout:
     """Find out what was not said, from the beginning of the file. Raises Unreadable."""
-    sample = _sample(path, coding.name, wishes.skip)
-    skip = wishes.skip
-    delimiter = wishes.delimiter
-    if sample and (declared := dialect.declared(sample[0])):
+    sample = _sample(path, coding.name, options.skip)
+    skip = options.skip
+    delimiter = options.delimiter
+    if sample and (declared := dialect.declared_delimiter(sample[0])):
         delimiter = delimiter or declared
         skip += 1
         del sample[0]
     text = "".join(sample)
     if not text.strip():
-        raise Unreadable("there are no rows")
+        raise UnreadableFile("there are no rows")
     delimiter = delimiter or dialect.find_delimiter(text)
     has_spaces = dialect.has_spaces(text, delimiter)
     numbered = dialect.sample_rows(sample, delimiter, has_spaces=has_spaces)
     title = sample[numbered[0][0] - 1].strip() if numbered else ""
-    return _of_rows(numbered, title, wishes, coding, delimiter, skip, has_spaces=has_spaces)
+    return _layout_of_rows(numbered, title, options, coding, delimiter, skip, has_spaces=has_spaces)
 
 
-def look_at_sheet(sheet: Sheet, wishes: Wishes) -> Layout:
+def detect_in_sheet(sheet: WorkbookSheet, options: ImportOptions) -> TableLayout:
     """The same for a sheet of a workbook."""
-    rows = ((number - wishes.skip, row) for number, row in sheet.rows() if number > wishes.skip and any(row))
+    rows = ((number - options.skip, row) for number, row in sheet.rows() if number > options.skip and any(row))
     numbered = list(islice(rows, _SAMPLE_LINES))
     width = max((len(row) for _, row in numbered), default=0)
     padded = [(number, row + [""] * (width - len(row))) for number, row in numbered]
     title = ", ".join(filter(None, padded[0][1])) if padded else ""
-    return _of_rows(padded, title, wishes, Coding("utf-8"), "", wishes.skip, sheet=sheet)
+    return _layout_of_rows(padded, title, options, TextEncoding("utf-8"), "", options.skip, sheet=sheet)
 
 
-def _of_rows(
-    numbered: list[tuple[int, list[str]]], title: str, wishes: Wishes, coding: Coding, delimiter: str, skip: int,
-    *, has_spaces: bool = False, sheet: Sheet | None = None,
-) -> Layout:  # fmt: skip
+def _layout_of_rows(
+    numbered: list[tuple[int, list[str]]], title: str, options: ImportOptions, coding: TextEncoding, delimiter: str, skip: int,
+    *, has_spaces: bool = False, sheet: WorkbookSheet | None = None,
+) -> TableLayout:  # fmt: skip
     """`numbered`: the first rows with their numbers, counted from `skip`. `title`: the text of the first one."""
     if not numbered:
-        raise Unreadable("there are no rows")
-    if wishes.header is not False and not wishes.skip and (above := dialect.lines_above(numbered)):
-        raise Unreadable(f"{shown(title)} seems to be above the table; to leave it out, use --skip {skip + above}")
+        raise UnreadableFile("there are no rows")
+    if options.header is not False and not options.skip and (above := dialect.lines_above(numbered)):
+        raise UnreadableFile(f"{shown(title)} seems to be above the table; to leave it out, use --skip {skip + above}")
     rows = [row for _, row in numbered]
-    has_header = wishes.header
+    has_header = options.header
     if has_header is None:
-        has_header = _is_named(wishes) or dialect.has_header(rows, wishes.columns)
+        has_header = _is_named(options) or dialect.has_header(rows, options.columns)
     width = max(len(dialect.trimmed(row)) for row in rows)  # a delimiter at the end of every line makes no column
     first = dialect.trimmed(rows[0]) if has_header else rows[0][:width]
-    is_guarded = has_header and formulas.marks(first)
+    is_escaped = has_header and formulas.is_escaped_header(first)
     numbers = [f"column {number}" for number in range(1, len(first) + 1)]
-    names = [name.removeprefix(formulas.MARK) if is_guarded else name.strip() for name in first]
-    told = [name or number for name, number in zip(names, numbers, strict=True)]
-    columns = wishes.columns or tuple(told if has_header else numbers)
+    names = [name.removeprefix(formulas.MARK) if is_escaped else name.strip() for name in first]
+    header_names = [name or number for name, number in zip(names, numbers, strict=True)]
+    columns = options.columns or tuple(header_names if has_header else numbers)
     if len(columns) != len(first):
-        raise Unreadable(f"--columns has {len(columns)} names, but the first row has {len(first)} columns")
+        raise UnreadableFile(f"--columns has {len(columns)} names, but the first row has {len(first)} columns")
     margin = next(number for number in range(width) if any(row[number : number + 1] != [""] for row in rows))
-    keys, values = _choose(columns, wishes, margin)
-    is_base64 = len(values) == 1 and BASE64 in (columns[values[0]].lower(), told[values[0]].lower())
+    keys, values = _choose_columns(columns, options, margin)
+    is_base64 = len(values) == 1 and BASE64 in (columns[values[0]].lower(), header_names[values[0]].lower())
     is_object = len(values) > 1
     if is_object and len({columns[number] for number in values}) < len(values):
-        raise Unreadable(
+        raise UnreadableFile(
             "two columns have the same name, so they cannot be in one JSON object; choose columns with --value"
         )
-    return Layout(
-        coding, delimiter, has_header, skip, columns, keys, values, is_object, wishes.separator, has_spaces,
-        is_guarded, is_base64, sheet,
+    return TableLayout(
+        coding, delimiter, has_header, skip, columns, keys, values, is_object, options.separator, has_spaces,
+        is_escaped, is_base64, sheet,
     )  # fmt: skip
 
 
-def _is_named(wishes: Wishes) -> bool:
+def _is_named(options: ImportOptions) -> bool:
     """Whether the user has chosen a column by a name that only a header can have given it."""
-    return not wishes.columns and any(_number(name) is None for name in (*wishes.keys, *wishes.values) if name)
+    return not options.columns and any(_number(name) is None for name in (*options.keys, *options.values) if name)
 
 
 def _sample(path: Path, coding: str, skip: int) -> list[str]:
@@ -160,25 +160,27 @@ def _sample(path: Path, coding: str, skip: int) -> list[str]:
     return found
 
 
-def _choose(columns: Sequence[str], wishes: Wishes, margin: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
+def _choose_columns(
+    columns: Sequence[str], options: ImportOptions, margin: int
+) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """The key: the columns of these names, or that named `key`, or the first. The value: all others. `margin`: the
     number of empty columns before the table.
     """
     if len(columns) < 2:
-        raise Unreadable("found only one column, but a key and a value need two; is --delimiter correct?")
+        raise UnreadableFile("found only one column, but a key and a value need two; is --delimiter correct?")
     lower = [name.lower() for name in columns]
-    keys = tuple(_position(columns, name) for name in wishes.keys) or (
+    keys = tuple(_position(columns, name) for name in options.keys) or (
         lower.index("key") if "key" in lower else margin,
     )
-    if wishes.values:
-        return keys, tuple(_position(columns, name) for name in wishes.values)
+    if options.values:
+        return keys, tuple(_position(columns, name) for name in options.values)
     others = tuple(number for number in range(margin, len(columns)) if number not in keys)
     if not others:
-        raise Unreadable("every column is part of the key, so there is none for the value; choose one with --value")
+        raise UnreadableFile("every column is part of the key, so there is none for the value; choose one with --value")
     named = [columns[number] for number in others if lower[number] in ("value", BASE64)]
     if "key" in lower and named and len(others) > 1:
         every = " ".join(f"--value {shlex.quote(columns[number])}" for number in others)
-        raise Unreadable(
+        raise UnreadableFile(
             f"there are other columns besides key and {named[0]}: import only that one with --value {named[0]}, or"
             f" all as a JSON object with {every}"
         )
@@ -195,9 +197,11 @@ def _position(columns: Sequence[str], wanted: str) -> int:
         if found := [number for number, name in enumerate(columns) if same(name) == same(wanted)]:
             if len(found) > 1:
                 numbers = " or ".join(str(number + 1) for number in found)
-                raise Unreadable(f"{len(found)} columns are named {shown(wanted)}; choose one by its number: {numbers}")
+                raise UnreadableFile(
+                    f"{len(found)} columns are named {shown(wanted)}; choose one by its number: {numbers}"
+                )
             return found[0]
     number = _number(wanted)
     if number is not None and 1 <= number <= len(columns):
         return number - 1
-    raise Unreadable(f"there is no column {shown(wanted)}, only {', '.join(columns)}")
+    raise UnreadableFile(f"there is no column {shown(wanted)}, only {', '.join(columns)}")

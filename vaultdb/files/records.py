@@ -10,59 +10,61 @@ from typing import NamedTuple
 from vaultdb import limits
 from vaultdb.errors import Rejected, shown
 
-Place = int | str
+Location = int | str
 """The number of a line, or the path of a file in a directory."""
 
 
-class Record(NamedTuple):
-    place: Place
+class ImportRecord(NamedTuple):
+    place: Location
     key: str
     value: bytes
 
 
-class Fault(NamedTuple):
+class RecordError(NamedTuple):
     """Why the text at `place` gives no record. Reading goes on behind it."""
 
-    place: Place
+    place: Location
     reason: str
 
     def __str__(self) -> str:
-        return f"{place_text(self.place)}: {self.reason}"
+        return f"{format_location(self.place)}: {self.reason}"
 
 
-class Unreadable(Rejected):
+class UnreadableFile(Rejected):
     """A file cannot be read at all, or only with an option that the sentence names."""
 
 
-def place_text(place: Place) -> str:
+def format_location(place: Location) -> str:
     return f"line {place}" if isinstance(place, int) else place
 
 
-def counted(number: int, thing: str) -> str:
+def pluralize(number: int, thing: str) -> str:
     return f"{number:,} {thing}{'' if number == 1 else 's'}"
 
 
-def joined(parts: Sequence[str], separator: str) -> str:
+def join_key(parts: Sequence[str], separator: str) -> str:
     """The key that is made of several columns or fields. Raises ValueError."""
     if len(parts) > 1 and not all(parts):
         raise ValueError("a part of the key is empty")
     return separator.join(parts)
 
 
-def record(place: Place, prefix: str, key: str, value: str | bytes) -> Record | Fault:
+def make_record(place: Location, prefix: str, key: str, value: str | bytes) -> ImportRecord | RecordError:
     """With `prefix` before the key, if the cluster takes it."""
     if not key:
-        return Fault(place, "the key is empty")
+        return RecordError(place, "the key is empty")
     try:
         key_bytes = len((prefix + key).encode())
         content = value.encode() if isinstance(value, str) else value
     except UnicodeEncodeError as error:
-        return Fault(place, f"{shown(key)} has an incomplete character at position {error.start}")
+        return RecordError(place, f"{shown(key)} has an incomplete character at position {error.start}")
     if key_bytes > limits.KEY_BYTES_MAX:
-        return Fault(place, f"the key {shown(key)} has {key_bytes:,} bytes; the maximum is {limits.KEY_BYTES_MAX:,}")
+        return RecordError(
+            place, f"the key {shown(key)} has {key_bytes:,} bytes; the maximum is {limits.KEY_BYTES_MAX:,}"
+        )
     if len(content) > limits.VALUE_BYTES_MAX:
-        return Fault(place, f"the value has {len(content):,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
-    return Record(place, prefix + key, content)
+        return RecordError(place, f"the value has {len(content):,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
+    return ImportRecord(place, prefix + key, content)
 
 
 class Fingerprint:
@@ -71,7 +73,7 @@ class Fingerprint:
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
 
-    def add(self, found: Record) -> None:
+    def add(self, found: ImportRecord) -> None:
         key = found.key.encode()
         self._hash.update(b"%d %d " % (len(key), len(found.value)))
         self._hash.update(key)
@@ -81,7 +83,7 @@ class Fingerprint:
         return self._hash.hexdigest()[:32]
 
 
-class Repeated:
+class DuplicateFinder:
     """Finds keys that come twice, with 16 bytes of memory a key."""
 
     _PARTS = 256
@@ -111,9 +113,9 @@ class Repeated:
         return sorted(found)
 
 
-def groups(records: Iterable[Record], count_max: int, bytes_max: int) -> Iterator[list[Record]]:
+def groups(records: Iterable[ImportRecord], count_max: int, bytes_max: int) -> Iterator[list[ImportRecord]]:
     """Cut into pieces of so many records and bytes at most, in the same places wherever a piece begins."""
-    group: list[Record] = []
+    group: list[ImportRecord] = []
     size = 0
     for one in records:
         bytes_one = len(one.key) * 4 + len(one.value)

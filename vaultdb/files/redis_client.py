@@ -12,20 +12,20 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import hiredis
 
-from vaultdb import hosts
-from vaultdb.client.native_format import packed
+from vaultdb.client._transport.native_format import pack_command
 from vaultdb.errors import BadRequest, Unavailable, Unknown
-from vaultdb.tls import Trust, reason
+from vaultdb.net import hosts
+from vaultdb.net.tls import Trust, reason
 
-Request = Sequence[bytes | str | int]
-_MORE = object()
+RedisRequest = Sequence[bytes | str | int]
+_INCOMPLETE = object()
 _DEFAULT_PORT = 6379
 _FORM = "use redis://[[user]:password@]host[:port][/database], or rediss:// for TLS"
 _TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 """Parameters of a rediss:// URL, by the names that redis-py has for them."""
 
 
-class Address(NamedTuple):
+class RedisAddress(NamedTuple):
     host: str
     port: int
     database: int = 0
@@ -40,7 +40,7 @@ class Address(NamedTuple):
         return f"<Address {self}/{self.database}>"
 
 
-def address_of(url: str) -> tuple[Address, Trust | None]:
+def address_of(url: str) -> tuple[RedisAddress, Trust | None]:
     """redis://[[user]:password@]host[:port][/database], or the same with rediss:// for TLS, where `?ssl_ca_certs=FILE`
     names authorities that this machine does not trust. Raises BadRequest, or ConfigInvalid for these files.
     """
@@ -57,7 +57,7 @@ def address_of(url: str) -> tuple[Address, Trust | None]:
         raise _invalid(url, f"the only parameters are {', '.join(_TLS_FILES)}, for rediss://")
     user, password = (None if part is None else unquote(part) for part in (parts.username, parts.password))
     trust = Trust(*(files.get(name) for name in _TLS_FILES)) if parts.scheme == "rediss" else None
-    return Address(parts.hostname, port, int(database), user, password), trust
+    return RedisAddress(parts.hostname, port, int(database), user, password), trust
 
 
 def _invalid(url: str, advice: str) -> BadRequest:
@@ -73,21 +73,21 @@ def _text(word: bytes | str | int) -> str:
 class RedisClient:
     """One connection. After Unknown it must be closed."""
 
-    def __init__(self, address: Address, *, timeout_s: float = 30.0, trust: Trust | None = None) -> None:
+    def __init__(self, address: RedisAddress, *, timeout_s: float = 30.0, trust: Trust | None = None) -> None:
         """Connect to a server. Raises Unavailable if it cannot be reached, or refuses the login."""
         self.address, self.trust = address, trust
-        self._reader = hiredis.Reader(notEnoughData=_MORE)
+        self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
         try:
             self._socket = socket.create_connection((address.host, address.port), timeout_s)
             if trust is not None:
                 self._socket = trust.context().wrap_socket(self._socket, server_hostname=address.host)
         except OSError as error:
             raise Unavailable(f"{address} cannot be reached: {reason(error)}") from error
-        greeting: list[Request] = [["SELECT", address.database]] if address.database else []
+        greeting: list[RedisRequest] = [["SELECT", address.database]] if address.database else []
         if address.password is not None:
             greeting.insert(0, ["AUTH", *([address.user] if address.user else []), address.password])
         try:
-            faults = [reply for reply in self.ask_all(greeting) if isinstance(reply, hiredis.ReplyError)]
+            faults = [reply for reply in self.pipeline(greeting) if isinstance(reply, hiredis.ReplyError)]
         except Unknown as error:
             self.close()
             raise Unavailable(str(error)) from error
@@ -105,21 +105,21 @@ class RedisClient:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def ask(self, *request: bytes | str | int) -> Any:
+    def execute(self, *request: bytes | str | int) -> Any:
         """Send one request and return the answer. Raises Unavailable for an error of the server, and Unknown if there
         is no answer.
         """
-        (reply,) = self.ask_all([request])
+        (reply,) = self.pipeline([request])
         if isinstance(reply, hiredis.ReplyError):
             raise Unavailable(f"{self.address} answers {_text(request[0])} with: {reply}")
         return reply
 
-    def ask_all(self, requests: Sequence[Request]) -> list[Any]:
+    def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
         """Send all requests in one pipeline, and return the answers. Errors of the server are returned as
         hiredis.ReplyError. Raises Unknown if an answer is missing.
         """
         try:
-            self._socket.sendall(b"".join(packed(tuple(request)) for request in requests))
+            self._socket.sendall(b"".join(pack_command(tuple(request)) for request in requests))
             return [self._receive() for _ in requests]
         except (OSError, hiredis.ProtocolError) as error:
             raise Unknown(f"{self.address} did not answer: {error}") from error
@@ -128,7 +128,7 @@ class RedisClient:
         self._socket.close()
 
     def _receive(self) -> Any:
-        while (reply := self._reader.gets()) is _MORE:
+        while (reply := self._reader.gets()) is _INCOMPLETE:
             data = self._socket.recv(1 << 16)
             if not data:
                 raise OSError("it has closed the connection")

@@ -7,18 +7,18 @@ from collections.abc import Iterator
 import hiredis
 
 from vaultdb.errors import Unavailable
-from vaultdb.files.redis_client import Address, RedisClient
+from vaultdb.files.redis_client import RedisAddress, RedisClient
 
 _SLOTS = 16_384
 
 
-def primaries(client: RedisClient) -> list[Address]:
+def primaries(client: RedisClient) -> list[RedisAddress]:
     """All of them in a fixed order, or only the address of `client` if it is no node of a cluster. Raises Unavailable
     if some keys would be missing.
     """
-    (slots,) = client.ask_all([["CLUSTER", "SLOTS"]])
+    (slots,) = client.pipeline([["CLUSTER", "SLOTS"]])
     if isinstance(slots, hiredis.ReplyError):
-        (greeting,) = client.ask_all([["HELLO"]])  # always permitted, but unknown before Redis 6
+        (greeting,) = client.pipeline([["HELLO"]])  # always permitted, but unknown before Redis 6
         if isinstance(greeting, list) and _mode(greeting) == b"cluster":
             raise Unavailable(
                 f"{client.address} belongs to a Redis Cluster, and did not say which nodes have the other keys: {slots}"
@@ -30,7 +30,7 @@ def primaries(client: RedisClient) -> list[Address]:
     return sorted(set(_addresses(client.address, slots)))
 
 
-def _addresses(asked: Address, slots: list[list[object]]) -> Iterator[Address]:
+def _addresses(asked: RedisAddress, slots: list[list[object]]) -> Iterator[RedisAddress]:
     """A node that does not know its own address gives none."""
     for _, _, primary, *_ in slots:
         assert isinstance(primary, list)

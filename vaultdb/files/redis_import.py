@@ -12,16 +12,16 @@ from typing import Any, NamedTuple
 import hiredis
 
 from vaultdb import limits
-from vaultdb.clock import deadline_after_ms, ms_until, sleep_ms
 from vaultdb.errors import Unavailable, Unknown
-from vaultdb.files.redis_client import Address, RedisClient, Request
+from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest
 from vaultdb.kv import hashes
-from vaultdb.tls import Trust
+from vaultdb.net.tls import Trust
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 STEP_KEYS = 500
 _VALUES_AT_ONCE = 64
 """The number of values fetched together. With the largest values that a key can have here, that is as many MiB."""
-_PATIENCE_MS = 30_000
+_RETRY_TIMEOUT_MS = 30_000
 """How long to tolerate that the cluster accepts no writes."""
 _PAUSE_MS = 100
 _GONE = (-2, 0)
@@ -30,42 +30,42 @@ EXISTS = "a key that has another value here"
 EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
-_SURE = ("ERR ", "WRONGTYPE ", "NOPERM ")
+_PERMANENT_ERRORS = ("ERR ", "WRONGTYPE ", "NOPERM ")
 """Errors that would occur again if the same request were repeated."""
 
 
-class Step(NamedTuple):
+class CopyProgress(NamedTuple):
     cursor: int
     """The cursor from which to continue, or 0 if everything has been copied."""
     copied: int
-    left_out: list[tuple[bytes, str]]
+    skipped: list[tuple[bytes, str]]
     """The keys that were not copied, each with the reason."""
 
 
-class Target:
+class ImportTarget:
     """Writes to any node of a cluster, and switches to the next one if a node fails."""
 
-    def __init__(self, addresses: Sequence[Address], trust: Trust | None = None) -> None:
+    def __init__(self, addresses: Sequence[RedisAddress], trust: Trust | None = None) -> None:
         """`trust` is None if the nodes do not speak TLS."""
         self._trust = trust
         self._addresses = list(addresses)
         self._client: RedisClient | None = None
 
-    def ask_all(self, requests: Sequence[Request]) -> list[Any]:
+    def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
         """Carry out the commands, which may be repeated. Returns their answers; one that is a hiredis.ReplyError would
         come again. Raises Unavailable if the cluster has not accepted them for half a minute.
         """
-        deadline_ns = deadline_after_ms(_PATIENCE_MS)
+        deadline_ns = deadline_after_ms(_RETRY_TIMEOUT_MS)
         while True:
             try:
                 if self._client is None:
                     self._client = RedisClient(self._addresses[0], trust=self._trust)
-                replies = self._client.ask_all(requests)
+                replies = self._client.pipeline(requests)
                 errors = [str(reply) for reply in replies if isinstance(reply, hiredis.ReplyError)]
-                passing = [error for error in errors if not error.startswith(_SURE)]
-                if not passing:
+                retryable = [error for error in errors if not error.startswith(_PERMANENT_ERRORS)]
+                if not retryable:
                     return replies
-                fault: object = passing[0]
+                fault: object = retryable[0]
             except (Unavailable, Unknown) as error:
                 fault = error
             if ms_until(deadline_ns) <= 0:
@@ -90,22 +90,22 @@ class _Entry(NamedTuple):
 
 def copy(
     source: RedisClient,
-    target: Target,
+    target: ImportTarget,
     *,
     pattern: str = "*",
     cursor: int = 0,
     prefix: str = "",
     overwrite: bool = False,
     persist_fields: bool = False,
-) -> Iterator[Step]:
+) -> Iterator[CopyProgress]:
     """Copy all keys that match, from `cursor` on, with `prefix` before each. A key that has another value in the target
     is left out, unless `overwrite`. So is a hash with fields that expire, unless `persist_fields`: only whole keys can
     expire here. Raises Unavailable, or Unknown when the source does not answer.
     """
     while True:
-        after, keys = source.ask("SCAN", cursor, "MATCH", pattern, "COUNT", STEP_KEYS)
+        after, keys = source.execute("SCAN", cursor, "MATCH", pattern, "COUNT", STEP_KEYS)
         cursor = int(after)
-        copied, left_out = 0, list[tuple[bytes, str]]()
+        copied, skipped = 0, list[tuple[bytes, str]]()
         for first in range(0, len(keys), _VALUES_AT_ONCE):
             some = keys[first : first + _VALUES_AT_ONCE]
             entries: dict[bytes, _Entry] = {}
@@ -117,28 +117,28 @@ def copy(
                     if (entry := _entry(prefix.encode() + key, fetched)) is not None:
                         entries[key] = entry
                 except ValueError as error:
-                    left_out.append((key, str(error)))
+                    skipped.append((key, str(error)))
             faults = _write(target, list(entries.values()), overwrite=overwrite)
-            left_out += [(key, fault) for key, fault in zip(entries, faults, strict=True) if fault is not None]
+            skipped += [(key, fault) for key, fault in zip(entries, faults, strict=True) if fault is not None]
             copied += faults.count(None)
-        yield Step(cursor, copied, left_out)
+        yield CopyProgress(cursor, copied, skipped)
         if not cursor:
             return
 
 
-def _write(target: Target, entries: Sequence[_Entry], *, overwrite: bool) -> list[str | None]:
+def _write(target: ImportTarget, entries: Sequence[_Entry], *, overwrite: bool) -> list[str | None]:
     """The reason for each that was not written, or None."""
     only_new: list[str] = [] if overwrite else ["NX"]
-    requests: list[Request] = []
+    requests: list[RedisRequest] = []
     for key, value, left_ms in entries:
         requests.append(["SET", key, value, *only_new, *_ttl("PX", left_ms)])
-    replies = target.ask_all(requests)
+    replies = target.pipeline(requests)
     # A key that has the same value was copied before: by an import that was interrupted, or whose answer was lost.
     there = [number for number, reply in enumerate(replies) if reply is None]
     requests = []
     for key, value, left_ms in (entries[number] for number in there):
         requests.append(["VAULT.TXN", "IF", "VALUE", key, "=", value, "THEN", "PUT", key, value, *_ttl("TTL", left_ms)])
-    for number, reply in zip(there, target.ask_all(requests) if requests else [], strict=True):
+    for number, reply in zip(there, target.pipeline(requests) if requests else [], strict=True):
         replies[number] = reply if isinstance(reply, hiredis.ReplyError) or reply[1] else EXISTS
     return [None if reply == b"OK" or isinstance(reply, list) else str(reply) for reply in replies]
 
@@ -157,32 +157,32 @@ class _Fetched(NamedTuple):
 
 
 def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
-    questions: list[Request] = []
+    requests: list[RedisRequest] = []
     for key in keys:
-        questions += [["TYPE", key], ["PTTL", key], ["STRLEN", key]]
-    asked = source.ask_all(questions)
-    wanted: list[Request] = []
-    for key, kind, length in zip(keys, asked[::3], asked[2::3], strict=True):
+        requests += [["TYPE", key], ["PTTL", key], ["STRLEN", key]]
+    metadata = source.pipeline(requests)
+    wanted: list[RedisRequest] = []
+    for key, kind, length in zip(keys, metadata[::3], metadata[2::3], strict=True):
         if kind == b"string" and isinstance(length, int) and length <= limits.VALUE_BYTES_MAX:
             wanted.append(["GET", key])
         else:
             wanted.append(["HGETALL", key] if kind == b"hash" else ["PTTL", key])
-    answers = source.ask_all(wanted)
-    for reply in (*asked, *answers):
+    answers = source.pipeline(wanted)
+    for reply in (*metadata, *answers):
         if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
             raise Unavailable(f"{source.address} does not return its keys: {reply}")
     # A string whose length is not told was not asked for, and the reason is the error.
     values = [
         length if kind == b"string" and isinstance(length, hiredis.ReplyError) else answer
-        for kind, length, answer in zip(asked[::3], asked[2::3], answers, strict=True)
+        for kind, length, answer in zip(metadata[::3], metadata[2::3], answers, strict=True)
     ]
-    return [_Fetched(*row) for row in zip(asked[::3], asked[1::3], values, strict=True)]
+    return [_Fetched(*row) for row in zip(metadata[::3], metadata[1::3], values, strict=True)]
 
 
 def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> dict[bytes, _Fetched]:
     """The hashes among `found`, with the ttls of their fields. These exist since Redis 7.4 and Valkey 9."""
     fields = {key: one.value[::2] for key, one in found.items() if _is_small_hash(one.value)}
-    replies = source.ask_all([["HPTTL", key, "FIELDS", len(names), *names] for key, names in fields.items()])
+    replies = source.pipeline([["HPTTL", key, "FIELDS", len(names), *names] for key, names in fields.items()])
     for reply in replies:
         if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
             if "unknown command" in str(reply).lower():
@@ -221,7 +221,7 @@ def _entry(key: bytes, fetched: _Fetched) -> _Entry | None:
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
         raise ValueError(f"a key of more than {limits.KEY_BYTES_MAX // limits.KIB} KiB, or of none")
     if isinstance(value, list):
-        value = hashes.encoded(dict(zip(value[::2], value[1::2], strict=True)))
+        value = hashes.encode_hash(dict(zip(value[::2], value[1::2], strict=True)))
     if not isinstance(value, bytes) or len(value) > limits.VALUE_BYTES_MAX:
         raise ValueError(f"a value of more than {limits.VALUE_BYTES_MAX // limits.MIB} MiB")
     return _Entry(key, value, left_ms)

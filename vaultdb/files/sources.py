@@ -10,112 +10,116 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Literal
 
-from vaultdb.files import directory, encoding, jsonlines, layout, space, tabular, workbook
-from vaultdb.files.encoding import Advance, Coding
-from vaultdb.files.layout import Layout, Wishes
-from vaultdb.files.records import Fault, Record, Unreadable
+from vaultdb.files import csv_reader, directory, disk_space, encoding, jsonlines, layout, workbook
+from vaultdb.files.encoding import ProgressCallback, TextEncoding
+from vaultdb.files.layout import ImportOptions, TableLayout
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 
-Kind = Literal["csv", "jsonl", "directory"]
-KINDS: tuple[Kind, ...] = ("csv", "jsonl", "directory")
-_ENDINGS: dict[str, Kind] = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
+FileFormat = Literal["csv", "jsonl", "directory"]
+FORMATS: tuple[FileFormat, ...] = ("csv", "jsonl", "directory")
+_SUFFIXES: dict[str, FileFormat] = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
 
 @dataclass(frozen=True)
-class Source:
+class ImportSource:
     """May be read as often as one likes."""
 
     path: Path
-    kind: Kind
-    wishes: Wishes
+    kind: FileFormat
+    options: ImportOptions
     size_bytes: int
-    layout: Layout | None = None
-    coding: Coding | None = None
+    layout: TableLayout | None = None
+    coding: TextEncoding | None = None
     is_document: bool = False
     """JSON of another form than one object in each line."""
 
-    def records(self, advance: Advance | None = None) -> Iterator[Record | Fault]:
-        wishes, prefix = self.wishes, self.wishes.prefix
+    def records(self, advance: ProgressCallback | None = None) -> Iterator[ImportRecord | RecordError]:
+        options, prefix = self.options, self.options.prefix
         if self.layout is not None:
-            return tabular.read(self.path, self.layout, prefix, advance)
+            return csv_reader.read(self.path, self.layout, prefix, advance)
         if self.coding is not None:
             return jsonlines.read(
-                self.path, self.coding.name, wishes.keys, wishes.separator, wishes.values, prefix, advance,
+                self.path, self.coding.name, options.keys, options.separator, options.values, prefix, advance,
                 is_document=self.is_document,
             )  # fmt: skip
         return directory.read(self.path, prefix, advance)
 
-    def sentence(self) -> str:
+    def describe(self) -> str:
         if self.layout is not None:
-            return self.layout.sentence()
+            return self.layout.describe()
         if self.coding is None:
             return "a directory; key: the path of a file; value: its bytes"
-        value = ", ".join(self.wishes.values) or ("all other fields" if self.wishes.keys else "value")
-        key = self.wishes.separator.join(self.wishes.keys) or "key"
+        value = ", ".join(self.options.values) or ("all other fields" if self.options.keys else "value")
+        key = self.options.separator.join(self.options.keys) or "key"
         form = "a JSON document" if self.is_document else "JSON Lines"
         return f"{form} in {self.coding.name}; key: {key}; value: {value}"
 
     def document(self) -> dict[str, Any]:
         """The same for programs."""
         coding = self.layout.coding if self.layout is not None else self.coding
-        told: dict[str, Any] = {"format": self.kind, "encoding": coding.name if coding else None}
+        fields: dict[str, Any] = {"format": self.kind, "encoding": coding.name if coding else None}
         if self.layout is not None and self.layout.sheet is not None:
-            told = {"format": "xlsx", "encoding": None, "sheet": self.layout.sheet.name}
+            fields = {"format": "xlsx", "encoding": None, "sheet": self.layout.sheet.name}
         if self.layout is not None:
-            told |= {
+            fields |= {
                 "delimiter": self.layout.delimiter or None,
                 "header": self.layout.has_header,
                 "columns": self.layout.columns,
                 "key": self.layout.key_name,
                 "values": [self.layout.columns[number] for number in self.layout.values],
             }
-        return told
+        return fields
 
 
-def look(path: Path, kind: Kind | None, wishes: Wishes) -> Source:
+def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> ImportSource:
     """Raises Unreadable, or OSError."""
     if path.is_dir():
-        if kind not in (None, "directory") or wishes != Wishes(prefix=wishes.prefix):
-            raise Unreadable("this is a directory; the only format option for directories is --prefix")
+        if kind not in (None, "directory") or options != ImportOptions(prefix=options.prefix):
+            raise UnreadableFile("this is a directory; the only format option for directories is --prefix")
         size = sum(found.stat().st_size for found in directory.files(path) if found.is_file())
-        return Source(path, "directory", wishes, size)
+        return ImportSource(path, "directory", options, size)
     if kind == "directory":
-        raise Unreadable("this is not a directory")
+        raise UnreadableFile("this is not a directory")
     size = path.stat().st_size
     if size == 0:
-        raise Unreadable("the file is empty")
+        raise UnreadableFile("the file is empty")
     if kind in (None, "csv") and workbook.is_workbook(path):
-        if wishes.encoding or wishes.delimiter:
-            raise Unreadable("--encoding and --delimiter are for CSV, and this is a workbook")
-        sheet = workbook.find_sheet(path, wishes.sheet)
-        return Source(path, "csv", wishes, size, layout=layout.look_at_sheet(sheet, wishes))
-    if wishes.sheet:
-        raise Unreadable("--sheet is for Excel workbooks (.xlsx), and this is none")
-    coding = Coding(encoding.known(wishes.encoding)) if wishes.encoding else encoding.detect(path)
+        if options.encoding or options.delimiter:
+            raise UnreadableFile("--encoding and --delimiter are for CSV, and this is a workbook")
+        sheet = workbook.find_sheet(path, options.sheet)
+        return ImportSource(path, "csv", options, size, layout=layout.detect_in_sheet(sheet, options))
+    if options.sheet:
+        raise UnreadableFile("--sheet is for Excel workbooks (.xlsx), and this is none")
+    coding = TextEncoding(encoding.check_name(options.encoding)) if options.encoding else encoding.detect(path)
     first = next((line.strip() for line in encoding.lines(path, coding.name) if line.strip()), "")
-    kind = kind or _ENDINGS.get(path.suffix.lower()) or ("jsonl" if jsonlines.is_json(first) else "csv")
+    kind = kind or _SUFFIXES.get(path.suffix.lower()) or ("jsonl" if jsonlines.is_json(first) else "csv")
     if kind == "csv":
-        return Source(path, kind, wishes, size, layout=layout.look(path, coding, wishes))
-    if wishes.delimiter or wishes.header is not None or wishes.columns or wishes.skip:
-        raise Unreadable("--delimiter, --header, --columns and --skip are for CSV, and this is JSON")
-    return Source(path, kind, wishes, size, coding=coding, is_document=jsonlines.is_document(first))
+        return ImportSource(path, kind, options, size, layout=layout.detect(path, coding, options))
+    if options.delimiter or options.header is not None or options.columns or options.skip:
+        raise UnreadableFile("--delimiter, --header, --columns and --skip are for CSV, and this is JSON")
+    return ImportSource(path, kind, options, size, coding=coding, is_document=jsonlines.is_document(first))
 
 
 @contextlib.contextmanager
-def opened(file: str, stdin: BinaryIO, kind: Kind | None, wishes: Wishes) -> Iterator[Source]:
+def open_source(file: str, stdin: BinaryIO, kind: FileFormat | None, options: ImportOptions) -> Iterator[ImportSource]:
     """Also what comes through a pipe: it is copied to a temporary file, which can be read twice. Raises Unreadable, or
     OSError.
     """
     path = Path(file)
     if file != "-" and (path.is_file() or path.is_dir() or not path.exists()):
-        yield look(path, kind, wishes)
+        yield inspect(path, kind, options)
         return
     with tempfile.TemporaryDirectory(prefix="vaultdb-import-") as place:
         copy = Path(place) / "standard input"
-        with stdin if file == "-" else path.open("rb") as stream, space.needed_in(), copy.open("wb") as target:
+        with (
+            stdin if file == "-" else path.open("rb") as stream,
+            disk_space.report_if_full(),
+            copy.open("wb") as target,
+        ):
             shutil.copyfileobj(stream, target)
-        yield look(copy, kind, wishes)
+        yield inspect(copy, kind, options)
 
 
-def kind_of_target(path: str) -> Kind | None:
+def format_of_target(path: str) -> FileFormat | None:
     """By its name; None where it tells nothing."""
-    return "directory" if path.endswith("/") or Path(path).is_dir() else _ENDINGS.get(Path(path).suffix.lower())
+    return "directory" if path.endswith("/") or Path(path).is_dir() else _SUFFIXES.get(Path(path).suffix.lower())

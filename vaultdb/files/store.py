@@ -10,18 +10,20 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from vaultdb import clock, hosts, limits, tls, tokens
+from vaultdb import limits
+from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client.admin import error_of
-from vaultdb.client.notices import Notices
 from vaultdb.errors import Rejected, Unavailable, Unknown, VaultError
-from vaultdb.files.records import Record
-from vaultdb.tls import Trust
+from vaultdb.files.records import ImportRecord
+from vaultdb.net import hosts, tls, tokens
+from vaultdb.net.tls import Trust
+from vaultdb.runtime import clock
 
 _PAUSE_MS = 200
 _ROW_BYTES_MAX = limits.HTTP_BODY_BYTES_MAX
 
 
-class Store:
+class TransferStore:
     """Asks one node after the other, on a connection that it keeps, until `close`."""
 
     def __init__(
@@ -40,8 +42,8 @@ class Store:
         self._login = tokens.headers(token)
         self._addresses = addresses
         self._timeout_s, self._patience_s = timeout_s, patience_s
-        self._at = 0
-        self._notices = Notices()
+        self._node_index = 0
+        self._notices = RetryLog()
         self._connection: http.client.HTTPConnection | None = None
 
     def close(self) -> None:
@@ -49,7 +51,7 @@ class Store:
             self._connection.close()
             self._connection = None
 
-    def put(self, group: Sequence[Record], name: str) -> int:
+    def put(self, group: Sequence[ImportRecord], name: str) -> int:
         """Write all of them in one step, however often it is sent under this name; the revision.
 
         Raises the cluster's Rejected, and Unavailable or Unknown when the patience has ended.
@@ -61,14 +63,14 @@ class Store:
         was_unknown = False
         while True:
             try:
-                return int(self._ask("POST", path, body, headers)["revision"])
+                return int(self._request("POST", path, body, headers)["revision"])
             except (Rejected, Unknown) as error:
                 if error.retry_after_s is None:
                     raise
                 was_unknown |= isinstance(error, Unknown)
                 if clock.ms_until(deadline_ns) <= 0:
                     raise Unknown(str(error)) if was_unknown else error from error
-                self._notices.waits(error, begun_ns, clock.monotonic_ns(), deadline_ns)
+                self._notices.report(error, begun_ns, clock.monotonic_ns(), deadline_ns)
             self._next_node()
             clock.sleep_ms(_PAUSE_MS)
 
@@ -77,7 +79,7 @@ class Store:
         asked.
         """
         try:
-            return int(self._ask("GET", f"/keys?prefix={quote(prefix, safe='')}&count=true")["count"])
+            return int(self._request("GET", f"/keys?prefix={quote(prefix, safe='')}&count=true")["count"])
         except VaultError:
             return None
 
@@ -91,7 +93,7 @@ class Store:
         self.close()  # the stream has a connection of its own, which ends with it
         failure: VaultError | None = None
         for _ in self._addresses:
-            address = hosts.with_port(*self._addresses[self._at])
+            address = hosts.with_port(*self._addresses[self._node_index])
             try:
                 lines = self._lines(address, path)
                 return int(next(lines)["revision"]), self._rows(address, lines)
@@ -126,10 +128,10 @@ class Store:
             else:
                 raise Unavailable(f"{address} stopped sending: {row.get('error', row)}")
 
-    def _ask(
+    def _request(
         self, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None
     ) -> dict[str, Any]:
-        address = hosts.with_port(*self._addresses[self._at])
+        address = hosts.with_port(*self._addresses[self._node_index])
         connection = self._connect()
         try:
             connection.request(method, path, body, {**(headers or {}), **self._login})
@@ -146,7 +148,7 @@ class Store:
 
     def _connect(self) -> http.client.HTTPConnection:
         if self._connection is None:
-            host, port = self._addresses[self._at]
+            host, port = self._addresses[self._node_index]
             connection = tls.connection(host, port, self._trust, self._timeout_s)
             try:
                 connection.connect()
@@ -157,10 +159,10 @@ class Store:
 
     def _next_node(self) -> None:
         self.close()
-        self._at = (self._at + 1) % len(self._addresses)
+        self._node_index = (self._node_index + 1) % len(self._addresses)
 
 
-def _request_of(group: Sequence[Record]) -> tuple[str, bytes]:
+def _request_of(group: Sequence[ImportRecord]) -> tuple[str, bytes]:
     """`POST /key` takes text alone; bytes go as a transaction."""
     try:
         texts = {one.key: one.value.decode() for one in group}

@@ -20,19 +20,19 @@ from pathlib import Path
 from typing import Any
 
 from vaultdb.errors import shown
-from vaultdb.files.encoding import Advance, Watched
-from vaultdb.files.records import Unreadable
+from vaultdb.files.encoding import ProgressCallback, ProgressFile
+from vaultdb.files.records import UnreadableFile
 
 _PADDED = re.compile("0{2,}")
 _PART = "xl/workbook.xml"
 
 
-class Flaw(str):
+class InvalidCell(str):
     """A cell without a usable value; the text is the reason."""
 
 
-class Sheet:
-    def __init__(self, file: Watched, sheet: Any) -> None:
+class WorkbookSheet:
+    def __init__(self, file: ProgressFile, sheet: Any) -> None:
         self.name: str = sheet.title
         self._file, self._sheet = file, sheet
         self.merged: list[tuple[str, tuple[int, int, int, int]]] = []
@@ -40,10 +40,10 @@ class Sheet:
         once all `rows` were read.
         """
 
-    def rows(self, advance: Advance | None = None) -> Iterator[tuple[int, list[str]]]:
+    def rows(self, advance: ProgressCallback | None = None) -> Iterator[tuple[int, list[str]]]:
         """Each with its number; empty ones may be missing, and so may empty cells at the end."""
         self._file.advance = advance
-        with _damage_told():
+        with _translate_errors():
             parser = _parser(self._sheet)
             for number, cells in parser.parse():
                 row = [""] * max((cell["column"] for cell in cells), default=0)
@@ -51,7 +51,7 @@ class Sheet:
                     row[cell["column"] - 1] = _text(cell, self._sheet)
                 yield number, row
             merged = parser.merged_cells.mergeCell if parser.merged_cells else []
-            self.merged = [(found.coord, found.bounds) for found in merged]
+            self.merged = [(found.coord, found.body_limit) for found in merged]
 
 
 def is_workbook(path: Path) -> bool:
@@ -61,46 +61,46 @@ def is_workbook(path: Path) -> bool:
         return _PART in archive.namelist()
 
 
-def find_sheet(path: Path, wanted: str | None) -> Sheet:
+def find_sheet(path: Path, wanted: str | None) -> WorkbookSheet:
     """The one of that name, or the only visible one with anything in it. Raises Unreadable."""
-    file = Watched(path)
-    found = _opened(file).worksheets
-    sheets = [Sheet(file, sheet) for sheet in found]
+    file = ProgressFile(path)
+    found = _open_workbook(file).worksheets
+    sheets = [WorkbookSheet(file, sheet) for sheet in found]
     if wanted is not None:
         for sheet in sheets:
             if sheet.name.casefold() == wanted.casefold():
                 return sheet
-        raise Unreadable(f"there is no sheet {shown(wanted)}, only {', '.join(sheet.name for sheet in sheets)}")
+        raise UnreadableFile(f"there is no sheet {shown(wanted)}, only {', '.join(sheet.name for sheet in sheets)}")
     visible = [sheet for sheet, one in zip(sheets, found, strict=True) if one.sheet_state == "visible"]
     filled = [sheet for sheet in visible if any(any(row) for _, row in sheet.rows())]
     if len(filled) > 1:
         names = ", ".join(sheet.name for sheet in filled)
-        raise Unreadable(f"the workbook has the sheets {names}; choose one with --sheet")
+        raise UnreadableFile(f"the workbook has the sheets {names}; choose one with --sheet")
     if not filled:
-        raise Unreadable("the workbook has no visible sheet with anything in it")
+        raise UnreadableFile("the workbook has no visible sheet with anything in it")
     return filled[0]
 
 
-def _opened(file: Watched) -> Any:
+def _open_workbook(file: ProgressFile) -> Any:
     try:
         import openpyxl
     except ImportError:
-        raise Unreadable(
+        raise UnreadableFile(
             "this is an Excel workbook, and the extra xlsx is missing: install it with"
             f" `{sys.executable} -m pip install openpyxl`, or save the sheet as CSV"
         ) from None
     warnings.filterwarnings("ignore", category=UserWarning, module="openpyxl")  # about colours, and what it cannot save
-    with _damage_told():
+    with _translate_errors():
         return openpyxl.load_workbook(io.BufferedReader(file), read_only=True, data_only=True)
 
 
 @contextlib.contextmanager
-def _damage_told() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Raises Unreadable for whatever the libraries raise about a file that breaks the format."""
     try:
         yield
     except (ValueError, LookupError, TypeError, SyntaxError, EOFError, zlib.error, zipfile.BadZipFile) as error:
-        raise Unreadable(f"the workbook is damaged: {error}") from error
+        raise UnreadableFile(f"the workbook is damaged: {error}") from error
 
 
 def _parser(sheet: Any) -> Any:
@@ -127,7 +127,7 @@ def _text(cell: dict[str, Any], sheet: Any) -> str:
         return ""
     if cell["data_type"] == "e":
         what = value if " " in value else f"the error {value}"
-        return Flaw(f"{_place(cell)} has {what}")
+        return InvalidCell(f"{_place(cell)} has {what}")
     if isinstance(value, str):
         return value.replace("_x000D_", "\r")
     if isinstance(value, bool):
@@ -148,7 +148,7 @@ def _moment(value: Any, cell: dict[str, Any], sheet: Any) -> str:
     form = _format(cell, sheet).lower()
     if isinstance(value, datetime.time):
         if "y" in form or "d" in form:
-            return Flaw(f"{_place(cell)} has no valid date")  # 0, which Excel shows as 1900-01-00
+            return InvalidCell(f"{_place(cell)} has no valid date")  # 0, which Excel shows as 1900-01-00
         return value.isoformat(precision)
     is_date = value.time() == datetime.time() and "h" not in form
     return value.date().isoformat() if is_date else str(value.isoformat(timespec=precision))

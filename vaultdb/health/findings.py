@@ -22,7 +22,7 @@ class Severity(StrEnum):
 SEVERITIES = tuple(Severity)
 
 
-class Order(NamedTuple):
+class Remedy(NamedTuple):
     """A command that finds the cause or mends it."""
 
     command: str = ""
@@ -31,7 +31,7 @@ class Order(NamedTuple):
     """The machine on which to type it; empty: the one where the finding is read."""
 
 
-NO_ORDER = Order()
+NO_REMEDY = Remedy()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +50,7 @@ class Finding:
     """The part of the node that is concerned: a process, a token, or the node at the other end of a link."""
     since_ms: int | None = None
     """Wall clock of the observer; None: not known."""
-    order: Order = NO_ORDER
+    order: Remedy = NO_REMEDY
     has_duration: bool = True
     """False: `what` says a time itself, or that something will happen."""
 
@@ -63,7 +63,7 @@ class Finding:
     def subject(self) -> tuple[str, str, str]:
         return self.topic or self.code, self.node, self.part
 
-    def sentence(self, now_ms: int) -> str:
+    def message(self, now_ms: int) -> str:
         """What, since when, why, and what clients notice."""
         lasted_s = 0 if self.since_ms is None or not self.has_duration else (now_ms - self.since_ms) // 1000
         lasted = f" (for {duration(lasted_s)})" if lasted_s > 0 else ""
@@ -72,16 +72,16 @@ class Finding:
         return f"{self.what}{lasted}{why}{effect}"
 
     @property
-    def cure(self) -> str:
+    def advice(self) -> str:
         """Where to type which command; empty: there is none."""
         place = f"On {self.order.host}, run" if self.order.host else "Run"
         return f"{place}: {self.order.command}" if self.order.command else ""
 
     def text(self, now_ms: int) -> str:
         """Everything, in one line."""
-        return f"{self.sentence(now_ms)}. {self.cure}".rstrip()
+        return f"{self.message(now_ms)}. {self.advice}".rstrip()
 
-    def record(self, now_ms: int) -> dict[str, Any]:
+    def to_json(self, now_ms: int) -> dict[str, Any]:
         """For JSON. A field that does not apply is null."""
         return {
             "code": self.code,
@@ -89,18 +89,18 @@ class Finding:
             "node": self.node or None,
             "part": self.part or None,
             "since_ms": self.since_ms,
-            "sentence": self.sentence(now_ms),
+            "sentence": self.message(now_ms),
             "command": self.order.command or None,
             "host": self.order.host or None,
         }
 
 
-def capital(text: str) -> str:
+def capitalize(text: str) -> str:
     """As the beginning of a sentence."""
     return text[:1].upper() + text[1:]
 
 
-def stamp(at_ms: int) -> str:
+def minute_stamp(at_ms: int) -> str:
     """Return the minute in UTC, for a name that an advised command creates."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d-%H%M")
 

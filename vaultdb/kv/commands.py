@@ -45,7 +45,7 @@ SESSION_OPEN = 9
 SESSION_KEEP = 10
 SESSION_CLOSE = 11
 GET = 12
-LOOK = 13
+GET_REVISION = 13
 EXPIRE = 14
 """These three only within a transaction."""
 
@@ -79,7 +79,7 @@ def put(pairs: Iterable[tuple[bytes, bytes]], *, ttl_ms: int = 0, lease: int = 0
     _check_size(len(flat) // 2, sum(map(len, flat)))
     if not ttl_ms and not lease:
         return [PUT, flat]
-    _check_bound(ttl_ms, lease)
+    _check_ttl_or_lease(ttl_ms, lease)
     return [PUT, flat, ttl_ms, lease]
 
 
@@ -135,7 +135,7 @@ def op_put(key: bytes, value: bytes, *, ttl_ms: int = 0, lease: int = 0) -> Op:
     _check_value(key, value)
     if not ttl_ms and not lease:
         return [PUT, key, value]
-    _check_bound(ttl_ms, lease)
+    _check_ttl_or_lease(ttl_ms, lease)
     return [PUT, key, value, ttl_ms, lease]
 
 
@@ -144,9 +144,9 @@ def op_get(key: bytes) -> Op:
     return [GET, key]
 
 
-def op_look(key: bytes) -> Op:
+def op_get_revision(key: bytes) -> Op:
     check_key(key)
-    return [LOOK, key]
+    return [GET_REVISION, key]
 
 
 def op_delete(key: bytes) -> Op:
@@ -238,8 +238,8 @@ def check_key(key: bytes) -> None:
     if not key:
         raise BadRequest("the key is empty; a key has at least one byte")
     if len(key) > limits.KEY_BYTES_MAX:
-        sentence = f"the key {shown(key)} has {len(key)} bytes; the limit is {limits.KEY_BYTES_MAX}"
-        raise TooLarge(sentence).naming(key=key.decode(errors="replace"))
+        message = f"the key {shown(key)} has {len(key)} bytes; the limit is {limits.KEY_BYTES_MAX}"
+        raise TooLarge(message).naming(key=key.decode(errors="replace"))
 
 
 def _check_key_size(key: bytes) -> None:
@@ -249,8 +249,8 @@ def _check_key_size(key: bytes) -> None:
 
 def _check_value(key: bytes, value: bytes) -> None:
     if len(value) > limits.VALUE_BYTES_MAX:
-        sentence = f"the value of {shown(key)} has {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}"
-        raise TooLarge(sentence).naming(key=key.decode(errors="replace"))
+        message = f"the value of {shown(key)} has {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}"
+        raise TooLarge(message).naming(key=key.decode(errors="replace"))
 
 
 def _check_size(operations: int, size_bytes: int) -> None:
@@ -262,7 +262,7 @@ def _check_size(operations: int, size_bytes: int) -> None:
         raise TooLarge(f"the command has {size_bytes} bytes; the limit is {limits.COMMAND_BYTES_MAX}")
 
 
-def _check_bound(ttl_ms: int, lease: int) -> None:
+def _check_ttl_or_lease(ttl_ms: int, lease: int) -> None:
     if ttl_ms and lease:
         raise BadRequest("a key has a ttl or a lease, not both")
     if lease:
@@ -271,9 +271,9 @@ def _check_bound(ttl_ms: int, lease: int) -> None:
         _check_ttl(ttl_ms, 1, limits.TTL_MS_MAX)
 
 
-def _check_ttl(ttl_ms: int, least: int, most: int) -> None:
-    if type(ttl_ms) is not int or not least <= ttl_ms <= most:
-        raise BadRequest(f"ttl_ms is {ttl_ms!r}; it is an integer from {least} to {most}")
+def _check_ttl(ttl_ms: int, minimum: int, maximum: int) -> None:
+    if type(ttl_ms) is not int or not minimum <= ttl_ms <= maximum:
+        raise BadRequest(f"ttl_ms is {ttl_ms!r}; it is an integer from {minimum} to {maximum}")
 
 
 def _check_lease(lease: int) -> None:
@@ -291,6 +291,6 @@ def _check_relation(relation: int) -> None:
         raise BadRequest(f"the relation is {relation!r}; it is one of 0 (=), 1 (!=), 2 (<), 3 (>)")
 
 
-def _check_integer(name: str, number: int, least: int) -> None:
-    if type(number) is not int or not least <= number <= INTEGER_MAX:
-        raise BadRequest(f"{name} is {number!r}; it is an integer from {least} to {INTEGER_MAX}")
+def _check_integer(name: str, number: int, minimum: int) -> None:
+    if type(number) is not int or not minimum <= number <= INTEGER_MAX:
+        raise BadRequest(f"{name} is {number!r}; it is an integer from {minimum} to {INTEGER_MAX}")

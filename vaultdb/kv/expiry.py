@@ -4,24 +4,29 @@ from __future__ import annotations
 
 from vaultdb import limits
 from vaultdb.kv import rows
-from vaultdb.kv.answers import Answers
-from vaultdb.kv.deadlines import Deadlines
-from vaultdb.kv.leases import Leases
-from vaultdb.kv.sessions import Sessions
-from vaultdb.kv.state import State, binding_of
-from vaultdb.kv.store import LEASE_ENDED, TTL_OVER
+from vaultdb.kv.deadlines import DeadlineIndex
+from vaultdb.kv.deduplication import Deduplicator
+from vaultdb.kv.leases import LeaseTable
+from vaultdb.kv.sessions import SessionTable
+from vaultdb.kv.state import ReplicatedState, binding_of
+from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
 from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 
-class Expiry:
+class Expirer:
     def __init__(
-        self, state: State, deadlines: Deadlines, leases: Leases, sessions: Sessions, answers: Answers
+        self,
+        state: ReplicatedState,
+        deadlines: DeadlineIndex,
+        leases: LeaseTable,
+        sessions: SessionTable,
+        answers: Deduplicator,
     ) -> None:
         self._state = state
         self._deadlines = deadlines
         self._leases = leases
         self._sessions = sessions
-        self._answers = answers
+        self._deduplicator = answers
 
     def expire(self) -> None:
         """End what is due, the most overdue first, until limits.EXPIRIES_PER_ENTRY rows are gone, or values of
@@ -32,11 +37,11 @@ class Expiry:
         that do not use version 4 of the commands, both together are one.
         """
         due = self._deadlines.due(limits.EXPIRIES_PER_ENTRY)
-        versions = self._state.versions([name for _, kind, name, _ in due if kind == rows.DATA])
+        versions = self._state.iter_values([name for _, kind, name, _ in due if kind == rows.DATA])
         removed: dict[bytes, int] = {}
-        room, room_bytes = limits.EXPIRIES_PER_ENTRY, limits.EXPIRED_BYTES_PER_ENTRY
-        for one in due:
-            deadline_ms, kind, name, _ = one
+        rows_left, bytes_left = limits.EXPIRIES_PER_ENTRY, limits.EXPIRED_BYTES_PER_ENTRY
+        for entry in due:
+            deadline_ms, kind, name, _ = entry
             versioned, answers, size, size_bytes = None, [], 1, 0
             if kind == rows.DATA:
                 versioned = next(versions)
@@ -45,25 +50,25 @@ class Expiry:
                 lease = self._leases.get(rows.parse_number(name))
                 size, size_bytes = max(1, lease.keys), lease.value_bytes
             elif kind == rows.SESSIONS:
-                answers = self._sessions.answers(name)
+                answers = self._sessions.answer_rows(name)
                 size = 1 + len(answers)
-            if room < limits.EXPIRIES_PER_ENTRY and (size > room or size_bytes > room_bytes):
+            if rows_left < limits.EXPIRIES_PER_ENTRY and (size > rows_left or size_bytes > bytes_left):
                 break
-            room -= size
-            room_bytes -= size_bytes
+            rows_left -= size
+            bytes_left -= size_bytes
             if kind == rows.DATA:
-                self._leases.expired(name, deadline_ms)
+                self._leases.remove_deadline(name, deadline_ms)
                 # Else the key was put anew since then, or deleted.
                 if binding_of(versioned) == (deadline_ms, 0):
-                    removed[name] = TTL_OVER
+                    removed[name] = TTL_EXPIRED
             elif kind == rows.LEASES:
                 removed.update(dict.fromkeys(self._leases.revoke(rows.parse_number(name)), LEASE_ENDED))
             elif kind == rows.SESSIONS:
                 self._sessions.end(name, answers)
             else:
-                self._answers.forget(one)
+                self._deduplicator.evict(entry)
         if self._state.in_use.commands < COMMANDS_WITH_AUTHORS:
             self._state.remove(list(removed))
             return
-        for why in (TTL_OVER, LEASE_ENDED):
-            self._state.remove([key for key, reason in removed.items() if reason == why], why)
+        for cause in (TTL_EXPIRED, LEASE_ENDED):
+            self._state.remove([key for key, reason in removed.items() if reason == cause], cause)

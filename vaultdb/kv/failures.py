@@ -22,7 +22,7 @@ ANSWER_TOO_LARGE = "answer_too_large"
 TOO_MUCH_AT_ONCE = "too_much_at_once"
 """Never kept: it is about the entry that the command came in, and a retry comes in another."""
 
-SENTENCES = {
+MESSAGES = {
     OUT_OF_RANGE: "the sum is outside of the bounds asked for, or of what 64 bits with a sign can hold",
     NOT_A_NUMBER: "the value is not a decimal number, or for an increment not a signed 64-bit integer",
     LEASE_NOT_FOUND: "there is no such lease: it has expired, was revoked, or was never granted",
@@ -38,21 +38,21 @@ SENTENCES = {
 }
 
 
-class Failed(Exception):
+class CommandFailed(Exception):
     """Raised before anything was changed."""
 
-    def __init__(self, code: str, sentence: str = "", **about: str | int | bytes) -> None:
-        """`sentence`: where more can be said than SENTENCES does. `about`: what it names, as in errors.VaultError, but
+    def __init__(self, code: str, message: str = "", **details: str | int | bytes) -> None:
+        """`message`: where more can be said than SENTENCES does. `details`: what it names, as in errors.VaultError, but
         keys in bytes.
         """
         self.code = code
-        self.about = about
-        super().__init__(sentence or SENTENCES[code])
+        self.details = details
+        super().__init__(message or MESSAGES[code])
 
-    def within(self, operation: str, key: bytes) -> Failed:
+    def in_operation(self, operation: str, key: bytes) -> CommandFailed:
         """The same failure, of one operation among many."""
-        return Failed(self.code, f"{operation}: {self}", **{"operation": operation, "key": key, **self.about})
+        return CommandFailed(self.code, f"{operation}: {self}", **{"operation": operation, "key": key, **self.details})
 
     def body(self) -> list[Any]:
         """As a result carries it."""
-        return [self.code, str(self), self.about]
+        return [self.code, str(self), self.details]

@@ -19,7 +19,7 @@ Fields = dict[bytes, bytes]
 _quoted: Callable[[str], str] = json.encoder.encode_basestring
 
 
-class Hash:
+class RedisHash:
     """A decoded hash that can be changed in time proportional to the change."""
 
     def __init__(self, fields: Fields, size_bytes: int = 1) -> None:
@@ -33,7 +33,7 @@ class Hash:
         replaced = {name: self.fields[name] for name in changes if name in self.fields}
         size_bytes = self._size_bytes + _members_bytes(changes) - _members_bytes(replaced)
         if size_bytes > limits.VALUE_BYTES_MAX:
-            size_bytes = len(encoded(self.fields | changes))
+            size_bytes = len(encode_hash(self.fields | changes))
         if size_bytes > limits.VALUE_BYTES_MAX:
             return False
         self.fields.update(changes)
@@ -49,30 +49,30 @@ class Hash:
 
 def _members_bytes(fields: Fields) -> int:
     """The size of these fields within a value, each with the comma or brace that follows it."""
-    return len(encoded(fields)) - 1 if fields else 0
+    return len(encode_hash(fields)) - 1 if fields else 0
 
 
-def encoded(fields: Fields) -> bytes:
-    members = ",".join(f"{_text(name)}:{_text(value)}" for name, value in fields.items())
+def encode_hash(fields: Fields) -> bytes:
+    members = ",".join(f"{_to_json_string(name)}:{_to_json_string(value)}" for name, value in fields.items())
     return f"{{{members}}}".encode(errors="backslashreplace")
 
 
-def decoded(value: bytes) -> Fields | None:
+def decode_hash(value: bytes) -> Fields | None:
     """None: this is no hash."""
     if value[:1] != b"{" or value[-1:] != b"}":
         return None
     try:
         members = json.loads(value)
-        return {_bytes(name): _bytes(member) for name, member in members.items()} or None
+        return {_to_bytes(name): _to_bytes(member) for name, member in members.items()} or None
     except (ValueError, TypeError, RecursionError):
         return None
 
 
-def _text(field: bytes) -> str:
+def _to_json_string(field: bytes) -> str:
     return _quoted(field.decode(errors="surrogateescape"))
 
 
-def _bytes(text: object) -> bytes:
+def _to_bytes(text: object) -> bytes:
     """Raises TypeError, or ValueError for surrogates that no byte has."""
     if type(text) is not str:
         raise TypeError("not a string")

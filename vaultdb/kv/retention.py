@@ -15,7 +15,7 @@ from vaultdb.kv.commands import end_of_prefix
 
 
 @dataclass(frozen=True, order=True)
-class Rule:
+class PrefixRule:
     """Changes are kept that are within both limits; 0 is no limit."""
 
     prefix: bytes
@@ -23,27 +23,29 @@ class Rule:
     count: int = 0
 
 
-def packed(rules: Iterable[Rule]) -> bytes:
+def encode_rules(rules: Iterable[PrefixRule]) -> bytes:
     return json.dumps([[rule.prefix.hex(), rule.age_ms, rule.count] for rule in sorted(rules)]).encode()
 
 
-def parsed(value: bytes | None) -> list[Rule]:
+def decode_rules(value: bytes | None) -> list[PrefixRule]:
     """In the order of their prefixes. Raises CorruptData."""
     if value is None:
         return []
     try:
-        return [Rule(bytes.fromhex(prefix), int(age_ms), int(count)) for prefix, age_ms, count in json.loads(value)]
+        return [
+            PrefixRule(bytes.fromhex(prefix), int(age_ms), int(count)) for prefix, age_ms, count in json.loads(value)
+        ]
     except (ValueError, TypeError) as error:
         raise CorruptData(f"the rules of retention cannot be read: {value[:100]!r}") from error
 
 
-def longest(prefixes: Iterable[bytes], key: bytes) -> bytes | None:
+def longest_prefix(prefixes: Iterable[bytes], key: bytes) -> bytes | None:
     """The longest prefix that `key` begins with."""
     return max((prefix for prefix in prefixes if key.startswith(prefix)), key=len, default=None)
 
 
-def ranges(prefixes: Collection[bytes]) -> Iterator[tuple[bytes, bytes, bytes | None]]:
+def prefix_ranges(prefixes: Collection[bytes]) -> Iterator[tuple[bytes, bytes, bytes | None]]:
     """All keys in ranges, each with the longest of these prefixes that its keys begin with."""
     edges = sorted({b"", *prefixes, *map(end_of_prefix, prefixes)})
     for start, end in zip(edges, [*edges[1:], b""], strict=True):
-        yield start, end, longest(prefixes, start)
+        yield start, end, longest_prefix(prefixes, start)

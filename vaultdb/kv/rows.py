@@ -14,7 +14,7 @@ Numbers have 8 bytes, big-endian, without sign, so that keys sort by them. The f
     0x02 "m" lease key                     bytes of the value. A member, as long as the data under the key says so too
     0x02 "s" session                       ttl in ms, last use, lowest open sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
-                                           recorded time, for the revisions from this one on (kv/times.py)
+                                           recorded time, for the revisions from this one on (kv/recorded_time.py)
     0x02 "w"                               the same for the next revision
     0x03 letter deadline name              nothing, or what a "k" counts for if that is more than 1. `name` of the kind
                                            "d" (data), "k", "l" or "s" may be due then
@@ -84,14 +84,14 @@ class SessionRow(NamedTuple):
 
 class TimeRow(NamedTuple):
     behind_ms: int
-    least_ms: int
+    minimum_ms: int
 
-    def of(self, clock_ms: int) -> int:
+    def recorded_ms(self, clock_ms: int) -> int:
         """The recorded time at this log time."""
-        return max(clock_ms + self.behind_ms, self.least_ms)
+        return max(clock_ms + self.behind_ms, self.minimum_ms)
 
     def packed(self) -> bytes:
-        return self.behind_ms.to_bytes(NUMBER_BYTES, "big", signed=True) + number(self.least_ms)
+        return self.behind_ms.to_bytes(NUMBER_BYTES, "big", signed=True) + number(self.minimum_ms)
 
 
 def number(value: int) -> bytes:
@@ -136,23 +136,23 @@ def session(name: bytes) -> bytes:
     return b"\x02s" + name
 
 
-def answers(session_name: bytes) -> bytes:
+def answers_prefix(session_name: bytes) -> bytes:
     """The beginning of all its answers; the sequence number follows."""
     return b"\x02a" + bytes([len(session_name)]) + session_name
 
 
-def numbered(beginning: bytes, numbers: Iterable[int]) -> Iterator[bytes]:
+def numbered_keys(prefix: bytes, numbers: Iterable[int]) -> Iterator[bytes]:
     """The beginning with each number behind it."""
-    return map(_numbered(len(beginning)).pack, repeat(beginning), numbers)
+    return map(_numbered_key_struct(len(prefix)).pack, repeat(prefix), numbers)
 
 
 @cache
-def _numbered(beginning_bytes: int) -> Struct:
-    return Struct(f">{beginning_bytes}sQ")
+def _numbered_key_struct(prefix_bytes: int) -> Struct:
+    return Struct(f">{prefix_bytes}sQ")
 
 
 def answer(session_name: bytes, sequence: int) -> bytes:
-    return answers(session_name) + number(sequence)
+    return answers_prefix(session_name) + number(sequence)
 
 
 def expiry(letter: bytes, deadline_ms: int, name: bytes) -> bytes:
@@ -166,7 +166,7 @@ def parse_expiry(key: bytes) -> tuple[int, bytes]:
 
 
 def formats(in_use: Versions) -> bytes:
-    newer = versions.named(in_use)
+    newer = versions.to_dict(in_use)
     return json.dumps(newer, sort_keys=True).encode() if newer else FIRST.database.to_bytes(_FORMAT_BYTES, "big")
 
 
@@ -194,8 +194,8 @@ def parse_session(value: bytes) -> SessionRow:
 
 
 def parse_time(value: bytes) -> TimeRow:
-    behind_ms, least_ms = _numbers(value, 2)
-    return TimeRow(behind_ms - (behind_ms >> 63 << 64), least_ms)
+    behind_ms, minimum_ms = _numbers(value, 2)
+    return TimeRow(behind_ms - (behind_ms >> 63 << 64), minimum_ms)
 
 
 def pack_binding(bound_to: tuple[int, int]) -> bytes:
@@ -219,29 +219,31 @@ def pack_answer(fingerprint: bytes, result: list[Any], deadline_ms: int | None =
     return b"".join(pieces)
 
 
-_DONE_BEGINS = b"l" + (4).to_bytes(4, "big") + b"i" + bytes(NUMBER_BYTES) + b"i"
-_ONE_KEY_ENDS = b"i" + number(1) + b"n"
-_ONE_KEY = Struct(f">{FINGERPRINT_BYTES}s{len(_DONE_BEGINS)}sQ{len(_ONE_KEY_ENDS)}s")
+_DONE_PREFIX = b"l" + (4).to_bytes(4, "big") + b"i" + bytes(NUMBER_BYTES) + b"i"
+_ONE_KEY_SUFFIX = b"i" + number(1) + b"n"
+_ONE_KEY = Struct(f">{FINGERPRINT_BYTES}s{len(_DONE_PREFIX)}sQ{len(_ONE_KEY_SUFFIX)}s")
 
 
 def pack_done(fingerprints: Iterable[bytes], revisions: Iterable[int]) -> Iterator[bytes]:
     """As pack_answer has [DONE, revision, 1, None] for each: the answers to almost all writes."""
-    return map(_ONE_KEY.pack, fingerprints, repeat(_DONE_BEGINS), revisions, repeat(_ONE_KEY_ENDS))
+    return map(_ONE_KEY.pack, fingerprints, repeat(_DONE_PREFIX), revisions, repeat(_ONE_KEY_SUFFIX))
 
 
 def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[Any]]:
     """(fingerprint, deadline_ms or 0, result)"""
-    at = FINGERPRINT_BYTES + (NUMBER_BYTES if has_deadline else 0)
-    result, end = _parse(value, at)
+    offset = FINGERPRINT_BYTES + (NUMBER_BYTES if has_deadline else 0)
+    result, end = _parse(value, offset)
     if end != len(value) or type(result) is not list:
         raise CorruptData(f"a stored answer of {len(value)} bytes ends at byte {end}")
-    return value[:FINGERPRINT_BYTES], int.from_bytes(value[FINGERPRINT_BYTES:at], "big"), result
+    return value[:FINGERPRINT_BYTES], int.from_bytes(value[FINGERPRINT_BYTES:offset], "big"), result
 
 
 def _numbers(value: bytes, expected: int) -> list[int]:
     if len(value) != expected * NUMBER_BYTES:
         raise CorruptData(f"a row has {len(value)} bytes where {expected} numbers were expected")
-    return [int.from_bytes(value[at : at + NUMBER_BYTES], "big") for at in range(0, len(value), NUMBER_BYTES)]
+    return [
+        int.from_bytes(value[offset : offset + NUMBER_BYTES], "big") for offset in range(0, len(value), NUMBER_BYTES)
+    ]
 
 
 def _pack(item: Any, pieces: list[bytes]) -> None:
@@ -270,29 +272,29 @@ def _pack(item: Any, pieces: list[bytes]) -> None:
 _CONSTANTS = {b"n": None, b"t": True, b"f": False}
 
 
-def _parse(data: bytes, at: int) -> tuple[Any, int]:
-    """The value that begins at `at`, and where it ends."""
-    tag, at = data[at : at + 1], at + 1
+def _parse(data: bytes, offset: int) -> tuple[Any, int]:
+    """The value that begins at `offset`, and where it ends."""
+    tag, offset = data[offset : offset + 1], offset + 1
     if tag in _CONSTANTS:
-        return _CONSTANTS[tag], at
-    end = at + (NUMBER_BYTES if tag == b"i" else 4)
+        return _CONSTANTS[tag], offset
+    end = offset + (NUMBER_BYTES if tag == b"i" else 4)
     if tag not in b"ibul" or not tag or end > len(data):
-        raise CorruptData(f"a stored answer cannot be read at byte {at - 1} of {len(data)}")
+        raise CorruptData(f"a stored answer cannot be read at byte {offset - 1} of {len(data)}")
     if tag == b"i":
-        return int.from_bytes(data[at:end], "big", signed=True), end
-    length, at = int.from_bytes(data[at:end], "big"), end
+        return int.from_bytes(data[offset:end], "big", signed=True), end
+    length, offset = int.from_bytes(data[offset:end], "big"), end
     if tag == b"l":
         items = []
         for _ in range(length):
-            item, at = _parse(data, at)
+            item, offset = _parse(data, offset)
             items.append(item)
-        return items, at
-    end = at + length
+        return items, offset
+    end = offset + length
     if end > len(data):
         raise CorruptData(f"a stored answer ends {end - len(data)} bytes early")
     if tag == b"b":
-        return data[at:end], end
+        return data[offset:end], end
     try:
-        return data[at:end].decode(), end
+        return data[offset:end].decode(), end
     except UnicodeDecodeError as error:
-        raise CorruptData(f"a stored answer holds a text that is none at byte {at}") from error
+        raise CorruptData(f"a stored answer holds a text that is none at byte {offset}") from error

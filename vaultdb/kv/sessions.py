@@ -9,64 +9,64 @@ from __future__ import annotations
 from vaultdb import limits
 from vaultdb.kv import rows
 from vaultdb.kv.commands import INTEGER_MAX
-from vaultdb.kv.deadlines import Deadlines
-from vaultdb.kv.failures import SESSION_EXISTS, SESSION_NOT_FOUND, TOO_MANY, Failed
+from vaultdb.kv.deadlines import DeadlineIndex
+from vaultdb.kv.failures import SESSION_EXISTS, SESSION_NOT_FOUND, TOO_MANY, CommandFailed
 from vaultdb.kv.rows import SessionRow
-from vaultdb.kv.state import State
+from vaultdb.kv.state import ReplicatedState
 
 _SLACK_FRACTION = 8
-STEP_MAX = 8
+BLIND_DELETES_MAX = 8
 """Numbers forgotten without a look whether an answer was kept under them, beside as many as are known to have one."""
-_KNOWN_MAX = 10_000
+_CACHED_MAX = 10_000
 
 
-class _Known:
+class _CachedSession:
     """A session as its row has it, and what saves looking for answers."""
 
-    def __init__(self, name: bytes, row: SessionRow, unused: int) -> None:
-        self.answers = rows.answers(name)
-        self.unused = unused
+    def __init__(self, name: bytes, row: SessionRow, first_unused: int) -> None:
+        self.answers_prefix = rows.answers_prefix(name)
+        self.first_unused = first_unused
         """No answer is kept under this number or a higher one."""
-        self.kept = 0
+        self.answer_count = 0
         """So many answers at least are there, or were until a moment ago."""
-        self.take(row)
+        self.update(row)
 
-    def take(self, row: SessionRow) -> None:
+    def update(self, row: SessionRow) -> None:
         """The row has changed."""
         self.row = row
         self.used_until_ms = row.used_ms + _slack_ms(row)
         """Until then a use is not written."""
-        self.unused = max(self.unused, row.lowest)
+        self.first_unused = max(self.first_unused, row.lowest)
 
 
-class Sessions:
+class SessionTable:
     """Methods raise Failed before they change anything."""
 
-    def __init__(self, state: State, deadlines: Deadlines) -> None:
+    def __init__(self, state: ReplicatedState, deadlines: DeadlineIndex) -> None:
         self._state = state
         self._deadlines = deadlines
-        self._known: dict[bytes, _Known] = {}
+        self._cache: dict[bytes, _CachedSession] = {}
 
     def reload(self) -> None:
         """The rows are not those that this object has seen."""
-        self._known.clear()
+        self._cache.clear()
 
     def open(self, name: bytes, ttl_ms: int) -> None:
         if self._state.row(rows.session(name)) is not None:
-            raise Failed(SESSION_EXISTS)
+            raise CommandFailed(SESSION_EXISTS)
         if self._state.count(rows.SESSIONS) >= limits.SESSIONS_MAX:
-            raise Failed(TOO_MANY)
+            raise CommandFailed(TOO_MANY)
         self._state.add_to_count(rows.SESSIONS, 1)
         self._put(name, None, SessionRow(ttl_ms, self._state.clock_ms))
 
-    def keep(self, name: bytes) -> None:
-        session = self._look_up(name).row
+    def renew(self, name: bytes) -> None:
+        session = self._get(name).row
         self._put(name, session, session._replace(used_ms=self._state.clock_ms))
 
     def end(self, name: bytes, answers: list[bytes]) -> None:
         """End the session and forget its `answers`."""
-        session = self._look_up(name).row
-        del self._known[name]
+        session = self._get(name).row
+        del self._cache[name]
         for row in (*answers, rows.session(name)):
             self._state.set_row(row, None)
         self._state.add_to_count(rows.SESSIONS, -1)
@@ -74,77 +74,77 @@ class Sessions:
 
     def look_up(self, name: bytes, sequence: int) -> tuple[SessionRow, bytes | None]:
         """The session, and the answer that it keeps under the number."""
-        known = self._look_up(name)
-        is_new = sequence >= known.unused
-        return known.row, None if is_new else self._state.row(rows.answer(name, sequence))
+        cached = self._get(name)
+        is_new = sequence >= cached.first_unused
+        return cached.row, None if is_new else self._state.row(rows.answer(name, sequence))
 
-    def keep_answer(self, name: bytes, sequence: int, answer: bytes) -> None:
+    def store_answer(self, name: bytes, sequence: int, answer: bytes) -> None:
         """To a command of a session that was looked up just before; unless it is the command that ended it."""
         if not self._state.has_removed(rows.session(name)):
-            known = self._look_up(name)
-            known.unused = max(known.unused, sequence + 1)
-            known.kept += 1
+            cached = self._get(name)
+            cached.first_unused = max(cached.first_unused, sequence + 1)
+            cached.answer_count += 1
             self._state.set_row(rows.answer(name, sequence), answer)
 
-    def place(self, name: bytes, first: int, end: int, lowest: int) -> bytes | None:
+    def reserve(self, name: bytes, first: int, end: int, lowest: int) -> bytes | None:
         """The beginning of the rows for the answers of commands with the numbers from `first` to before `end`, which
         are carried out now. None: `look_up` may find that one of them was already, or is not open.
         """
-        known = self._known.get(name)
-        if known is None or lowest < 1:
+        cached = self._cache.get(name)
+        if cached is None or lowest < 1:
             return None
-        session = known.row
-        is_used = lowest > session.lowest or self._state.clock_ms > known.used_until_ms
+        session = cached.row
+        is_used = lowest > session.lowest or self._state.clock_ms > cached.used_until_ms
         lowest = max(lowest, session.lowest)
-        if not max(known.unused, lowest) <= first < end <= min(lowest + limits.SESSION_WINDOW, INTEGER_MAX + 1):
+        if not max(cached.first_unused, lowest) <= first < end <= min(lowest + limits.SESSION_WINDOW, INTEGER_MAX + 1):
             return None
         if is_used:
-            self.use(name, session, lowest)
-        known.unused = end
-        known.kept += end - first
-        return known.answers
+            self.touch(name, session, lowest)
+        cached.first_unused = end
+        cached.answer_count += end - first
+        return cached.answers_prefix
 
-    def use(self, name: bytes, session: SessionRow, lowest: int) -> None:
+    def touch(self, name: bytes, session: SessionRow, lowest: int) -> None:
         """A command came from it. The answers below `lowest` will not be asked for any more."""
         if lowest > session.lowest:
-            self._forget(name, lowest)
+            self._delete_answers_below(name, lowest)
         is_due = self._state.clock_ms - session.used_ms > _slack_ms(session)
         if is_due or lowest != session.lowest:
             used_ms = self._state.clock_ms if is_due else session.used_ms
             self._put(name, session, SessionRow(session.ttl_ms, used_ms, lowest))
 
-    def _forget(self, name: bytes, lowest: int) -> None:
-        known = self._look_up(name)
-        first, last = known.row.lowest, min(lowest, known.unused)
-        if last - first <= STEP_MAX + known.kept:
-            self._state.remove_rows(rows.numbered(known.answers, range(first, last)))
+    def _delete_answers_below(self, name: bytes, lowest: int) -> None:
+        cached = self._get(name)
+        first, last = cached.row.lowest, min(lowest, cached.first_unused)
+        if last - first <= BLIND_DELETES_MAX + cached.answer_count:
+            self._state.remove_rows(rows.numbered_keys(cached.answers_prefix, range(first, last)))
         else:
-            self._state.remove_rows(self.answers(name, lowest))
-        known.kept = max(0, known.kept - (last - first))
+            self._state.remove_rows(self.answer_rows(name, lowest))
+        cached.answer_count = max(0, cached.answer_count - (last - first))
 
-    def _look_up(self, name: bytes) -> _Known:
-        known = self._known.get(name)
-        if known is None:
+    def _get(self, name: bytes) -> _CachedSession:
+        cached = self._cache.get(name)
+        if cached is None:
             row = self._state.row(rows.session(name))
             if row is None:
-                raise Failed(SESSION_NOT_FOUND)
+                raise CommandFailed(SESSION_NOT_FOUND)
             session = rows.parse_session(row)
             # The window has never been further up.
-            known = self._know(name, session, session.lowest + limits.SESSION_WINDOW)
-        return known
+            cached = self._add_to_cache(name, session, session.lowest + limits.SESSION_WINDOW)
+        return cached
 
-    def _know(self, name: bytes, session: SessionRow, unused: int) -> _Known:
-        if len(self._known) >= _KNOWN_MAX:
-            del self._known[next(iter(self._known))]
-        known = self._known[name] = _Known(name, session, unused)
-        return known
+    def _add_to_cache(self, name: bytes, session: SessionRow, first_unused: int) -> _CachedSession:
+        if len(self._cache) >= _CACHED_MAX:
+            del self._cache[next(iter(self._cache))]
+        cached = self._cache[name] = _CachedSession(name, session, first_unused)
+        return cached
 
     def _put(self, name: bytes, before: SessionRow | None, session: SessionRow) -> None:
         self._state.set_row(rows.session(name), session.packed())
         if before is None:
-            self._know(name, session, unused=session.lowest)
+            self._add_to_cache(name, session, first_unused=session.lowest)
         else:
-            self._look_up(name).take(session)
+            self._get(name).update(session)
         deadline_ms = _deadline_ms(session)
         if before is not None:
             if _deadline_ms(before) == deadline_ms:
@@ -152,7 +152,7 @@ class Sessions:
             self._deadlines.remove(rows.SESSIONS, _deadline_ms(before), name)
         self._deadlines.add(rows.SESSIONS, deadline_ms, name)
 
-    def answers(self, name: bytes, below: int = 2**64 - 1) -> list[bytes]:
+    def answer_rows(self, name: bytes, below: int = 2**64 - 1) -> list[bytes]:
         """The rows of its answers to numbers below that; none of a session that is not there."""
         row = self._state.row(rows.session(name))
         if row is None:

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 
 from vaultdb.kv import rows
-from vaultdb.kv.store import Changes, Event, Position, Store, Versioned
-from vaultdb.kv.unwritten import Unwritten
+from vaultdb.kv.store import AppliedPosition, Changes, Event, Store, Versioned
+from vaultdb.kv.write_buffer import WriteBuffer
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, Versions
 
 READ_KEYS = 16
@@ -16,16 +16,16 @@ READ_KEYS = 16
 Binding = tuple[int, int]
 """Deadline in ms and lease of a key, one of them 0; both for a key that lives until it is deleted."""
 
-FREE: Binding = (0, 0)
+UNBOUND: Binding = (0, 0)
 
 
-class State:
+class ReplicatedState:
     """Changes stay here until `write`. The methods keep data, rows, events and revision together."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._data: Unwritten[Versioned] = Unwritten()
-        self._rows: Unwritten[bytes] = Unwritten()
+        self._data: WriteBuffer[Versioned] = WriteBuffer()
+        self._rows: WriteBuffer[bytes] = WriteBuffer()
         self.changes: Changes = self._data.changes
         self.events: list[Event] = []
         self.applied_index, self.revision, self.clock_ms = store.position()
@@ -35,23 +35,23 @@ class State:
         self.keys_deleted = 0
 
     @property
-    def unwritten(self) -> int:
+    def unwritten_count(self) -> int:
         """Changes and rows that a write would hand to the store."""
         return len(self.changes) + len(self._rows.changes)
 
     def write(self) -> None:
         """Hand everything to the store, in one piece. After an error nothing is lost here."""
-        position = Position(self.applied_index, self.revision, self.clock_ms)
+        position = AppliedPosition(self.applied_index, self.revision, self.clock_ms)
         self._store.write(self._data.changes, position, self._rows.changes, self.events)
-        self._forget()
+        self._clear_buffers()
 
     def revert(self) -> None:
         """Back to what is stored; only the statistics have counted the rest."""
-        self._forget()
+        self._clear_buffers()
         self.applied_index, self.revision, self.clock_ms = self._store.position()
         self.in_use = rows.parse_formats(self.row(rows.FORMAT))
 
-    def use(self, in_use: Versions) -> None:
+    def activate_versions(self, in_use: Versions) -> None:
         """These are in use from the present entry on."""
         if in_use != self.in_use:
             self.in_use = in_use
@@ -76,9 +76,9 @@ class State:
 
     def bindings(self, keys: Sequence[bytes]) -> Iterator[Binding | None]:
         """Of each key in turn; None for one that is not there."""
-        return map(binding_of, self.versions(keys))
+        return map(binding_of, self.iter_values(keys))
 
-    def versions(self, keys: Sequence[bytes]) -> Iterator[Versioned | None]:
+    def iter_values(self, keys: Sequence[bytes]) -> Iterator[Versioned | None]:
         """Of each key in turn; few are in memory at once."""
         for at in range(0, len(keys), READ_KEYS):
             part = keys[at : at + READ_KEYS]
@@ -94,7 +94,7 @@ class State:
         return found
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
-        found = self._data.over(self._stored_keys_in, start, end, limit)
+        found = self._data.merged_range(self._stored_keys_in, start, end, limit)
         return [key for key, _ in found]
 
     def put(self, flat: list[bytes]) -> int:
@@ -129,40 +129,40 @@ class State:
         self.keys_written += count
         return revisions
 
-    def replace(self, changes: Mapping[bytes, Versioned | None], why: int = 0) -> None:
-        """Make `changes`, at least one, the next revision, which the values name already. `why`: see `remove`."""
+    def commit_revision(self, changes: Mapping[bytes, Versioned | None], cause: int = 0) -> None:
+        """Make `changes`, at least one, the next revision, which the values name already. `cause`: see `remove`."""
         self.revision += 1
         self.changes.update(changes)
         flat: list[bytes | None] = []
         for key, versioned in changes.items():
             flat.append(key)
             flat.append(None if versioned is None else versioned[0])
-        if why and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
-            self.events.append((self.revision, self.clock_ms, flat, why))
+        if cause and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
+            self.events.append((self.revision, self.clock_ms, flat, cause))
         else:
             self.events.append((self.revision, self.clock_ms, flat))
         removed = flat[1::2].count(None)
         self.keys_deleted += removed
         self.keys_written += len(changes) - removed
 
-    def remove(self, keys: Sequence[bytes], why: int = 0) -> int:
-        """Remove keys that are there, each named once, as the next revision. Returns how many. `why`: the reason if no
-        command names them (store.py).
+    def remove(self, keys: Sequence[bytes], cause: int = 0) -> int:
+        """Remove keys that are there, each named once, as the next revision. Returns how many. `cause`: the reason if
+        no command names them (store.py).
         """
         if keys:
-            self.replace(dict.fromkeys(keys), why)
+            self.commit_revision(dict.fromkeys(keys), cause)
         return len(keys)
 
-    def bind(self, bound: Mapping[bytes, Versioned]) -> None:
+    def update_bindings(self, bound: Mapping[bytes, Versioned]) -> None:
         """The same values at the same revisions, which live for another time from now on. That is no revision."""
         self.changes.update(bound)
 
-    def sign(self, place: int, name: str) -> None:
+    def set_author(self, first_event: int, name: str) -> None:
         """The events from this place on were made by the token of this name."""
         events = self.events
-        for at in range(place, len(events)):
-            revision, clock_ms, flat, *why = events[at]
-            events[at] = (revision, clock_ms, flat, [why[0], name] if why else name)
+        for at in range(first_event, len(events)):
+            revision, clock_ms, flat, *cause = events[at]
+            events[at] = (revision, clock_ms, flat, [cause[0], name] if cause else name)
 
     def row(self, key: bytes) -> bytes | None:
         unwritten = self._rows.changes
@@ -179,7 +179,7 @@ class State:
         return [stored[key] if key in stored else unwritten[key] for key in keys]
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        return self._rows.over(self._store.rows_in, start, end, limit)
+        return self._rows.merged_range(self._store.rows_in, start, end, limit)
 
     def set_row(self, key: bytes, value: bytes | None) -> None:
         """None removes it."""
@@ -201,7 +201,7 @@ class State:
     def _stored_keys_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, Versioned]]:
         return [(key, _PRESENT) for key in self._store.keys_in(start, end, limit)]
 
-    def _forget(self) -> None:
+    def _clear_buffers(self) -> None:
         self._data.take()
         self._rows.take()
         self.changes = self._data.changes
@@ -214,4 +214,4 @@ _PRESENT: Versioned = (b"", 0)
 def binding_of(versioned: Versioned | None) -> Binding | None:
     if versioned is None:
         return None
-    return versioned[2:] if len(versioned) == 4 else FREE
+    return versioned[2:] if len(versioned) == 4 else UNBOUND

@@ -18,11 +18,11 @@ Versioned = tuple[bytes, int] | tuple[bytes, int, int, int]
 Changes = dict[bytes, Versioned | None]
 """The new value of each key that a write changes; None removes it."""
 
-By = str | int | list[Any]
+Author = str | int | list[Any]
 """Who or what made a revision: the name of a token, or one of the reasons below, for which keys go without a command
 that names them, or [reason, token].
 """
-TTL_OVER = 1
+TTL_EXPIRED = 1
 LEASE_ENDED = 2
 LEASE_REVOKED = 3
 
@@ -40,7 +40,7 @@ The revision is the command's own, or the current one if it changed nothing; the
 NO_ROWS: Mapping[bytes, bytes | None] = MappingProxyType({})
 
 
-class Position(NamedTuple):
+class AppliedPosition(NamedTuple):
     """Where a replica stands. All three only grow."""
 
     applied_index: int = 0
@@ -57,7 +57,7 @@ class Store(Protocol):
     (rows.py). In ranges, b"" as the end is no end.
     """
 
-    def position(self) -> Position:
+    def position(self) -> AppliedPosition:
         """As of the last write; all zero for a new store."""
 
     def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
@@ -78,7 +78,7 @@ class Store(Protocol):
     def write(
         self,
         changes: Changes,
-        position: Position,
+        position: AppliedPosition,
         rows: Mapping[bytes, bytes | None] = NO_ROWS,
         events: Sequence[Event] = (),
     ) -> None:

@@ -9,43 +9,45 @@ from typing import Any
 from vaultdb import decimals, limits
 from vaultdb.errors import shown
 from vaultdb.kv import commands
-from vaultdb.kv.budget import Budget
+from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.commands import (
     DELETE,
     EQUAL,
     EXISTS,
     EXPIRE,
     GET,
+    GET_REVISION,
     INTEGER_MAX,
     INTEGER_MIN,
     LESS,
-    LOOK,
     NOT_EQUAL,
     NUMBER,
     PUT,
     REVISION,
     STATE,
 )
-from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, Failed
-from vaultdb.kv.leases import Leases
-from vaultdb.kv.state import READ_KEYS, State
+from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, CommandFailed
+from vaultdb.kv.leases import LeaseTable
+from vaultdb.kv.state import READ_KEYS, ReplicatedState
 from vaultdb.kv.store import Versioned
 
 _DIGITS_MAX = 20
 
 
-class Draft:
+class PendingTransaction:
     """Changes that are made together or, if one of them fails, not at all."""
 
-    def __init__(self, state: State, leases: Leases, budget: Budget, answer_bytes_max: int = 0) -> None:
+    def __init__(
+        self, state: ReplicatedState, leases: LeaseTable, budget: EntryBudget, answer_bytes_max: int = 0
+    ) -> None:
         self._state = state
         self._leases = leases
         self._budget = budget
-        self._room_bytes = answer_bytes_max
+        self._answer_bytes_left = answer_bytes_max
         self._read_bytes = 0
         self._seen: dict[bytes, Versioned | None] = {}
         """Keys that were read or changed, as they are now."""
-        self._ahead: dict[bytes, Versioned | None] = {}
+        self._prefetched: dict[bytes, Versioned | None] = {}
         """Read together with others, and not asked for yet: the budget counts a value only when it is."""
         self._changes: dict[bytes, Versioned | None] = {}
         self._leases_seen: set[int] = set()
@@ -61,7 +63,7 @@ class Draft:
             if self._has_renewals:
                 changes = self._without_renewals()
         if changes:
-            self._state.replace(changes)
+            self._state.commit_revision(changes)
         return len(changes)
 
     def put(self, key: bytes, value: bytes, ttl_ms: int = 0, lease: int = 0) -> None:
@@ -98,13 +100,13 @@ class Draft:
         versioned = self._get(key)
         if versioned is None:
             return None
-        self._room_bytes -= len(versioned[0])
-        if self._room_bytes < 0:
-            raise Failed(ANSWER_TOO_LARGE)
+        self._answer_bytes_left -= len(versioned[0])
+        if self._answer_bytes_left < 0:
+            raise CommandFailed(ANSWER_TOO_LARGE)
         self._charge(len(versioned[0]))
         return [versioned[0], versioned[1]]
 
-    def look(self, key: bytes) -> int:
+    def get_revision(self, key: bytes) -> int:
         """The revision of a key; 0 if there is none."""
         versioned = self._get(key)
         return 0 if versioned is None else versioned[1]
@@ -112,12 +114,12 @@ class Draft:
     def increment(self, key: bytes, delta: int, minimum: int | None, maximum: int | None) -> int:
         """The sum. The key stays bound to what it was bound to."""
         versioned = self._get(key)
-        present = 0 if versioned is None else _integer(key, versioned[0])
-        total = present + delta
-        least = INTEGER_MIN if minimum is None else minimum
-        most = INTEGER_MAX if maximum is None else maximum
-        if not least <= total <= most:
-            raise _out_of_range(key, present, delta, least, most)
+        current = 0 if versioned is None else _parse_integer(key, versioned[0])
+        total = current + delta
+        lower = INTEGER_MIN if minimum is None else minimum
+        upper = INTEGER_MAX if maximum is None else maximum
+        if not lower <= total <= upper:
+            raise _out_of_range(key, current, delta, lower, upper)
         value, revision = b"%d" % total, self._state.revision + 1
         if versioned is not None and len(versioned) == 4:
             self._changes[key] = self._seen[key] = (value, revision, versioned[2], versioned[3])
@@ -128,12 +130,14 @@ class Draft:
     def all_hold(self, compares: Sequence[commands.Compare]) -> bool:
         """Whether all comparisons hold. Their keys are read a few at a time, which saves a third of the time."""
         for first in range(0, len(compares), READ_KEYS):
-            some = compares[first : first + READ_KEYS]
-            if len(some) > 1 and self._budget.may_read_ahead:
-                keys = [compare[0] for compare in some if compare[0] not in self._seen]
-                self._ahead = self._state.read_all(keys)
-                self._budget.ahead_bytes += sum([len(found[0]) for found in self._ahead.values() if found is not None])
-            if not all(_each(self._holds, some, "compare", first)):
+            chunk = compares[first : first + READ_KEYS]
+            if len(chunk) > 1 and self._budget.may_prefetch:
+                keys = [compare[0] for compare in chunk if compare[0] not in self._seen]
+                self._prefetched = self._state.read_all(keys)
+                self._budget.prefetched_bytes += sum(
+                    [len(found[0]) for found in self._prefetched.values() if found is not None]
+                )
+            if not all(_run_each(self._holds, chunk, "compare", first)):
                 return False
         return True
 
@@ -144,14 +148,14 @@ class Draft:
         if target == STATE:
             return versioned is not None and [*versioned[1:]] == operand
         if target == REVISION:
-            return _compares(0 if versioned is None else versioned[1], relation, operand)
+            return _compare(0 if versioned is None else versioned[1], relation, operand)
         if versioned is None:
             return relation == NOT_EQUAL
         if target == NUMBER:
-            return _compares(_decimal(key, versioned[0]), relation, decimals.parse(operand))
-        return _compares(versioned[0], relation, operand)
+            return _compare(_parse_decimal(key, versioned[0]), relation, decimals.parse(operand))
+        return _compare(versioned[0], relation, operand)
 
-    def run(self, kind: int, *operands: Any) -> Any:
+    def execute_op(self, kind: int, *operands: Any) -> Any:
         """One op of a transaction; its result."""
         if kind == PUT:
             return self.put(*operands)
@@ -159,24 +163,24 @@ class Draft:
             return self.delete(*operands)
         if kind == GET:
             return self.get(*operands)
-        if kind == LOOK:
-            return self.look(*operands)
+        if kind == GET_REVISION:
+            return self.get_revision(*operands)
         if kind == EXPIRE:
             return self.expire(*operands)
         return self.increment(*operands)
 
     def _without_renewals(self) -> dict[bytes, Versioned | None]:
         """Bind the keys whose values stay, and return the changes of the others."""
-        present = self._state.revision
-        renewed = {key: new for key, new in self._changes.items() if new is not None and new[1] <= present}
-        self._state.bind(renewed)
+        current = self._state.revision
+        renewed = {key: new for key, new in self._changes.items() if new is not None and new[1] <= current}
+        self._state.update_bindings(renewed)
         return {key: new for key, new in self._changes.items() if key not in renewed}
 
     def _get(self, key: bytes) -> Versioned | None:
         if key in self._seen:
             return self._seen[key]
-        self._budget.read()
-        versioned = self._seen[key] = self._ahead[key] if key in self._ahead else self._state.read(key)
+        self._budget.charge_read()
+        versioned = self._seen[key] = self._prefetched[key] if key in self._prefetched else self._state.read(key)
         if versioned is not None:
             self._charge(len(versioned[0]))
         return versioned
@@ -185,65 +189,65 @@ class Draft:
         """If a command is too much even for an entry of its own, no retry helps."""
         self._read_bytes += size_bytes
         if self._read_bytes > limits.ENTRY_READ_BYTES_MAX:
-            raise Failed(ANSWER_TOO_LARGE)
-        self._budget.read(size_bytes)
+            raise CommandFailed(ANSWER_TOO_LARGE)
+        self._budget.charge_read(size_bytes)
 
 
-def transact(draft: Draft, command: commands.Command) -> tuple[int, list[Any]]:
+def execute_transaction(transaction: PendingTransaction, command: commands.Command) -> tuple[int, list[Any]]:
     """(count, [succeeded, results]) of a whole transaction. Raises Failed, changing nothing."""
     _, compares, then, otherwise = command
-    succeeded = draft.all_hold(compares)
+    succeeded = transaction.all_hold(compares)
     if succeeded:
         # A look tells that this is a write with a condition: nobody has listed its one operation.
-        is_listed = [op[0] for op in otherwise[:2]] != [LOOK]
-        results = list(_each(draft.run, then, "then" if is_listed else ""))
+        is_listed = [op[0] for op in otherwise[:2]] != [GET_REVISION]
+        results = list(_run_each(transaction.execute_op, then, "then" if is_listed else ""))
     else:
-        results = list(_each(draft.run, otherwise, "else"))
-    return draft.commit(), [succeeded, results]
+        results = list(_run_each(transaction.execute_op, otherwise, "else"))
+    return transaction.commit(), [succeeded, results]
 
 
-def _each(run: Callable[..., Any], items: Sequence[list[Any]], name: str, first: int = 0) -> Iterator[Any]:
+def _run_each(run: Callable[..., Any], items: Sequence[list[Any]], name: str, first: int = 0) -> Iterator[Any]:
     """The results of `run` for each item in turn. A failure names the item's place in the list `name`, where these
     begin at `first`.
     """
-    for place, item in enumerate(items, first):
+    for position, item in enumerate(items, first):
         try:
             yield run(*item)
-        except Failed as failed:
+        except CommandFailed as failed:
             if not name or failed.code == TOO_MUCH_AT_ONCE:  # that is about the entry
                 raise
             key = next(part for part in item if type(part) is bytes)  # the first, of an op and of a comparison
-            raise failed.within(f"{name}[{place}]", key) from failed
+            raise failed.in_operation(f"{name}[{position}]", key) from failed
 
 
-def _integer(key: bytes, value: bytes) -> int:
+def _parse_integer(key: bytes, value: bytes) -> int:
     digits = value.removeprefix(b"-")
     if digits.isdigit() and len(digits) <= _DIGITS_MAX:
         number = int(value)
         if INTEGER_MIN <= number <= INTEGER_MAX:
             return number
-    sentence = f"the value of {shown(key)} is {shown(value)}, which is not an integer in decimal of 64 bits with a sign"
-    raise Failed(NOT_A_NUMBER, sentence, key=key)
+    message = f"the value of {shown(key)} is {shown(value)}, which is not an integer in decimal of 64 bits with a sign"
+    raise CommandFailed(NOT_A_NUMBER, message, key=key)
 
 
-def _decimal(key: bytes, value: bytes) -> Decimal:
+def _parse_decimal(key: bytes, value: bytes) -> Decimal:
     number = decimals.parse(value)
     if number is None:
         message = f"the value of {shown(key)} is {shown(value)}, which cannot be compared as a decimal number"
-        raise Failed(NOT_A_NUMBER, message, key=key)
+        raise CommandFailed(NOT_A_NUMBER, message, key=key)
     return number
 
 
-def _out_of_range(key: bytes, present: int, delta: int, least: int, most: int) -> Failed:
-    total = present + delta
-    name, bound = ("min", least) if total < least else ("max", most)
-    calculation = f"{present} {'-' if delta < 0 else '+'} {abs(delta)}"
+def _out_of_range(key: bytes, current: int, delta: int, lower: int, upper: int) -> CommandFailed:
+    total = current + delta
+    name, bound = ("min", lower) if total < lower else ("max", upper)
+    calculation = f"{current} {'-' if delta < 0 else '+'} {abs(delta)}"
     side = "below" if name == "min" else "above"
-    sentence = f"{shown(key)} would be {total} ({calculation}), which is {side} the {name} of {bound}"
-    return Failed(OUT_OF_RANGE, sentence, key=key, value=present, by=delta, **{name: bound})
+    message = f"{shown(key)} would be {total} ({calculation}), which is {side} the {name} of {bound}"
+    return CommandFailed(OUT_OF_RANGE, message, key=key, value=current, by=delta, **{name: bound})
 
 
-def _compares(actual: Any, relation: int, operand: Any) -> bool:
+def _compare(actual: Any, relation: int, operand: Any) -> bool:
     if relation == EQUAL:
         return bool(actual == operand)
     if relation == NOT_EQUAL:

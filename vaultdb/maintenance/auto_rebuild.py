@@ -1,5 +1,5 @@
 """Decides whether a node may be rebuilt without an operator (`cluster.auto_rebuild`), and gives the steps to its
-supervisor (supervisor/rebuilding.py).
+supervisor (supervisor/rebuild.py).
 
 The conditions are stricter than those of the command: a mistake costs more if nobody looks. Two nodes that fail at once
 hint at something that a rebuild does not cure, and so does one whose new data is damaged again within a day.
@@ -13,55 +13,55 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from vaultdb import clock, disks
 from vaultdb.config import NodeConfig
 from vaultdb.errors import AlreadyOwned, NotRebuilt, Unavailable, VaultError
 from vaultdb.limits import MIB
 from vaultdb.maintenance.progress import Advance
-from vaultdb.maintenance.rebuild import Cluster, Document, Rebuild, Say, check_possible
+from vaultdb.maintenance.rebuild import Document, Notify, Rebuild, RebuildTarget, check_possible
+from vaultdb.runtime import clock, disks
 
 INTERVAL_S = 24 * 3600
 """Between two rebuilds of a node that nobody asked for."""
 _POLL_MS = 1_000
 
 
-def replace(node: NodeConfig, cluster: Cluster, say: Say) -> None:
+def replace(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> None:
     """Move the node's data aside, and let the cluster take it in anew. Nothing may run on the data.
 
     Raises NotRebuilt.
     """
-    with _refused():
-        _rebuild(node, cluster, say).replace()
+    with _as_not_rebuilt():
+        _rebuild(node, cluster, notify).replace()
 
 
-def rejoin(node: NodeConfig, cluster: Cluster, say: Say) -> None:
+def rejoin(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> None:
     """Wait until the running node has all data, and make it what it was. If a command does so, wait for that.
 
     Raises NotRebuilt.
     """
-    work = _rebuild(node, cluster, say)
+    work = _rebuild(node, cluster, notify)
     is_done = False
-    with _refused():
+    with _as_not_rebuilt():
         while not is_done:
             try:
-                work.rejoin(_unseen)
+                work.rejoin(_no_progress)
                 is_done = True
             except AlreadyOwned:
                 clock.sleep_ms(_POLL_MS)
 
 
-def _rebuild(node: NodeConfig, cluster: Cluster, say: Say) -> Rebuild:
+def _rebuild(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> Rebuild:
     def check(document: Document, row: Document, *, force: bool) -> None:
         check_possible(document, row, force=force)
         _check_others(document, row)
         _check_interval(node)
         _check_space(node)
 
-    return Rebuild(node.config, node.name, cluster, say, check)
+    return Rebuild(node.config, node.name, cluster, notify, check)
 
 
 @contextlib.contextmanager
-def _refused() -> Iterator[None]:
+def _as_not_rebuilt() -> Iterator[None]:
     try:
         yield
     except VaultError as error:
@@ -69,13 +69,13 @@ def _refused() -> Iterator[None]:
 
 
 def _check_others(document: Document, row: Document) -> None:
-    ailing = [
+    unhealthy = [
         str(member["name"] or member["id"])
         for member in document["members"]
         if member["id"] != row["id"] and not (member["connected"] and member["caught_up"])
     ]
-    if ailing:
-        raise Unavailable(f"{' and '.join(ailing)} must be up and caught up first")
+    if unhealthy:
+        raise Unavailable(f"{' and '.join(unhealthy)} must be up and caught up first")
     if document["joint"] or not document["committed"]:
         raise Unavailable("the members of the cluster are being changed")
 
@@ -111,7 +111,7 @@ def _size(directory: Path) -> int:
 
 
 @contextlib.contextmanager
-def _unseen(_entries: int) -> Iterator[Advance]:
+def _no_progress(_entries: int) -> Iterator[Advance]:
     """`/status` and the findings show how far the node is."""
 
     def advance(_more: int) -> None: ...

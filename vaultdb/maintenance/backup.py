@@ -18,13 +18,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 
-from vaultdb import checkpoint, clock, disks, limits
-from vaultdb.checkpoint import MANIFEST_NAME, File, Manifest
+from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
 from vaultdb.maintenance import progress, stopped_node
 from vaultdb.maintenance.restore import copy_verified
-from vaultdb.maintenance.stopped_node import Captured
+from vaultdb.maintenance.stopped_node import CapturedState
+from vaultdb.runtime import checkpoint, clock, disks
+from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest, ManifestFile
 from vaultdb.supervisor.ownership import nearest_existing
 
 PARTIAL_SUFFIX = ".partial"
@@ -32,7 +33,7 @@ _CHUNK_BYTES = 256 * limits.KIB
 _MANIFEST_BYTES_MAX = limits.MESSAGE_BYTES_MAX
 
 
-class Stream(Protocol):
+class BackupStream(Protocol):
     """A backup as it arrives. Reading may raise OSError or HTTPException, and fewer bytes mean the end."""
 
     def read(self, size: int, /) -> bytes: ...
@@ -40,7 +41,7 @@ class Stream(Protocol):
 
 def check_target(target: Path) -> None:
     """Raises Unavailable if no backup can be made at `target`. Call it before anything is started."""
-    partial = _partial_of(target)
+    partial = _staging_path(target)
     nearest = nearest_existing(target)
     if not nearest.exists():
         raise Unavailable(f"{nearest} is a link to {nearest.readlink()}, which does not exist")
@@ -50,32 +51,32 @@ def check_target(target: Path) -> None:
         raise Unavailable(f"{nearest} is not writable")
     if partial.exists():
         raise Unavailable(f"{partial} belongs to a backup that is in progress or was interrupted; delete it first")
-    if not disks.is_free(target):
+    if not disks.is_empty_or_missing(target):
         raise Unavailable(f"{target} is not empty")
 
 
-def receive(stream: Stream, size_bytes: int, target: Path, on_bytes: Callable[[int], None]) -> Manifest:
+def receive(stream: BackupStream, size_bytes: int, target: Path, on_bytes: Callable[[int], None]) -> Manifest:
     """Write the backup that `stream` brings, a tar of `size_bytes`, as the directory `target`, durably.
 
     Raises Unavailable when the stream ends too early or `target` is taken, CorruptData when what came is not what it
     says it is, IoFailed. Then nothing is left.
     """
     with _staged(target) as partial:
-        manifest = _unpack(_Tar(stream, size_bytes, on_bytes), partial)
+        manifest = _unpack(_TarReader(stream, size_bytes, on_bytes), partial)
         _publish(partial, target, manifest)
     return manifest
 
 
-def copy(node_dir: Path, target: Path, settings: StorageSettings) -> Captured:
+def copy(node_dir: Path, target: Path, settings: StorageSettings) -> CapturedState:
     """Write all that the stopped node in `node_dir` has as the backup `target`, durably.
 
     Raises Unavailable when `target` is taken, AlreadyOwned when the node runs, CorruptData when its data is damaged,
     IoFailed. Then nothing is left.
     """
-    with _staged(target) as partial, stopped_node.at_rest(node_dir):
+    with _staged(target) as partial, stopped_node.locked(node_dir):
         state = partial / "state"
         captured = stopped_node.capture(node_dir, state, settings)
-        with progress.shown("backup", captured.manifest.total_bytes) as advance:
+        with progress.display("backup", captured.manifest.total_bytes) as advance:
             copy_verified(state, captured.manifest, [partial], advance)
         shutil.rmtree(state)
         _publish(partial, target, captured.manifest)
@@ -96,7 +97,7 @@ def discard(target: Path, manifest: Manifest, *, keep_directory: bool) -> None:
 def _staged(target: Path) -> Iterator[Path]:
     """A new directory for the files of a backup, which is gone after the block. OSError becomes IoFailed."""
     check_target(target)
-    partial = _partial_of(target)
+    partial = _staging_path(target)
     try:
         partial.mkdir(mode=0o700, parents=True)
         try:
@@ -129,7 +130,7 @@ def _publish(partial: Path, target: Path, manifest: Manifest) -> None:
         raise
 
 
-def sentence(target: Path, manifest: Manifest, keys: str, begun_ns: int) -> str:
+def summary(target: Path, manifest: Manifest, keys: str, begun_ns: int) -> str:
     """Of a backup that is made; `keys` in words."""
     seconds = (clock.monotonic_ns() - begun_ns) / clock.NS_PER_S
     return (
@@ -138,7 +139,7 @@ def sentence(target: Path, manifest: Manifest, keys: str, begun_ns: int) -> str:
     )
 
 
-def _unpack(tar: _Tar, directory: Path) -> Manifest:
+def _unpack(tar: _TarReader, directory: Path) -> Manifest:
     name, size_bytes = tar.member()
     if name != MANIFEST_NAME or size_bytes > _MANIFEST_BYTES_MAX:
         raise CorruptData(f"what came begins with {name!r}: it is no backup")
@@ -154,7 +155,7 @@ def _unpack(tar: _Tar, directory: Path) -> Manifest:
     return manifest
 
 
-def _write(content: Iterator[bytes], file: File, directory: Path) -> None:
+def _write(content: Iterator[bytes], file: ManifestFile, directory: Path) -> None:
     digest = hashlib.sha256()
     with open(directory / file.name, "xb", buffering=0, opener=disks.open_private) as output:
         for chunk in content:
@@ -167,10 +168,10 @@ def _write(content: Iterator[bytes], file: File, directory: Path) -> None:
         raise CorruptData(f"{file.name} arrived damaged: its checksum is not the manifest's")
 
 
-class _Tar:
-    """Reads exactly what api/backup.py sends: plain files, and a Content-Length that tells where it ends."""
+class _TarReader:
+    """Reads exactly what api/gateway/backup.py sends: plain files, and a Content-Length that tells where it ends."""
 
-    def __init__(self, stream: Stream, size_bytes: int, on_bytes: Callable[[int], None]) -> None:
+    def __init__(self, stream: BackupStream, size_bytes: int, on_bytes: Callable[[int], None]) -> None:
         self._stream = stream
         self._size_bytes = self._left = size_bytes
         self._on_bytes = on_bytes
@@ -222,7 +223,7 @@ class _Tar:
         return Unavailable(f"the backup broke off after {came} of {self._size_bytes} bytes: {reason}; nothing is left")
 
 
-def _partial_of(target: Path) -> Path:
+def _staging_path(target: Path) -> Path:
     if target.is_dir():
         return target / f"backup{PARTIAL_SUFFIX}"
     absolute = target.absolute()

@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from vaultdb.consensus.log.files import is_unborn, segment_numbers, segment_path
+from vaultdb.consensus.log.files import is_uninitialized, segment_numbers, segment_path
 from vaultdb.consensus.log.format import SegmentHeader, WriteRecord
-from vaultdb.consensus.log.survey import Ending, SegmentFile, State
+from vaultdb.consensus.log.segment_reader import SegmentEnd, SegmentFile, SegmentState
 from vaultdb.errors import CorruptData, NotFound
 
 _KINDS = ("no-op", "command", "membership")
 """By raft.messages.EntryKind; a test compares."""
 _NO_VOTE = -1
-_REBUILD = (
+_REBUILD_ADVICE = (
     "The node will not start on it, rather than vote with a part of its log. Do not mend or delete files by hand:"
     " `launcher.py rebuild NODE` makes it anew from its peers."
 )
 
 
-def find(path: Path) -> list[tuple[Path, int, bool]]:
+def find_segments(path: Path) -> list[tuple[Path, int, bool]]:
     """(file, number, whether records may be missing at its end) of the segments at `path`: a node's data directory, its
     log directory or one segment file. Raises NotFound with a sentence.
 
@@ -46,7 +46,7 @@ def find(path: Path) -> list[tuple[Path, int, bool]]:
 
 
 def _first_open(directory: Path, numbers: list[int]) -> int:
-    return numbers[-2] if len(numbers) > 1 and is_unborn(directory, numbers[-1]) else numbers[-1]
+    return numbers[-2] if len(numbers) > 1 and is_uninitialized(directory, numbers[-1]) else numbers[-1]
 
 
 def dump(path: Path, *, as_json: bool) -> Iterator[str]:
@@ -56,7 +56,7 @@ def dump(path: Path, *, as_json: bool) -> Iterator[str]:
 
 
 def _rows(path: Path) -> Iterator[dict[str, Any]]:
-    for file, number, is_last in find(path):
+    for file, number, is_last in find_segments(path):
         try:
             segment = SegmentFile(file, number, is_last=is_last)
         except FileNotFoundError:  # cut off meanwhile
@@ -158,7 +158,7 @@ def _entries(entries: list[dict[str, Any]]) -> str:
 
 
 @dataclass(frozen=True)
-class End:
+class LogEnd:
     """Of a log: of two logs of one cluster, the one with the higher term, then index, has whatever was committed and
     either of them holds (paper §5.4.1).
     """
@@ -178,23 +178,23 @@ class End:
         return self.term, self.index
 
 
-def end_of(path: Path) -> End:
-    """The log at `path`, as `find` takes it. Only its newest part is read. Raises NotFound, or CorruptData when that is
-    damaged.
+def end_of(path: Path) -> LogEnd:
+    """The log at `path`, as `find_segments` takes it. Only its newest part is read. Raises NotFound, or CorruptData
+    when that is damaged.
     """
-    for file, number, is_last in reversed(find(path)):
+    for file, number, is_last in reversed(find_segments(path)):
         segment = SegmentFile(file, number, is_last=is_last)
-        if segment.header is None and segment.ending(0).state is State.UNBORN:
+        if segment.header is None and segment.ending(0).state is SegmentState.UNBORN:
             continue
         if segment.header is not None:
             end, found = _end_in(segment, segment.header)
-            if segment.ending(end).state is not State.DAMAGED:
+            if segment.ending(end).state is not SegmentState.DAMAGED:
                 return found
         raise CorruptData(f"{file} is damaged, in data that was durable")
     raise NotFound(f"{path} holds no log: it was only being begun")
 
 
-def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, End]:
+def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:
     """Where the last record ends, and the last entry, in this segment or before it."""
     end, commit = segment.header_bytes, header.commit
     term, index = header.base_term, header.base_index
@@ -203,46 +203,46 @@ def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, End]:
         end, commit = after, record.hard_state.commit
         if record.entries:
             term, index = record.entries[-1].term, record.first_index + len(record.entries) - 1
-            memberships = [told for told in memberships if told[0] < record.first_index]
+            memberships = [earlier for earlier in memberships if earlier[0] < record.first_index]
         for at, place in enumerate(record.entries, record.first_index):
             if _kind(place.kind) == "membership":
                 memberships.append((at, _membership(segment.payload(place))))
     newest = memberships[-1][1] or {}
     cluster_id = (newest.get("context") or {}).get("cluster_id", "")
     voters = frozenset([*newest.get("voters", ()), *newest.get("outgoing", ())])
-    return end, End(term, index, commit, header.cluster, header.node, cluster_id, voters)
+    return end, LogEnd(term, index, commit, header.cluster, header.node, cluster_id, voters)
 
 
 # Verification.
 
 
-class Verdict(NamedTuple):
+class LogVerdict(NamedTuple):
     is_clean: bool
     """No damage; a torn tail is none."""
-    sentences: list[str]
+    messages: list[str]
 
 
-def verify(path: Path) -> Verdict:
+def verify(path: Path) -> LogVerdict:
     """By the rules of recovery (consensus/log/format.py), but changing nothing. Raises NotFound."""
-    found = _Verification()
-    end: End | None = None
-    for file, number, is_last in reversed(find(path)):
+    found = _LogVerifier()
+    end: LogEnd | None = None
+    for file, number, is_last in reversed(find_segments(path)):
         try:
             segment = SegmentFile(file, number, is_last=is_last)
         except FileNotFoundError:
             break
-        found.take(segment)
+        found.add_segment(segment)
         if end is None and segment.header is not None:
             _, end = _end_in(segment, segment.header)
         if segment.header is not None and segment.header.begins:
             break
     verdict = found.verdict(is_whole_log=not path.is_file())
     if verdict.is_clean and end is not None:
-        verdict.sentences.append(f"The last entry has term {end.term} and index {end.index}.")
+        verdict.messages.append(f"The last entry has term {end.term} and index {end.index}.")
     return verdict
 
 
-class _Verification:
+class _LogVerifier:
     """Takes segments from the newest back to the one that begins the log."""
 
     def __init__(self) -> None:
@@ -254,11 +254,11 @@ class _Verification:
         self._records = 0
         self._bytes = 0
 
-    def take(self, segment: SegmentFile) -> None:
+    def add_segment(self, segment: SegmentFile) -> None:
         header, end = segment.header, segment.header_bytes
         last_index = commit = 0
         if header is not None:
-            self._look_at_neighbour(header)
+            self._check_neighbour(header)
             self._headers.append(header)
             last_index, commit = header.base_index, header.commit
         for _, after, record in segment.writes():
@@ -270,9 +270,9 @@ class _Verification:
         if header is not None:
             self._ranges.append((header.base_index, last_index, commit))
         self._bytes += segment.size
-        self._look_at_end(segment, segment.ending(end), last_index)
+        self._check_end(segment, segment.ending(end), last_index)
 
-    def _look_at_neighbour(self, header: SegmentHeader) -> None:
+    def _check_neighbour(self, header: SegmentHeader) -> None:
         if not self._headers:
             return
         newer = self._headers[-1]
@@ -287,30 +287,30 @@ class _Verification:
         elif newer.version == header.version and newer.log_id != header.log_id:
             self._faults.append(f"Segments {header.number} and {newer.number} are of two logs of this node.")
 
-    def _look_at_end(self, segment: SegmentFile, ending: Ending, last_index: int) -> None:
+    def _check_end(self, segment: SegmentFile, ending: SegmentEnd, last_index: int) -> None:
         name, (state, offset, left) = segment.path.name, ending
-        if state is State.DAMAGED:
+        if state is SegmentState.DAMAGED:
             where = "in its header" if segment.header is None else f"at offset {offset}, behind index {last_index}"
             self._faults.append(f"{name} is damaged {where}, in data that was durable.")
-        elif state is State.TORN:
+        elif state is SegmentState.TORN:
             self._remarks.append(
                 f"{name}: torn tail: {left:,} bytes behind offset {offset} are of a write that was never acknowledged."
                 " Nothing is to be done: the node removes them when it starts."
             )
-        elif state is State.UNBORN:
+        elif state is SegmentState.UNBORN:
             self._remarks.append(
                 f"{name} was being begun and holds nothing. Nothing is to be done: the node removes it when it starts."
             )
 
-    def verdict(self, *, is_whole_log: bool) -> Verdict:
+    def verdict(self, *, is_whole_log: bool) -> LogVerdict:
         if not self._faults and is_whole_log and self._ranges:
-            self._look_at_indexes()
+            self._check_indexes()
         if self._faults:
-            return Verdict(False, [*self._faults, *self._remarks, _REBUILD])
+            return LogVerdict(False, [*self._faults, *self._remarks, _REBUILD_ADVICE])
         summary = f"{len(self._headers)} segments, {self._records:,} records, {self._bytes:,} bytes: no damage."
-        return Verdict(True, [*self._remarks, summary])
+        return LogVerdict(True, [*self._remarks, summary])
 
-    def _look_at_indexes(self) -> None:
+    def _check_indexes(self) -> None:
         _, last_index, commit = self._ranges[0]
         for (base, _, _), (_, older_last, _) in zip(self._ranges, self._ranges[1:], strict=False):
             if base > older_last:

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 
-def keep_owner(path: Path, like: Path) -> None:
+def copy_owner(path: Path, like: Path) -> None:
     """Give `path`, and all that is in it, to the owner and group of `like`. Only root can, so others change nothing.
 
     Raises OSError.

@@ -22,18 +22,18 @@ from vaultdb import limits
 Advance = Callable[[int], None]
 """Is told how much more is done."""
 
-LINES = 10
+LINES_MAX = 10
 """Of the whole work, where there is no terminal."""
-FIRST = 100_000
+FIRST_REPORT = 100_000
 """Of a whole that nobody knows: a line here, and whenever twice as much is done."""
 
 
 @contextmanager
-def shown(title: str, total: int | None, unit: str = "bytes", console: Console | None = None) -> Iterator[Advance]:
+def display(title: str, total: int | None, unit: str = "bytes", console: Console | None = None) -> Iterator[Advance]:
     """While the block runs. `total` in `unit`, None if unknown; anything but bytes is only counted."""
     console = console or Console(stderr=True)
     if not console.is_terminal:
-        yield _Lines(title, total, unit, console).advance
+        yield _LineProgress(title, total, unit, console).advance
         return
     amount: list[ProgressColumn] = [DownloadColumn(binary_units=True), TransferSpeedColumn()] if unit == "bytes" else []
     amount = amount or [MofNCompleteColumn(), TextColumn(unit)]
@@ -51,26 +51,26 @@ def size_text(size_bytes: int) -> str:
     return f"{size_bytes} B" if unit == "B" else f"{size:.1f} {unit}"
 
 
-class _Lines:
+class _LineProgress:
     def __init__(self, title: str, total: int | None, unit: str, console: Console) -> None:
         self._title, self._total, self._unit, self._console = title, total, unit, console
         self._done = 0
-        self._said = 0
+        self._reported = 0
 
     def advance(self, more: int) -> None:
         self._done += more
         if self._total is None:
-            if self._done >= max(FIRST, 2 * self._said):
-                self._said = self._done
-                self._say(f"{self._amount(self._done)} so far")
+            if self._done >= max(FIRST_REPORT, 2 * self._reported):
+                self._reported = self._done
+                self._print(f"{self._amount(self._done)} so far")
             return
-        tenth = min(LINES, LINES * self._done // self._total) if self._total else LINES
-        if tenth > self._said:
-            self._said = tenth
-            self._say(f"{100 * tenth // LINES} % of {self._amount(self._total)}")
+        tenth = min(LINES_MAX, LINES_MAX * self._done // self._total) if self._total else LINES_MAX
+        if tenth > self._reported:
+            self._reported = tenth
+            self._print(f"{100 * tenth // LINES_MAX} % of {self._amount(self._total)}")
 
     def _amount(self, number: int) -> str:
         return size_text(number) if self._unit == "bytes" else f"{number} {self._unit}"
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         self._console.print(f"{self._title}: {text}", soft_wrap=True, highlight=False)

@@ -20,16 +20,17 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Protocol
 
-from vaultdb import checkpoint, clock
 from vaultdb import config as configuration
-from vaultdb.cluster import control, failures, processes, record, view
-from vaultdb.cluster.joining import ADDRESS_FIELDS, Identity
+from vaultdb.cluster import processes, record, view
+from vaultdb.cluster.joining import ADDRESS_FIELDS, JoinedIdentity
+from vaultdb.cluster.launcher import control, node_control
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ChangeRefused, IoFailed, Unavailable
-from vaultdb.failpoints import reach
-from vaultdb.maintenance.owner import keep_owner
+from vaultdb.maintenance.owner import copy_owner
 from vaultdb.maintenance.progress import Advance
-from vaultdb.maintenance.rebuild_plan import Plan, PlanFile
+from vaultdb.maintenance.rebuild_plan import RebuildPlan, RebuildPlanFile
+from vaultdb.runtime import checkpoint, clock
+from vaultdb.runtime.failpoints import reach
 from vaultdb.supervisor.ownership import DataLock
 
 STALLED_MS = 120_000
@@ -40,16 +41,16 @@ _VOTING_ROLES = ("voter", "joining", "leaving")
 _SOURCE = "rebuild"
 
 Document = dict[str, Any]
-Say = Callable[[str], None]
+Notify = Callable[[str], None]
 
 
-class Check(Protocol):
+class RemovalCheck(Protocol):
     """Raises Unavailable if the node of `row` must not be removed; `force`: even if it leads."""
 
     def __call__(self, document: Document, row: Document, *, force: bool) -> None: ...
 
 
-class Cluster(Protocol):
+class RebuildTarget(Protocol):
     """The running cluster, as a rebuild needs it."""
 
     def members(self) -> Document: ...
@@ -62,14 +63,16 @@ class Cluster(Protocol):
 class Rebuild:
     """One node of `config`, or one that joined, while the cluster runs."""
 
-    def __init__(self, config: Config, name: str, cluster: Cluster, say: Say, check: Check | None = None) -> None:
+    def __init__(
+        self, config: Config, name: str, cluster: RebuildTarget, notify: Notify, check: RemovalCheck | None = None
+    ) -> None:
         """`check` says whether the node can be removed; default: `check_possible`."""
         self._config = config
         self._name = name
         self._cluster = cluster
-        self._say = say
+        self._notify = notify
         self._check = check or check_possible
-        self._plans = PlanFile(config.data_path / f"{name}.rebuild.json")
+        self._plan_file = RebuildPlanFile(config.data_path / f"{name}.rebuild.json")
         self._lock_path = config.data_path / f"{name}.rebuild.lock"
 
     def run(self, *, force: bool, discard: bool, progress: Callable[[int], AbstractContextManager[Advance]]) -> None:
@@ -79,9 +82,9 @@ class Rebuild:
         Raises Unavailable when the node must not or cannot be rebuilt now, AlreadyOwned when somebody else does it,
         what the cluster refuses, IoFailed.
         """
-        with self._alone():
+        with self._locked():
             plan = self._plan(force=force)
-            node = self._give_identity(plan)
+            node = self._stop_and_replace(plan)
             self._start(node)
             self._finish(plan, node, progress, discard=discard)
 
@@ -89,27 +92,27 @@ class Rebuild:
         """The steps before the node starts, for a caller who has stopped it and holds the lock on its data. Raises as
         `run` does.
         """
-        with self._alone():
+        with self._locked():
             plan = self._plan(force=False)
             self._replace(plan, self._node(plan.me, (plan.me,)))
 
     def rejoin(self, progress: Callable[[int], AbstractContextManager[Advance]]) -> None:
         """The steps after that, while the node runs; none, if no rebuild was begun. Raises as `run` does."""
-        with self._alone():
-            plan = self._plans.read()
+        with self._locked():
+            plan = self._plan_file.read()
             if plan is None:
                 return
             if plan.moved:
-                self._finish(plan, self._let_in(plan), progress, discard=False)
+                self._finish(plan, self._add_member(plan), progress, discard=False)
                 return
-            row = find(self._cluster.members(), self._name)
+            row = find_member(self._cluster.members(), self._name)
             if row is None or not (row["connected"] and row["caught_up"]):
                 raise Unavailable(f"the rebuild of {self._name} that was begun has not replaced its data")
-            self._end(self._config.data_path / plan.aside, discard=False)
+            self._clean_up(self._config.data_path / plan.aside, discard=False)
 
     def _finish(
         self,
-        plan: Plan,
+        plan: RebuildPlan,
         node: NodeConfig,
         progress: Callable[[int], AbstractContextManager[Advance]],
         *,
@@ -119,10 +122,10 @@ class Rebuild:
         if plan.votes:
             self._promote(node)
         reach("rebuild.caught_up")
-        self._end(self._config.data_path / plan.aside, discard=discard)
+        self._clean_up(self._config.data_path / plan.aside, discard=discard)
 
     @contextlib.contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _locked(self) -> Iterator[None]:
         """Raises AlreadyOwned while somebody else rebuilds the node."""
         lock = DataLock.acquire(self._lock_path)
         try:
@@ -132,36 +135,36 @@ class Rebuild:
 
     # The plan.
 
-    def _plan(self, *, force: bool) -> Plan:
+    def _plan(self, *, force: bool) -> RebuildPlan:
         """The one that was begun, unless it is of no use any more; else a new one."""
-        plan = self._plans.read()
+        plan = self._plan_file.read()
         document = self._cluster.members()
-        row = find(document, self._name)
-        if plan is not None and not self._is_outlived(plan, row):
-            self._say(f"The rebuild of {self._name} that was begun goes on.")
+        row = find_member(document, self._name)
+        if plan is not None and not self._is_obsolete(plan, row):
+            self._notify(f"The rebuild of {self._name} that was begun goes on.")
             if row is not None and not plan.moved:
-                self._release_duties(document, row, force=force)
+                self._prepare_removal(document, row, force=force)
             return plan
         if row is None:
             raise Unavailable(f"{self._name} is no member of the cluster; add it with `node --join`")
-        self._release_duties(document, row, force=force)
-        plan = Plan(_address(row), self._free_aside(), row["role"] in _VOTING_ROLES, row["incarnation"])
-        self._plans.write(plan)
+        self._prepare_removal(document, row, force=force)
+        plan = RebuildPlan(_address(row), self._unused_aside_name(), row["role"] in _VOTING_ROLES, row["incarnation"])
+        self._plan_file.write(plan)
         reach("rebuild.planned")
         return plan
 
-    def _release_duties(self, document: Document, row: Document, *, force: bool) -> None:
+    def _prepare_removal(self, document: Document, row: Document, *, force: bool) -> None:
         """Raises Unavailable when the others cannot do without it, or when it is not this machine's."""
         self._check(document, row, force=force)
         me = _address(row)
         node = self._node(me, (me,))
         _check_disk(node)
         if not processes.of_node(node):
-            self._wait_until_parted()
+            self._wait_until_disconnected()
         if document["leader"] == row["id"]:
-            self._say(f"Node {self._cluster.transfer(None)['leader']} leads now, instead of {self._name}.")
+            self._notify(f"Node {self._cluster.transfer(None)['leader']} leads now, instead of {self._name}.")
 
-    def _is_outlived(self, plan: Plan, row: Document | None) -> bool:
+    def _is_obsolete(self, plan: RebuildPlan, row: Document | None) -> bool:
         """The cluster knows a later disk of the node than the one to be given up, and it is that one which is damaged
         now: the plan was left behind, and the node brought to its end by hand.
         """
@@ -173,9 +176,9 @@ class Rebuild:
             return False  # well: there is nothing left but to end the plan
         if plan.votes:
             return row["role"] in _VOTING_ROLES
-        return view.look_at_files(self._node(plan.me, (plan.me,))).failure is not None
+        return view.read_node_files(self._node(plan.me, (plan.me,))).failure is not None
 
-    def _free_aside(self) -> str:
+    def _unused_aside_name(self) -> str:
         stamp = clock.wall_ms() // 1000
         while (self._config.data_path / (name := f"{self._name}.damaged-{stamp}")).exists():
             stamp += 1
@@ -183,7 +186,7 @@ class Rebuild:
 
     # The steps.
 
-    def _give_identity(self, plan: Plan) -> NodeConfig:
+    def _stop_and_replace(self, plan: RebuildPlan) -> NodeConfig:
         """Take the steps during which nothing may run on the data. Returns the node as it must be started
         afterwards.
         """
@@ -195,80 +198,80 @@ class Rebuild:
                 cleanup.callback(DataLock.acquire(node.lock_path, grace_ms=_STOP_GRACE_MS).release)
             return self._replace(plan, node)
 
-    def _replace(self, plan: Plan, node: NodeConfig) -> NodeConfig:
+    def _replace(self, plan: RebuildPlan, node: NodeConfig) -> NodeConfig:
         """Nothing runs on the data, nor can be started there."""
         if not plan.moved:
-            self._take_out(plan, node)
-        joined = self._let_in(plan)
+            self._remove_member(plan, node)
+        joined = self._add_member(plan)
         try:
-            keep_owner(node.data_dir, self._config.data_path)
+            copy_owner(node.data_dir, self._config.data_path)
         except OSError as error:
             raise IoFailed(f"{error.filename}: {error.strerror}") from error
         return joined
 
-    def _take_out(self, plan: Plan, node: NodeConfig) -> None:
-        document = self._wait_until_parted()
-        row = find(document, self._name)
+    def _remove_member(self, plan: RebuildPlan, node: NodeConfig) -> None:
+        document = self._wait_until_disconnected()
+        row = find_member(document, self._name)
         if row is not None:
             self._check(document, row, force=True)
             self._cluster.change({"change": "remove", "id": row["id"]})
             reach("rebuild.removed")
-            self._say(f"{self._name} is no member for now.")
+            self._notify(f"{self._name} is no member for now.")
         others = [_address(other) for other in document["members"] if other["name"] not in (None, self._name)]
-        identity = Identity(self._config.cluster.name, document["cluster_id"], plan.me, (*others, plan.me))
+        identity = JoinedIdentity(self._config.cluster.name, document["cluster_id"], plan.me, (*others, plan.me))
         identity.write(node.identity_path)
         aside = self._config.data_path / plan.aside
         try:
             aside.mkdir(mode=0o700, exist_ok=True)
             for path in list(node.data_dir.iterdir()):
                 if path not in (node.lock_path, node.identity_path, node.log_file):
-                    path.rename(_free_name(aside / path.name))
-            keep_owner(aside, self._config.data_path)
+                    path.rename(_unused_path(aside / path.name))
+            copy_owner(aside, self._config.data_path)
             checkpoint.sync_directory(aside)
             checkpoint.sync_directory(node.data_dir)
             node.supervisor_status_path.unlink(missing_ok=True)  # why its last life failed is of no interest any more
         except OSError as error:
             raise IoFailed(f"{node.data_dir} cannot be emptied into {aside}: {error.strerror}") from error
         reach("rebuild.emptied")
-        self._plans.write(replace(plan, moved=True))
+        self._plan_file.write(replace(plan, moved=True))
         reach("rebuild.moved")
-        self._say(f"Its data is in {aside} now.")
+        self._notify(f"Its data is in {aside} now.")
 
-    def _wait_until_parted(self) -> Document:
+    def _wait_until_disconnected(self) -> Document:
         """The members, once the others have no connection to it: it does not run, here or elsewhere."""
         deadline_ns = clock.deadline_after_ms(_STOP_GRACE_MS)
         while True:
             document = self._cluster.members()
-            row = find(document, self._name)
+            row = find_member(document, self._name)
             if row is None or not row["connected"]:
                 return document
             if clock.ms_until(deadline_ns) <= 0:
                 raise Unavailable(f"{self._name} still runs, on another machine: give this command there")
             clock.sleep_ms(_POLL_MS)
 
-    def _let_in(self, plan: Plan) -> NodeConfig:
+    def _add_member(self, plan: RebuildPlan) -> NodeConfig:
         """A member, whose identity says under which id."""
         document = self._cluster.members()
-        row = find(document, self._name)
+        row = find_member(document, self._name)
         if row is None:
             listed = any(address.id == plan.me.id for address in self._config.nodes)
             change = {"change": "add", **asdict(plan.me)}
             if self._config.security.peers_file:
-                from vaultdb.cluster import credentials  # cryptography takes a while to load
+                from vaultdb.cluster.provisioning import credentials  # cryptography takes a while to load
 
                 change["public_key"] = credentials.public_key_of(self._config, self._name)
             if not listed:
                 del change["id"]  # the cluster gives another
             document = self._cluster.change(change)
             reach("rebuild.added")
-            row = find(document, self._name)
+            row = find_member(document, self._name)
             if row is None:
                 raise Unavailable(f"{self._name} was added and is no member any more: somebody has removed it")
-            self._say(f"{self._name} is a learner (id {row['id']}).")
+            self._notify(f"{self._name} is a learner (id {row['id']}).")
         me = _address(row)
         others = [_address(other) for other in document["members"] if other["name"] not in (None, self._name)]
         node = self._node(me, (*others, me))
-        Identity(self._config.cluster.name, document["cluster_id"], me, (*others, me)).write(node.identity_path)
+        JoinedIdentity(self._config.cluster.name, document["cluster_id"], me, (*others, me)).write(node.identity_path)
         reach("rebuild.identified")
         return node
 
@@ -277,10 +280,10 @@ class Rebuild:
             return
         cluster = record.find(self._config)
         if cluster.launcher is not None and any(address.name == self._name for address in cluster.config.nodes):
-            patience_ms = self._config.supervisor.stop_deadline_ms + _STOP_GRACE_MS
-            self._say(control.ask(cluster.config, "restart", node=self._name, timeout_ms=patience_ms) + ".")
+            timeout_ms = self._config.supervisor.stop_deadline_ms + _STOP_GRACE_MS
+            self._notify(control.send_command(cluster.config, "restart", node=self._name, timeout_ms=timeout_ms) + ".")
         else:
-            self._say(f"No launcher keeps {self._name}: start it now, as it was started before; this command waits.")
+            self._notify(f"No launcher keeps {self._name}: start it now, as it was started before; this command waits.")
 
     def _stop(self, node: NodeConfig) -> None:
         """Clean if it can, else not: what is on its disk is given up in any case."""
@@ -290,48 +293,48 @@ class Rebuild:
         living[0].signal(signal.SIGTERM)  # the supervisor, which stops the others
         left = processes.wait_until_gone(living, self._config.supervisor.stop_deadline_ms + _STOP_GRACE_MS)
         if left:
-            failures.leave_down(node)
+            node_control.leave_down(node)
         for identity in left:
             identity.signal(signal.SIGKILL)
         left = processes.wait_until_gone(left, _STOP_GRACE_MS)
         if left:
             raise Unavailable(f"still running: pid {', '.join(str(one.pid) for one in left)} of {self._name}")
-        self._say(f"{self._name} is stopped.")
+        self._notify(f"{self._name} is stopped.")
 
     def _wait_until_caught_up(
         self, node: NodeConfig, progress: Callable[[int], AbstractContextManager[Advance]]
     ) -> None:
         """Raises Unavailable when it ends, or comes no nearer for STALLED_MS."""
-        patience = _Patience(self._name)
+        stall_timer = _StallTimer(self._name)
         reached, received_percent = 0, None
-        with progress(_newest(self._cluster.members())) as advance:
+        with progress(_highest_match_index(self._cluster.members())) as advance:
             while (row := self._row()) is None or not (row["caught_up"] and row["connected"]):
-                seen = view.look_at_node(node)
-                if seen.failure is not None:
-                    raise Unavailable(f"{self._name} failed: {seen.failure}; see its log")
-                if seen.status is not None and seen.status.received_percent != received_percent:
-                    patience, received_percent = _Patience(self._name), seen.status.received_percent
+                observed = view.probe_node(node)
+                if observed.failure is not None:
+                    raise Unavailable(f"{self._name} failed: {observed.failure}; see its log")
+                if observed.status is not None and observed.status.received_percent != received_percent:
+                    stall_timer, received_percent = _StallTimer(self._name), observed.status.received_percent
                 now_at = reached if row is None else row["match_index"] or 0
                 if now_at > reached:
-                    patience = _Patience(self._name)
+                    stall_timer = _StallTimer(self._name)
                     advance(now_at - reached)
                     reached = now_at
-                patience.wait(f"stands at index {reached}")
+                stall_timer.wait(f"stands at index {reached}")
             advance(row["match_index"] - reached)
 
     def _promote(self, node: NodeConfig) -> None:
-        patience = _Patience(self._name)
+        stall_timer = _StallTimer(self._name)
         while (row := self._row()) is None or row["role"] not in _VOTING_ROLES:
             try:
                 self._cluster.change({"change": "promote", "id": node.id})
             except (ChangeRefused, Unavailable) as error:  # it fell behind again, or the leader changed
-                patience.wait(f"is not promoted: {error}")
-        self._say(f"{self._name} is a voter.")
+                stall_timer.wait(f"is not promoted: {error}")
+        self._notify(f"{self._name} is a voter.")
 
-    def _end(self, aside: Path, *, discard: bool) -> None:
+    def _clean_up(self, aside: Path, *, discard: bool) -> None:
         """The plan goes first: what of it is left to be done can be done by hand, and must not be done to new data."""
         try:
-            self._plans.path.unlink()
+            self._plan_file.path.unlink()
             checkpoint.sync_directory(self._config.data_path)
             reach("rebuild.ended")
             if discard and aside.exists():
@@ -353,13 +356,13 @@ class Rebuild:
             document = self._cluster.members()
         except Unavailable:
             return None
-        row = find(document, self._name)
+        row = find_member(document, self._name)
         if row is None:
             raise ChangeRefused(f"{self._name} is no member any more: somebody has removed it")
         return row
 
 
-class _Patience:
+class _StallTimer:
     """Waiting for something that ought to come."""
 
     def __init__(self, name: str) -> None:
@@ -375,7 +378,7 @@ class _Patience:
         clock.sleep_ms(_POLL_MS)
 
 
-def find(document: Document, name: str) -> Document | None:
+def find_member(document: Document, name: str) -> Document | None:
     return next((row for row in document["members"] if row["name"] == name), None)
 
 
@@ -404,14 +407,14 @@ def _check_disk(node: NodeConfig) -> None:
         )
 
 
-def _free_name(path: Path) -> Path:
+def _unused_path(path: Path) -> Path:
     """`path`, or one like it where nothing is: somebody may have started the node while half of its data was moved."""
     while os.path.lexists(path):
         path = path.with_name(path.name + ".again")
     return path
 
 
-def _newest(document: Document) -> int:
+def _highest_match_index(document: Document) -> int:
     """The last log index that anybody is known to have."""
     return max((row["match_index"] or 0 for row in document["members"]), default=0)
 

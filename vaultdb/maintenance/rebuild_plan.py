@@ -8,15 +8,15 @@ import re
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from vaultdb import checkpoint
 from vaultdb import config as configuration
 from vaultdb.config import NodeAddress
 from vaultdb.errors import ConfigInvalid, IoFailed, Unavailable
+from vaultdb.runtime import checkpoint
 from vaultdb.supervisor.ownership import make_data_dir
 
 
 @dataclass(frozen=True)
-class Plan:
+class RebuildPlan:
     """The node under repair."""
 
     me: NodeAddress
@@ -30,19 +30,19 @@ class Plan:
     """The damaged data is in `aside`: what the data directory holds now is the new."""
 
 
-class PlanFile:
+class RebuildPlanFile:
     """Exists from before the first step to after the last."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def read(self) -> Plan | None:
+    def read(self) -> RebuildPlan | None:
         try:
             fields = json.loads(self.path.read_text(encoding="utf-8"))
             me = configuration.node_address(fields["me"], str(self.path))
             if not re.fullmatch(rf"{me.name}\.damaged-\d+", fields["aside"]):
                 raise ValueError(f"{fields['aside']!r} is no name that it gives")
-            return Plan(me, fields["aside"], fields["votes"], fields["incarnation"], fields["moved"])
+            return RebuildPlan(me, fields["aside"], fields["votes"], fields["incarnation"], fields["moved"])
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -50,7 +50,7 @@ class PlanFile:
         except (ValueError, KeyError, TypeError, RecursionError, ConfigInvalid) as error:
             raise Unavailable(f"{self.path} is no plan of a rebuild: {error}; delete it to begin anew") from error
 
-    def write(self, plan: Plan) -> None:
+    def write(self, plan: RebuildPlan) -> None:
         make_data_dir(self.path.parent)
         temporary = self.path.with_suffix(".new")
         try:

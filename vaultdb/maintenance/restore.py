@@ -22,17 +22,18 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from vaultdb import checkpoint, clock, disks, limits
-from vaultdb.checkpoint import File, Manifest
+from vaultdb import limits
 from vaultdb.cluster import preflight, record
 from vaultdb.config import Config, NodeConfig
 from vaultdb.consensus.members.new_log import create_log
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
-from vaultdb.failpoints import reach
-from vaultdb.maintenance.owner import keep_owner
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.key_history import Gap, with_gap
-from vaultdb.supervisor import origin
+from vaultdb.maintenance.owner import copy_owner
+from vaultdb.runtime import checkpoint, clock, disks
+from vaultdb.runtime.checkpoint import Manifest, ManifestFile
+from vaultdb.runtime.failpoints import reach
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.history.key_history import RestoreGap, with_gap
+from vaultdb.supervisor import restore_note
 from vaultdb.supervisor.ownership import DataLock, check_restored, make_data_dir, nearest_existing, restoring_dir
 from vaultdb.versions import Versions
 
@@ -41,7 +42,7 @@ REVISIONS_BUMP = 1_000_000_000
 _CHUNK_BYTES = 1 << 20
 
 
-class Restored(NamedTuple):
+class RestoreResult(NamedTuple):
     manifest: Manifest
     revision: int
     """Of the restored data; the next write gets a higher one."""
@@ -55,7 +56,7 @@ def restore(
     on_bytes: Callable[[int], None],
     *,
     only: Sequence[NodeConfig] = (),
-) -> Restored:
+) -> RestoreResult:
     """Make the data directories of all nodes, or of `only` some, from the backup in `source`. `on_bytes` is told what
     has been read. The files are compared with their checksums; that their content was whole when these were made, the
     caller has seen to (verify.check_state).
@@ -66,7 +67,7 @@ def restore(
     """
     nodes = list(only) or [config.node(address.id) for address in config.nodes]
     check_targets(config, nodes)
-    check_room([node.data_dir for node in nodes], manifest.total_bytes)
+    check_free_space([node.data_dir for node in nodes], manifest.total_bytes)
     make_data_dir(config.data_path)
     staging = restoring_dir(config.data_path)
     places = [node.data_dir / staging.name if node.data_dir.exists() else staging / node.name for node in nodes]
@@ -74,12 +75,12 @@ def restore(
         lock = DataLock.acquire(record.lock_path(config))
         cleanup.callback(lock.release)
         try:
-            keep_owner(record.lock_path(config), config.data_path)
+            copy_owner(record.lock_path(config), config.data_path)
             staging.mkdir(mode=0o700)
             checkpoint.sync_directory(config.data_path)
             reach("restore.begun")
             with _removed_on_failure(*places, staging):
-                keep_owner(staging, config.data_path)
+                copy_owner(staging, config.data_path)
                 make_nodes(config, places, nodes, source, manifest, revisions_bump, on_bytes)
                 checkpoint.sync_directory(config.data_path)
                 reach("restore.made")
@@ -91,7 +92,7 @@ def restore(
             checkpoint.sync_directory(config.data_path)
         except OSError as error:
             raise IoFailed(f"{error.filename or config.data_path}: {error.strerror}") from error
-    return Restored(manifest, manifest.revision + revisions_bump)
+    return RestoreResult(manifest, manifest.revision + revisions_bump)
 
 
 def _put_in_place(place: Path, node: NodeConfig) -> None:
@@ -100,7 +101,7 @@ def _put_in_place(place: Path, node: NodeConfig) -> None:
         return
     with contextlib.suppress(PermissionError):  # A volume may belong to another user.
         node.data_dir.chmod(0o700)
-        keep_owner(node.data_dir.resolve(), place)
+        copy_owner(node.data_dir.resolve(), place)
     disks.move_up(place)
     checkpoint.sync_directory(node.data_dir)
 
@@ -121,12 +122,12 @@ def make_nodes(
     databases = _make_databases(places, nodes)
     copy_verified(source, manifest, databases, on_bytes)
     for node, database in zip(nodes, databases, strict=True):
-        in_use = _bump(database, config, manifest, revisions_bump)
+        in_use = _bump_revision(database, config, manifest, revisions_bump)
         log_dir = database.parent / node.log_dir.name
         create_log(log_dir, config.cluster.name, node.id, config.nodes, cluster_id, manifest.index, in_use)
-        note = origin.note(manifest.created, manifest.revision)
-        checkpoint.write_durably(database.parent / origin.NOTE_NAME, note)
-        keep_owner(database.parent, config.data_path)
+        note = restore_note.render_note(manifest.created, manifest.revision)
+        checkpoint.write_durably(database.parent / restore_note.NOTE_NAME, note)
+        copy_owner(database.parent, config.data_path)
         checkpoint.sync_directory(database.parent)
         checkpoint.sync_directory(database.parent.parent)
     return cluster_id
@@ -135,20 +136,20 @@ def make_nodes(
 def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int) -> str:
     """32 hexadecimal digits."""
     nodes = sorted((address.id, address.name) for address in config.nodes)  # machines may see addresses differently
-    told = json.dumps([manifest.document(), revisions_bump, config.cluster.name, nodes], sort_keys=True)
-    return hashlib.blake2b(told.encode(), digest_size=16).hexdigest()
+    inputs = json.dumps([manifest.document(), revisions_bump, config.cluster.name, nodes], sort_keys=True)
+    return hashlib.blake2b(inputs.encode(), digest_size=16).hexdigest()
 
 
 def check_targets(config: Config, nodes: Sequence[NodeConfig]) -> None:
     """Raises AlreadyOwned, WrongIdentity or Unavailable when there is anything in the way."""
     preflight.check_data_free(config)
     check_restored(config.data_path)
-    taken = [str(node.data_dir) for node in nodes if not disks.is_free(node.data_dir)]
+    taken = [str(node.data_dir) for node in nodes if not disks.is_empty_or_missing(node.data_dir)]
     if taken:
         raise Unavailable(f"there is data already: {', '.join(taken)}; move it away first, or choose another --data")
 
 
-def check_room(directories: Sequence[Path], copy_bytes: int) -> None:
+def check_free_space(directories: Sequence[Path], copy_bytes: int) -> None:
     """Raises IoFailed unless a copy fits into each of the directories, which need not exist yet."""
     needed: Counter[int] = Counter()
     for directory in directories:
@@ -194,7 +195,7 @@ def copy_verified(source: Path, manifest: Manifest, targets: list[Path], on_byte
         checkpoint.sync_directory(target)
 
 
-def _copy(path: Path, file: File, targets: list[Path], on_bytes: Callable[[int], None]) -> bool:
+def _copy(path: Path, file: ManifestFile, targets: list[Path], on_bytes: Callable[[int], None]) -> bool:
     """False: it is another file than the manifest describes."""
     digest = hashlib.sha256()
     size_bytes = 0
@@ -213,7 +214,7 @@ def _copy(path: Path, file: File, targets: list[Path], on_bytes: Callable[[int],
     return (size_bytes, digest.hexdigest()) == (file.bytes, file.sha256)
 
 
-def _bump(database: Path, config: Config, manifest: Manifest, revisions_bump: int) -> Versions:
+def _bump_revision(database: Path, config: Config, manifest: Manifest, revisions_bump: int) -> Versions:
     """Move the revision on and void the tokens of the backup, durably: those that were revoked since must not come
     back. Returns the formats that the state needs. Raises CorruptData when the database stands elsewhere than the
     manifest says.
@@ -225,7 +226,7 @@ def _bump(database: Path, config: Config, manifest: Manifest, revisions_bump: in
             raise CorruptData(f"the database of the backup is at {position}, which is not what its manifest says")
         voided = dict.fromkeys(engine.existing((limits.TOKENS_KEY,)))
         bumped = position._replace(revision=position.revision + revisions_bump)
-        gap = Gap(position.revision, bumped.revision, clock.wall_ms())
+        gap = RestoreGap(position.revision, bumped.revision, clock.wall_ms())
         engine.write(voided, bumped, with_gap(engine, gap) if engine.retention.rules else {})
         engine.flush()
         return engine.in_use()

@@ -14,18 +14,19 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
-from vaultdb import __version__, checkpoint, clock
-from vaultdb.checkpoint import Manifest
+from vaultdb import __version__
 from vaultdb.config import Config, NodeConfig, StorageSettings
-from vaultdb.consensus import inspection
+from vaultdb.consensus import offline_log
 from vaultdb.errors import AlreadyOwned, IoFailed, NotFound, Unavailable, VaultError
 from vaultdb.maintenance import loginspect, progress
-from vaultdb.maintenance.loginspect import End
-from vaultdb.storage.replay import Entries, replay
+from vaultdb.maintenance.loginspect import LogEnd
+from vaultdb.runtime import checkpoint, clock
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.storage.snapshots.replay import ReplayLog, replay
 from vaultdb.supervisor.ownership import holder_of
 
 
-class Captured(NamedTuple):
+class CapturedState(NamedTuple):
     manifest: Manifest
     term: int
     """Of the last entry."""
@@ -33,11 +34,11 @@ class Captured(NamedTuple):
     """Entries at the end that are not known to be committed."""
 
 
-class Found(NamedTuple):
+class StoppedNode(NamedTuple):
     """A node whose data lies on this machine."""
 
     node: NodeConfig
-    end: End
+    end: LogEnd
 
 
 def unconfirmed_text(entries: int) -> str:
@@ -48,28 +49,28 @@ def unconfirmed_text(entries: int) -> str:
     return f"It is not known whether the last {entries} entries were committed."
 
 
-def here(config: Config) -> tuple[list[Found], list[str]]:
+def find_local(config: Config) -> tuple[list[StoppedNode], list[str]]:
     """Those of `config`; and a sentence for each that cannot be read."""
     found, faults = [], []
     for node in (config.node(address.id) for address in config.nodes):
         if node.log_dir.is_dir():
             try:
-                found.append(Found(node, look(node.data_dir)))
+                found.append(StoppedNode(node, read_log_end(node.data_dir)))
             except VaultError as error:
                 faults.append(f"{node.name} is passed over: {error}.")
     return found, faults
 
 
-def best_here(config: Config) -> NodeConfig:
+def most_up_to_date(config: Config) -> NodeConfig:
     """The one that has most. Raises Unavailable when there is none."""
-    found, faults = here(config)
+    found, faults = find_local(config)
     if not found:
-        sentence = f"no node has data in {config.data_path} that can be read; see --node."
-        raise Unavailable(" ".join([sentence, *faults]))
+        message = f"no node has data in {config.data_path} that can be read; see --node."
+        raise Unavailable(" ".join([message, *faults]))
     return max(found, key=lambda one: one.end.position).node
 
 
-def look(node_dir: Path) -> End:
+def read_log_end(node_dir: Path) -> LogEnd:
     """How far the log in the data directory `node_dir` goes. Raises Unavailable where there is none, or nothing in it,
     CorruptData, IoFailed.
     """
@@ -87,7 +88,7 @@ def look(node_dir: Path) -> End:
 
 
 @contextlib.contextmanager
-def at_rest(node_dir: Path) -> Iterator[None]:
+def locked(node_dir: Path) -> Iterator[None]:
     """No node runs on `node_dir`, and none can be started there, while the block runs. Raises AlreadyOwned, IoFailed.
 
     Nothing is written, so that a read-only copy will do.
@@ -110,17 +111,17 @@ def at_rest(node_dir: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def capture(node_dir: Path, target: Path, settings: StorageSettings) -> Captured:
+def capture(node_dir: Path, target: Path, settings: StorageSettings) -> CapturedState:
     """Make `target`, a sealed checkpoint of all that the stopped node in `node_dir` has. Its tables may be links to the
     node's. What else is made, beside `target`, is gone at the end.
 
     Raises CorruptData, WrongRelease or IoFailed.
     """
-    end = look(node_dir)
+    end = read_log_end(node_dir)
     try:
-        with inspection.opened(node_dir / "log", end.cluster, end.node, target.parent) as log:
-            entries = Entries(log.base_index, log.last_index, log.payloads)
-            with progress.shown("log", log.last_index - log.base_index, "entries") as advance:
+        with offline_log.open_offline_log(node_dir / "log", end.cluster, end.node, target.parent) as log:
+            entries = ReplayLog(log.base_index, log.last_index, log.payloads)
+            with progress.display("log", log.last_index - log.base_index, "entries") as advance:
                 replayed = replay(node_dir, entries, settings, target, advance)
         index, revision, clock_ms = replayed.position
         created = datetime.fromtimestamp(clock.wall_ms() // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -131,4 +132,4 @@ def capture(node_dir: Path, target: Path, settings: StorageSettings) -> Captured
         sealed = checkpoint.seal(target, manifest)
     except OSError as error:
         raise IoFailed(f"{error.filename or node_dir}: {error.strerror}") from error
-    return Captured(sealed, end.term, index - max(log.commit_index, replayed.stored_index))
+    return CapturedState(sealed, end.term, index - max(log.commit_index, replayed.stored_index))

@@ -48,8 +48,8 @@ def check_safe(wanted: Membership, log: RaftLog, replication: Replication, lag_m
         if not current.is_voter(node):
             _check_caught_up(node, log, replication, lag_max)
     if not has_quorum(wanted.voter_sets, replication.alive):
-        heard = sorted(replication.alive & {*wanted.voters})
-        raise ChangeNotYet(f"of the voters {list(wanted.voters)} only {heard} are heard: there would be no quorum")
+        alive = sorted(replication.alive & {*wanted.voters})
+        raise ChangeNotYet(f"of the voters {list(wanted.voters)} only {alive} are heard: there would be no quorum")
 
 
 def _check_caught_up(node: NodeId, log: RaftLog, replication: Replication, lag_max: int) -> None:

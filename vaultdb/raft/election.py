@@ -31,9 +31,9 @@ class ElectionTimer:
         self._rng = rng
         self._elapsed = 0
         self._timeout = 0
-        self._silent = config.election_ticks_min
+        self._silent_ticks = config.election_ticks_min
         """Ticks since the leader was heard; at the minimum it is not heard any more."""
-        self._promised = config.election_ticks_min if may_have_promised else 0
+        self._promised_ticks = config.election_ticks_min if may_have_promised else 0
         """Ticks that the promise still lasts."""
         self._span = config.unreachable_ticks_max
         """Over how many ticks the next refusal spreads."""
@@ -41,12 +41,12 @@ class ElectionTimer:
 
     @property
     def hears_leader(self) -> bool:
-        return self._silent < self._config.election_ticks_min or self._promised > 0
+        return self._silent_ticks < self._config.election_ticks_min or self._promised_ticks > 0
 
     @property
     def is_bound(self) -> bool:
         """A promise is in force."""
-        return self._promised > 0
+        return self._promised_ticks > 0
 
     @property
     def ticks_left(self) -> int:
@@ -55,8 +55,8 @@ class ElectionTimer:
     def tick(self) -> bool:
         """Returns whether it is time for a campaign."""
         self._elapsed += 1
-        self._silent += 1
-        self._promised -= self._promised > 0
+        self._silent_ticks += 1
+        self._promised_ticks -= self._promised_ticks > 0
         return self._elapsed >= self._timeout
 
     def reset(self) -> None:
@@ -65,22 +65,22 @@ class ElectionTimer:
         self._timeout = self._rng.randrange(self._config.election_ticks_min, self._config.election_ticks_max)
 
     def heard_leader(self) -> None:
-        self._silent = 0
+        self._silent_ticks = 0
         self._span = self._config.unreachable_ticks_max
         self.reset()
 
     def promise(self) -> None:
         """Support nobody else for `bound_ticks` from now."""
-        self._promised = max(self._promised, self._config.bound_ticks)
+        self._promised_ticks = max(self._promised_ticks, self._config.bound_ticks)
 
     def won(self) -> None:
         """This node leads, and nobody who was promised something."""
-        self._promised = 0
+        self._promised_ticks = 0
         self._span = self._config.unreachable_ticks_max
 
     def lost_leader(self) -> None:
         """Nobody is heard any more. The timeout runs on, and so does a promise."""
-        self._silent = self._config.election_ticks_min
+        self._silent_ticks = self._config.election_ticks_min
 
     def hurry(self) -> None:
         """Campaign within `unreachable_ticks_max` ticks after a promise has run out, or earlier if that was due.
@@ -100,7 +100,7 @@ class ElectionTimer:
         self._span = min(2 * self._span, config.election_ticks_max)
 
     def _campaign_within(self, ticks: int, *, after: int) -> None:
-        delay = max(self._promised, after) + self._rng.randint(1, ticks)
+        delay = max(self._promised_ticks, after) + self._rng.randint(1, ticks)
         self._timeout = min(self._timeout, self._elapsed + delay)
 
 

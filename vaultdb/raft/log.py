@@ -195,7 +195,7 @@ class RaftLog:
     def writes_outstanding(self) -> bool:
         return bool(self._writes)
 
-    def is_under_way(self, number: int) -> bool:
+    def is_in_flight(self, number: int) -> bool:
         """Whether the write of that number, which was handed out, is not durable yet."""
         return bool(self._writes) and self._writes[0][0] <= number
 

@@ -117,10 +117,10 @@ class RaftNode:
         replication = self._protocol.replication
         return replication is not None and replication.owes_commit
 
-    def tell_commit(self) -> None:
+    def broadcast_commit(self) -> None:
         """All followers hear of the commit index, as it is now, with the next Ready."""
         if self._protocol.replication is not None:
-            self._protocol.replication.tell_commit()
+            self._protocol.replication.broadcast_commit()
 
     def await_commit(self, peer: NodeId) -> None:
         """Somebody waits at `peer` for the commit of the newest entry: `peer` hears of it at once."""
@@ -203,11 +203,11 @@ class RaftNode:
         """
         protocol = self._protocol
         if protocol.rounds is not None:
-            protocol.ask_read(self.id, context)
+            protocol.enqueue_read(self.id, context)
         elif protocol.leader == NOBODY:
             raise NotLeader("no leader is known")
         else:
-            protocol.asked.add(context, protocol.ticks)
+            protocol.forwarded_reads.add(context, protocol.ticks)
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))
 
     def entries(self, first: int, bytes_max: int) -> list[Entry]:
@@ -256,7 +256,7 @@ class RaftNode:
         self._number += 1
         snapshot, entries = log.take_snapshot(), log.take_unwritten()
         vote = (protocol.term, protocol.vote)
-        if protocol.replication is not None and (log.is_under_way(self._vote_number) or vote != self._given_vote):
+        if protocol.replication is not None and (log.is_in_flight(self._vote_number) or vote != self._given_vote):
             # A sole voter wins before its vote is durable. Until it is, nobody may hear of this leadership: after a
             # crash the node would lead the same term again, with other entries.
             protocol.outbox_after_sync[:0], protocol.outbox = protocol.outbox, []

@@ -50,7 +50,7 @@ class Progress:
         "inflight_bytes",
         "lease_until_us",
         "match_index",
-        "must_ask",
+        "must_probe",
         "next_index",
         "pending_snapshot",
         "probe_sent",
@@ -66,7 +66,7 @@ class Progress:
         self.commit_sent = self.commit_awaited = 0
         self.active = self._was_active = False
         self.lease_until_us = 0
-        self.must_ask = False
+        self.must_probe = False
         self.pending_snapshot = 0
         self.probe_sent = False
         self.quiet_heartbeats = 0
@@ -90,7 +90,7 @@ class Progress:
         """Start again right above the match index; appends in flight may be lost."""
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
-        self.probe_sent = self.must_ask = False
+        self.probe_sent = self.must_probe = False
         self.pending_snapshot = 0
         self._inflight.clear()
         self.inflight_bytes = self.quiet_heartbeats = 0

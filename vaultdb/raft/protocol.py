@@ -36,7 +36,7 @@ from vaultdb.raft.messages import (
     VoteResponse,
 )
 from vaultdb.raft.quorum import VoteResult
-from vaultdb.raft.reads import Read, ReadRounds, ReadsAsked
+from vaultdb.raft.reads import ForwardedReads, PendingRead, ReadRounds
 from vaultdb.raft.replication import Replication, accept_append
 from vaultdb.raft.state import HardState, RaftConfig, ReadState, Role, Snapshot, SoftState
 
@@ -76,7 +76,7 @@ class Protocol:
         self.has_handed_over = False
         """A TimeoutNow left in this term: another campaign may win at any time, so no lease holds (thesis §6.4.1)."""
         self._heartbeat_waits = False
-        self.asked = ReadsAsked(config.election_ticks_max)
+        self.forwarded_reads = ForwardedReads(config.election_ticks_max)
         self.outbox: list[Message] = []
         self.outbox_after_sync: list[Message] = []
         self.read_states: list[ReadState] = []
@@ -117,8 +117,8 @@ class Protocol:
         """The timeout has passed. A node that its newest membership leaves out campaigns all the same until that is
         committed, and does not count itself: the others may need its log (thesis §4.2.2).
         """
-        decided = self.log.membership_at(self.log.commit_index)
-        if self.membership.is_voter(self.id) or decided.is_voter(self.id):
+        committed = self.log.membership_at(self.log.commit_index)
+        if self.membership.is_voter(self.id) or committed.is_voter(self.id):
             self._campaign(pre=self.config.pre_vote)
         else:
             self._become(Role.FOLLOWER, NOBODY)
@@ -184,10 +184,10 @@ class Protocol:
             return 0
         return replication.promised_us()
 
-    def ask_read(self, origin: NodeId, context: int) -> None:
+    def enqueue_read(self, origin: NodeId, context: int) -> None:
         """A read for the leader. Raises Busy. The time must be told again: the read came in after it."""
         if self.rounds is not None:
-            self.rounds.ask(origin, context)
+            self.rounds.add(origin, context)
             self.now_us = 0
 
     def _can_answer_reads(self, rounds: ReadRounds) -> bool:
@@ -211,7 +211,7 @@ class Protocol:
             lease_from_us = self.now_us if self.replication.is_leasing else 0
             self.outbox += self.replication.heartbeats(self.rounds.running_number, lease_from_us)
 
-    def _answer_reads(self, index: int, reads: Sequence[Read]) -> None:
+    def _answer_reads(self, index: int, reads: Sequence[PendingRead]) -> None:
         for origin, context in reads:
             if origin == self.id:
                 self.read_states.append(ReadState(context, index))
@@ -244,13 +244,13 @@ class Protocol:
             self.append_membership(membership.leave_joint(self.membership))
             self.outbox += replication.appends()
             return
-        replication.tell_commit()
+        replication.broadcast_commit()
         self.outbox += replication.appends()
         replication.settle()
         if not self.membership.is_voter(self.id):
-            heir = replication.best_voter()
-            if heir != NOBODY:
-                self.outbox.append(TimeoutNow(self.id, heir, self.term, self.log.membership_index))
+            successor = replication.best_voter()
+            if successor != NOBODY:
+                self.outbox.append(TimeoutNow(self.id, successor, self.term, self.log.membership_index))
             self._become_follower(self.term, NOBODY)
 
     def begin_transfer(self, target: NodeId) -> None:
@@ -277,7 +277,7 @@ class Protocol:
     def _become(self, role: Role, leader: NodeId) -> None:
         """Drop the state of the former role. The election timer runs on; a former leader's stood still and starts."""
         if leader != self.leader:
-            self.asked.clear()
+            self.forwarded_reads.clear()
         if self.role is Role.LEADER:
             self.timer.reset()
         self.role, self.leader = role, leader
@@ -287,7 +287,7 @@ class Protocol:
 
     def _become_follower(self, term: int, leader: NodeId) -> None:
         if term > self.term:
-            self.asked.clear()
+            self.forwarded_reads.clear()
             self._enter_term(term)
         self._become(Role.FOLLOWER, leader)
 
@@ -453,10 +453,10 @@ class Protocol:
     def on_read_index(self, request: ReadIndex) -> None:
         """A follower's question; when too many wait it is dropped, and the follower asks again."""
         with suppress(Busy):
-            self.ask_read(request.src, request.context)
+            self.enqueue_read(request.src, request.context)
 
     def on_read_index_response(self, response: ReadIndexResponse) -> None:
-        if self.asked.answered(response.context):
+        if self.forwarded_reads.answered(response.context):
             if self.log.last_term == self.term:  # as for a heartbeat: the leader had committed it
                 self.log.commit_to(min(response.index, self.log.last_index))
             self.read_states.append(ReadState(response.context, response.index))

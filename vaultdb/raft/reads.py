@@ -13,7 +13,7 @@ from vaultdb.errors import Busy
 from vaultdb.raft.messages import NodeId
 from vaultdb.raft.quorum import has_quorum
 
-Read = tuple[NodeId, int]
+PendingRead = tuple[NodeId, int]
 """(who asked, their context)."""
 
 VoterSets = Sequence[Collection[NodeId]]
@@ -30,8 +30,8 @@ class ReadRounds:
 
     def __init__(self, leader: NodeId) -> None:
         self._leader = leader
-        self._waiting: list[Read] = []
-        self._running: list[Read] = []
+        self._waiting: list[PendingRead] = []
+        self._running: list[PendingRead] = []
         self._confirmed_by: set[NodeId] = set()
         self._number = 0
         self._index = 0
@@ -51,7 +51,7 @@ class ReadRounds:
         """The round that heartbeats try to confirm; 0 if none is under way."""
         return self._number if self._running else 0
 
-    def ask(self, origin: NodeId, context: int) -> None:
+    def add(self, origin: NodeId, context: int) -> None:
         """Raises Busy when too many reads wait."""
         if len(self._waiting) + len(self._running) >= limits.READS_WAITING_MAX:
             raise Busy(f"{limits.READS_WAITING_MAX} reads wait for the leader")
@@ -69,7 +69,7 @@ class ReadRounds:
         """Heartbeats left for all peers."""
         self._lease_heartbeats = max(0, self._lease_heartbeats - 1)
 
-    def take_waiting(self) -> Sequence[Read]:
+    def take_waiting(self) -> Sequence[PendingRead]:
         """Take out the waiting reads, which the lease answers."""
         waiting, self._waiting = self._waiting, []
         return waiting
@@ -85,7 +85,7 @@ class ReadRounds:
         self._running, self._waiting = self._waiting, []
         self._confirmed_by.clear()
 
-    def confirm(self, voter: NodeId, number: int, voter_sets: VoterSets) -> tuple[int, Sequence[Read]]:
+    def confirm(self, voter: NodeId, number: int, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
         """`voter` still followed after round `number` began. Returns (read index, reads) when that made a quorum."""
         if number == 0 or number != self.running_number:
             return 0, ()
@@ -95,35 +95,35 @@ class ReadRounds:
         confirmed, self._running = self._running, []
         return self._index, confirmed
 
-    def confirm_self(self, voter_sets: VoterSets) -> tuple[int, Sequence[Read]]:
+    def confirm_self(self, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
         """The leader's own part in the round; alone it is a majority of one."""
         return self.confirm(self._leader, self.running_number, voter_sets)
 
 
-class ReadsAsked:
+class ForwardedReads:
     """A follower's questions to its leader. Forgotten when the leader or the term changes."""
 
-    def __init__(self, patience_ticks: int) -> None:
-        self._patience_ticks = patience_ticks
-        self._asked_at: dict[int, int] = {}
+    def __init__(self, timeout_ticks: int) -> None:
+        self._timeout_ticks = timeout_ticks
+        self._sent_at: dict[int, int] = {}
 
     def add(self, context: int, now_ticks: int) -> None:
         """Raises Busy when too many are open. Those whose answer must have been lost make room."""
-        if len(self._asked_at) >= limits.READS_WAITING_MAX:
+        if len(self._sent_at) >= limits.READS_WAITING_MAX:
             self._forget_lost(now_ticks)
-            if len(self._asked_at) >= limits.READS_WAITING_MAX:
+            if len(self._sent_at) >= limits.READS_WAITING_MAX:
                 raise Busy(f"{limits.READS_WAITING_MAX} reads wait for the leader's answer")
-        self._asked_at[context] = now_ticks
+        self._sent_at[context] = now_ticks
 
     def answered(self, context: int) -> bool:
         """Whether `context` was still open; it is not any more."""
-        return self._asked_at.pop(context, None) is not None
+        return self._sent_at.pop(context, None) is not None
 
     def clear(self) -> None:
-        self._asked_at.clear()
+        self._sent_at.clear()
 
     def _forget_lost(self, now_ticks: int) -> None:
-        for context, asked_at in list(self._asked_at.items()):
-            if now_ticks - asked_at <= self._patience_ticks:
+        for context, sent_at in list(self._sent_at.items()):
+            if now_ticks - sent_at <= self._timeout_ticks:
                 break
-            del self._asked_at[context]
+            del self._sent_at[context]

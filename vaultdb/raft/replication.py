@@ -155,7 +155,7 @@ class Replication:
 
     @property
     def has_work(self) -> bool:
-        return any(self._wants(progress) for progress in self.progress.values())
+        return any(self._has_message_for(progress) for progress in self.progress.values())
 
     def heartbeats(self, read_round: int, lease_from_us: int) -> list[Heartbeat]:
         """The commit index never exceeds the follower's match index: its entries above that may conflict."""
@@ -170,7 +170,7 @@ class Replication:
         messages: list[Append | Heartbeat] = []
         batches: dict[int, tuple[list[Entry], int]] = {}
         for peer, progress in self.progress.items():
-            while self._wants(progress):
+            while self._has_message_for(progress):
                 if self._lacks_commit_only(progress):
                     messages.append(self._commit_notice(peer, progress))
                 else:
@@ -188,7 +188,7 @@ class Replication:
             for progress in self.progress.values()
         )
 
-    def tell_commit(self) -> None:
+    def broadcast_commit(self) -> None:
         self._commit_due = self._log.commit_index
 
     def await_commit(self, peer: NodeId) -> None:
@@ -196,7 +196,7 @@ class Replication:
         if progress is not None:
             progress.commit_awaited = self._log.last_index
 
-    def _hears_commit(self, progress: Progress) -> bool:
+    def _needs_commit_notice(self, progress: Progress) -> bool:
         """Whether it is to hear of the commit index without waiting for other news."""
         known = progress.commit_sent
         return known < self._log.commit_index and (
@@ -207,7 +207,7 @@ class Replication:
         """It was sent the whole log, entries of this term at its end: so it can take the leader's word for a commit."""
         return (
             progress.state is ProgressState.REPLICATE
-            and not progress.must_ask
+            and not progress.must_probe
             and progress.next_index > self._log.last_index
             and self.has_term_commit
         )
@@ -216,13 +216,13 @@ class Replication:
         progress.commit_sent = self._log.commit_index
         return Heartbeat(self._config.id, peer, self._term, self._log.commit_index, NO_ANSWER, 0)
 
-    def _wants(self, progress: Progress) -> bool:
+    def _has_message_for(self, progress: Progress) -> bool:
         if progress.state is ProgressState.REPLICATE:
-            if progress.must_ask:
+            if progress.must_probe:
                 return True
             if progress.next_index <= self._log.last_index:
                 return self._window_open(progress)
-            return self._hears_commit(progress)
+            return self._needs_commit_notice(progress)
         if progress.state is ProgressState.PROBE:
             return not progress.probe_sent
         return progress.pending_snapshot > 0 and not progress.probe_sent
@@ -257,13 +257,13 @@ class Replication:
         """The entries from `next_index` on, and their payload bytes; none where the peer is asked whether it matches so
         far.
         """
-        first, is_question = progress.next_index, progress.must_ask
-        progress.must_ask = False
-        if is_question and progress.state is ProgressState.REPLICATE:
+        first, is_empty_probe = progress.next_index, progress.must_probe
+        progress.must_probe = False
+        if is_empty_probe and progress.state is ProgressState.REPLICATE:
             return [], 0
         if first not in batches:
             batches[first] = self._log.slice(first, self._log.last_index, self._config.append_bytes_max)
-        return ([], 0) if is_question and batches[first][1] > REPEATED_BYTES_MAX else batches[first]
+        return ([], 0) if is_empty_probe and batches[first][1] > REPEATED_BYTES_MAX else batches[first]
 
     # Snapshots. The state itself travels apart from the core.
 
@@ -272,9 +272,9 @@ class Replication:
         progress, log = self.progress.get(peer), self._log
         if progress is None or progress.state is not ProgressState.SNAPSHOT:
             return []
-        decided = max(log.commit_index, log.applied_index)
-        if not log.base_index <= index <= decided:
-            raise BrokenInvariant(f"a snapshot of {index} offered; the log has ({log.base_index}, {decided}]")
+        committed = max(log.commit_index, log.applied_index)
+        if not log.base_index <= index <= committed:
+            raise BrokenInvariant(f"a snapshot of {index} offered; the log has ({log.base_index}, {committed}]")
         progress.pending_snapshot = index
         progress.probe_sent = True
         held = encode(log.membership_at(index))
@@ -331,10 +331,10 @@ class Replication:
         elif progress.state is ProgressState.SNAPSHOT:
             progress.probe_sent = False
         elif progress.state is ProgressState.PROBE:
-            progress.must_ask = progress.must_ask or progress.probe_sent
+            progress.must_probe = progress.must_probe or progress.probe_sent
             progress.probe_sent = False
         elif progress.quiet_heartbeats >= QUIET_HEARTBEATS_MAX:
-            progress.quiet_heartbeats, progress.must_ask = 0, True
+            progress.quiet_heartbeats, progress.must_probe = 0, True
 
     def unreachable(self, peer: NodeId) -> None:
         """Messages on their way to it may be lost, and so may a snapshot that it has received and not installed yet."""

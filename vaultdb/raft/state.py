@@ -76,7 +76,7 @@ class RaftConfig:
     """
     hurries_commits: bool = True
     """Every follower hears of a commit at once. Off: those that `RaftNode.await_commit` names, and the others with the
-    next entries, the next heartbeat or `RaftNode.tell_commit`.
+    next entries, the next heartbeat or `RaftNode.broadcast_commit`.
     """
     pre_vote: bool = True
     """Off only to measure its benefit."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(slots=True)
-class Counters:
+class StorageCounters:
     commands_total: int = 0
     batches_total: int = 0
     """RocksDB batches: turns in which entries were applied."""

@@ -1,6 +1,6 @@
 """The storage process of a node: one thread, one loop.
 
-Way of a write: consensus streams committed entries; `_take_orders` takes what waits, runs it through the state
+Way of a write: consensus streams committed entries; `_apply_entries` takes what waits, runs it through the state
 machine, writes one RocksDB batch, and only then sends the results of this node's own commands to the api and reports
 the applied index.
 Way of a read: `_serve_requests` hands it to `requests.py`, which answers at once from cache and RocksDB, or keeps it
@@ -28,33 +28,33 @@ import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.config import NodeConfig
 from vaultdb.errors import BadRequest, CorruptData, ExitCode, IoFailed
-from vaultdb.kv.machine import Machine, Result
-from vaultdb.logs import logger
-from vaultdb.storage import installation
-from vaultdb.storage.applier import Applier
-from vaultdb.storage.cache import Cache
-from vaultdb.storage.checkpoints import Checkpoints, Order, remove_unfinished
-from vaultdb.storage.counters import Counters
-from vaultdb.storage.disk_space import DiskSpace
-from vaultdb.storage.engine import Engine
-from vaultdb.storage.flusher import Flusher
-from vaultdb.storage.health import Health
-from vaultdb.storage.requests import Requests
-from vaultdb.storage.results import ResultSender
-from vaultdb.storage.scrub import Scrubber
-from vaultdb.storage.state_hashes import StateHashes
-from vaultdb.storage.store import CachedStore
-from vaultdb.storage.upkeep import Upkeep
-from vaultdb.supervision import BEAT_INTERVAL_MS, Supervision, calm_garbage_collector
+from vaultdb.kv.machine import Result, StateMachine
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.logs import logger
+from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.apply.results import ResultSender
+from vaultdb.storage.apply.throttle import WriteThrottle
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.flusher import Flusher
+from vaultdb.storage.history.retention_worker import RetentionWorker
+from vaultdb.storage.integrity.scrub import Scrubber
+from vaultdb.storage.integrity.state_hashes import StateHasher
+from vaultdb.storage.reads.dispatcher import ReadDispatcher
+from vaultdb.storage.snapshots import installation
+from vaultdb.storage.snapshots.checkpoints import CheckpointMaker, CheckpointRequest, remove_unfinished
 from vaultdb.wire import ipc
-from vaultdb.wire.applied import AppliedTable
+from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.codec import pack, unpack
-from vaultdb.wire.sockets import Waiter, bind_router, connect_dealer, drain, has_message, try_send
+from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, drain, has_message, try_send
 
-_IDLE_MS = BEAT_INTERVAL_MS // 2
+_IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
 _POLL_MS = 10
 """How late it is seen that a thread has finished (a flush, or the sealing of a checkpoint), or that the api is back."""
 _REPORT_BYTES = limits.APPLY_WINDOW_BYTES // 4
@@ -64,7 +64,7 @@ _RESUBSCRIBE_INTERVAL_NS = 250 * NS_PER_MS
 """After a gap, the rest of the old stream arrives too: one new subscription is enough for all of it."""
 _INSTALLATIONS_MISSED_MAX = 20
 """Orders to install a state that is not there: consensus knows better after one, or never."""
-_COMPLAINT_INTERVAL_NS = 10_000 * NS_PER_MS
+_WARNING_INTERVAL_NS = 10_000 * NS_PER_MS
 _PINNED_MEMTABLES_MAX = 8
 """Flushed, and in memory for views only."""
 _LINGER_MS = 250
@@ -74,42 +74,44 @@ Socket = zmq.Socket[bytes]
 
 
 @dataclass(frozen=True)
-class Installation:
+class InstallRequest:
     """received/`name`, which holds the state at `index`, is to become the database."""
 
     name: str
     index: int
 
 
-def run(node: NodeConfig, supervision: Supervision) -> int:
+def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     """Serve until told to stop. Raises Fatal when the disk, the data or the socket path cannot be used."""
-    installation.recover(node, supervision.beat)
-    while (ordered := _live(node, supervision)) is not None:
+    installation.recover(node, supervision.heartbeat)
+    while (install := _open_and_serve(node, supervision)) is not None:
         gc.unfreeze()  # the life that ended, its cache above all, is garbage now
         gc.collect()
-        installation.swap_in(node, ordered.name, supervision.beat)
-        logger("storage").info("state installed", name=ordered.name, index=ordered.index)
+        installation.swap_in(node, install.name, supervision.heartbeat)
+        logger("storage").info("state installed", name=install.name, index=install.index)
     return ExitCode.CLEAN
 
 
-def _live(node: NodeConfig, supervision: Supervision) -> Installation | None:
+def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> InstallRequest | None:
     """From opening the database to closing it. Returns the installation for which it was closed, None to stop."""
     remove_unfinished(node.checkpoints_dir)
-    engine = Engine(node.database_dir, node.config.storage, compacts=False)
+    engine = Engine(node.database_dir, node.config.storage, auto_compaction=False)
     context: zmq.Context[Socket] = zmq.Context()
     try:
         installation.confirm(node.database_dir, engine.position())
         applied = AppliedTable.of(supervision.shared)
-        process = StorageProcess(node, engine, context, supervision.beat, applied, supervision.tell_commands)
-        calm_garbage_collector()
+        process = StorageProcess(
+            node, engine, context, supervision.heartbeat, applied, supervision.publish_commands_version
+        )
+        tune_garbage_collector()
         try:
-            while not supervision.stopping and process.ordered is None:
-                supervision.beat()
-                process.turn()
+            while not supervision.stopping and process.pending_install is None:
+                supervision.heartbeat()
+                process.run_once()
             if supervision.stopping:
                 process.finish()
                 return None
-            return process.ordered
+            return process.pending_install
         finally:
             process.close()
     finally:
@@ -118,47 +120,47 @@ def _live(node: NodeConfig, supervision: Supervision) -> Installation | None:
 
 
 class StorageProcess:
-    """Owns the sockets and all that stands on the engine. `turn` is the body of the loop."""
+    """Owns the sockets and all that stands on the engine. `run_once` is the body of the loop."""
 
     def __init__(
         self,
         node: NodeConfig,
         engine: Engine,
         context: zmq.Context[Socket],
-        beat: Callable[[], None] = lambda: None,
+        heartbeat: Callable[[], None] = lambda: None,
         applied: AppliedTable | None = None,
-        tell_commands: Callable[[int], None] = lambda _: None,
+        publish_command_version: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """`tell_commands` is called with the version of the commands that is in use."""
+        """`publish_command_version` is called with the version of the commands that is in use."""
         settings = node.config.storage
         self._node = node
         self._engine = engine
-        self._cache = Cache(settings.cache_bytes)
+        self._cache = ValueCache(settings.cache_bytes)
         api_caches = applied is not None and node.config.api.cache_bytes > 0
-        store = CachedStore(engine, self._cache, beat, applied, api_caches)
-        self._machine = Machine(store)
-        self._tell_commands = tell_commands
-        tell_commands(self._machine.in_use.commands)
-        self._counters = Counters()
-        self._applier = Applier(self._machine, node.id, self._counters, beat)
+        store = CachedStore(engine, self._cache, heartbeat, applied, api_caches)
+        self._machine = StateMachine(store)
+        self._publish_command_version = publish_command_version
+        publish_command_version(self._machine.in_use.commands)
+        self._counters = StorageCounters()
+        self._applier = Applier(self._machine, node.id, self._counters, heartbeat)
         self._disk_space = DiskSpace(node.data_dir, node.config.disk.reserve_bytes)
-        self._health = Health(engine, self._disk_space)
+        self._throttle = WriteThrottle(engine, self._disk_space)
         self._flusher = Flusher(engine, settings, self._disk_space)
-        self._checkpoints = Checkpoints(
+        self._checkpoints = CheckpointMaker(
             node.checkpoints_dir, node.config.cluster.name, node.id, engine, self._flusher, self._disk_space
         )
         self._scrubber = Scrubber(engine, settings.scrub_bytes_per_s, self._disk_space, monotonic_ns())
-        self._state_hashes = StateHashes(engine, is_on=settings.scrub_bytes_per_s > 0)
-        self._upkeep = Upkeep(engine, self._disk_space.is_left)
+        self._state_hashes = StateHasher(engine, enabled=settings.scrub_bytes_per_s > 0)
+        self._retention_worker = RetentionWorker(engine, self._disk_space.has_free_space)
         self._instance_id = int.from_bytes(os.urandom(8), "big") >> 1
-        self._came_ns = self._turn_ns = monotonic_ns()
+        self._arrived_ns = self._iteration_ns = monotonic_ns()
         """Since when the messages of this turn may have been here, and when the turn began."""
         self._log = logger("storage")
-        self._next_complaint_ns = 0
-        self.ordered: Installation | None = None
+        self._next_warning_ns = 0
+        self.pending_install: InstallRequest | None = None
         """An installation that can begin: this life is over."""
 
-        self._requests = Requests(
+        self._reads = ReadDispatcher(
             machine=self._machine,
             store=store,
             engine=engine,
@@ -166,7 +168,7 @@ class StorageProcess:
             reply=self._reply,
             first_view=1 + int.from_bytes(os.urandom(7), "big"),
             pinned_bytes_max=_PINNED_MEMTABLES_MAX * settings.memtable_bytes,
-            room_is_left=self._disk_space.is_left,
+            has_free_space=self._disk_space.has_free_space,
         )
         self._router = bind_router(context, node.storage_endpoint)
         self._consensus = connect_dealer(
@@ -174,12 +176,12 @@ class StorageProcess:
         )
         self._connections: Socket = self._consensus.get_monitor_socket()
         self._results = ResultSender(partial(try_send, self._router, ipc.API), self._counters)
-        self._waiter = Waiter(two_way=[self._router, self._consensus], receiving=[self._connections])
-        self._put_by: deque[list[bytes]] = deque()
+        self._waiter = SocketPoller(two_way=[self._router, self._consensus], receiving=[self._connections])
+        self._deferred: deque[list[bytes]] = deque()
         """Messages of entries that came while no writes were taken: APPLY_WINDOW_BYTES since the last subscription."""
         self._subscribe_due = False
         self._report_due = False
-        self._told_index = self._told_due_ms = 0
+        self._reported_index = self._reported_due_ms = 0
         """With the last report."""
         self._unreported_bytes = 0
         self._next_report_ns = 0
@@ -188,42 +190,42 @@ class StorageProcess:
         self._subscribe_at_ns: int | None = None
         self._log.info("storage opened", applied_index=self._machine.applied_index, revision=self._machine.revision)
 
-    def turn(self) -> None:
+    def run_once(self) -> None:
         """Wait for something to do, and do what fits in a turn."""
-        waits_ns = monotonic_ns()
+        wait_started_ns = monotonic_ns()
         ready = self._wait()
         now_ns = monotonic_ns()
         # What is there without a wait has come during the last turn.
-        self._came_ns = now_ns if now_ns - waits_ns > NS_PER_MS else self._turn_ns
-        self._turn_ns = now_ns
-        self._health.look(now_ns)
-        orders = drain(self._consensus) if self._consensus in ready else iter(())
-        if self._health.takes_writes:
-            self._take_orders(orders)
+        self._arrived_ns = now_ns if now_ns - wait_started_ns > NS_PER_MS else self._iteration_ns
+        self._iteration_ns = now_ns
+        self._throttle.update(now_ns)
+        messages = drain(self._consensus) if self._consensus in ready else iter(())
+        if self._throttle.accepts_writes:
+            self._apply_entries(messages)
         else:
-            self._put_entries_by(orders)
+            self._defer_entries(messages)
         if self._results.is_waiting:
             self._results.advance(now_ns)
         if self._connections in ready:
-            self._look_for_a_new_connection()
-        self._find_what_to_report()
+            self._check_for_reconnect()
+        self._update_report_due()
         self._report()
         if self._router in ready:
             self._serve_requests()
-        self._requests.advance(now_ns)
+        self._reads.advance(now_ns)
         self._checkpoints.advance()
         self._scrubber.advance(monotonic_ns())
         self._state_hashes.advance(monotonic_ns())
-        self._upkeep.advance(monotonic_ns())
+        self._retention_worker.advance(monotonic_ns())
 
     def _wait(self) -> set[Socket | int]:
         """The sockets that have messages."""
-        own_ns = min(self._scrubber.next_ns, self._state_hashes.next_ns, self._upkeep.next_ns)
-        next_ns = min(own_ns, self._requests.next_ns or own_ns)
+        background_ns = min(self._scrubber.next_ns, self._state_hashes.next_ns, self._retention_worker.next_ns)
+        next_ns = min(background_ns, self._reads.next_ns or background_ns)
         timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - monotonic_ns()) / NS_PER_MS))
-        if self._requests.busy or ((self._applier.has_rest or self._put_by) and self._health.takes_writes):
+        if self._reads.busy or ((self._applier.has_backlog or self._deferred) and self._throttle.accepts_writes):
             timeout_ms = 0.0
-        elif self._checkpoints.busy or self._results.is_waiting or not self._health.takes_writes:
+        elif self._checkpoints.busy or self._results.is_waiting or not self._throttle.accepts_writes:
             timeout_ms = min(_POLL_MS, timeout_ms)
         return self._waiter.wait(timeout_ms)
 
@@ -236,59 +238,61 @@ class StorageProcess:
         """Let go of the engine, in whatever state."""
         self._checkpoints.close()
         self._flusher.abandon()
-        self._requests.close()
+        self._reads.close()
         self._state_hashes.close()
-        self._upkeep.close()
+        self._retention_worker.close()
         self._consensus.disable_monitor()
 
     # Entries and orders, from consensus.
 
-    def _take_orders(self, orders: Iterator[list[bytes]]) -> None:
+    def _apply_entries(self, messages: Iterator[list[bytes]]) -> None:
         """Apply what waits, write it in one batch, then answer those who wait for it."""
-        taken_bytes = self._applier.go_on()
-        while taken_bytes < self._health.turn_bytes_max and not (self._applier.is_full or self._applier.has_rest):
-            frames = self._put_by.popleft() if self._put_by else next(orders, None)
+        taken_bytes = self._applier.apply_backlog()
+        while taken_bytes < self._throttle.iteration_bytes_max and not (
+            self._applier.is_full or self._applier.has_backlog
+        ):
+            frames = self._deferred.popleft() if self._deferred else next(messages, None)
             if frames is None:
                 break
-            taken_bytes += self._take_order(frames)
-        is_at_mark = self._applier.is_at_mark
-        results = self._written()
+            taken_bytes += self._on_consensus_message(frames)
+        is_at_hash_point = self._applier.is_at_hash_point
+        results = self._write_applied()
         if results is None:
             return
-        if is_at_mark:
+        if is_at_hash_point:
             self._state_hashes.begin(monotonic_ns())
         self._unreported_bytes += taken_bytes
         for instance_id, answers in results.items():
-            self._results.send(instance_id, answers, monotonic_ns(), self._came_ns)
-        self._requests.answer_reached(monotonic_ns())
+            self._results.send(instance_id, answers, monotonic_ns(), self._arrived_ns)
+        self._reads.answer_ready(monotonic_ns())
 
-    def _put_entries_by(self, orders: Iterator[list[bytes]]) -> None:
+    def _defer_entries(self, messages: Iterator[list[bytes]]) -> None:
         """While RocksDB had better not be written to. Other orders are carried out: a received state may be the
         cure.
         """
-        for frames in orders:
-            match _decoded(frames, frames_expected=1):
+        for frames in messages:
+            match _decode_message(frames, frames_expected=1):
                 case [ipc.ENTRIES, *_]:
-                    self._put_by.append(frames)
+                    self._deferred.append(frames)
                 case _:
-                    self._take_order(frames)
+                    self._on_consensus_message(frames)
 
-    def _written(self) -> dict[int, list[Result]] | None:
+    def _write_applied(self) -> dict[int, list[Result]] | None:
         """Results that may be sent. None: none may; also if the disk has just filled up, which is another's to act on
-        (health.py): reads go on, and the entries come again.
+        (storage/apply/throttle.py): reads go on, and the entries come again.
         """
         try:
             results = self._applier.write()
         except IoFailed:
-            if self._disk_space.is_left():
+            if self._disk_space.has_free_space():
                 raise
             return None
-        self._tell_commands(self._machine.in_use.commands)
+        self._publish_command_version(self._machine.in_use.commands)
         return results
 
-    def _take_order(self, frames: list[bytes]) -> int:
+    def _on_consensus_message(self, frames: list[bytes]) -> int:
         """Do what one message says, but write nothing yet. Returns its size in bytes."""
-        message = _decoded(frames, frames_expected=1)
+        message = _decode_message(frames, frames_expected=1)
         match message:
             case [ipc.ENTRIES, instance_id, first_index, payloads] if ipc.is_well_formed(message):
                 if instance_id != self._instance_id:
@@ -296,29 +300,29 @@ class StorageProcess:
                 elif not self._applier.apply(first_index, payloads):
                     self._resubscribe_after_gap(first_index, self._machine.applied_index + 1)
             case [ipc.CHECKPOINT, int(instance_id), int(batch), str(name)]:
-                self._checkpoints.ask(Order(instance_id, batch, name, self._reply_to_consensus))
+                self._checkpoints.submit(CheckpointRequest(instance_id, batch, name, self._reply_to_consensus))
             case [ipc.INSTALL, str(name), int(index)]:
-                self._take_installation(Installation(name, index))
+                self._on_install(InstallRequest(name, index))
             case _:
-                self._complain("consensus")
+                self._warn_unreadable("consensus")
                 return 0
         return len(frames[0])
 
-    def _take_installation(self, ordered: Installation) -> None:
+    def _on_install(self, install: InstallRequest) -> None:
         """Raises CorruptData if it is to be done and cannot be. A state that is not there any more may have made room
         for a newer one: after a pause, consensus decides anew.
         """
-        if self._machine.applied_index >= ordered.index:
+        if self._machine.applied_index >= install.index:
             self._subscribe_due = True
             return
-        if installation.check(self._node, ordered.name, ordered.index):
-            self.ordered = ordered
+        if installation.check(self._node, install.name, install.index):
+            self.pending_install = install
             return
         self._installations_missed += 1
         if self._installations_missed > _INSTALLATIONS_MISSED_MAX:
-            raise CorruptData(f"{self._node.received_dir / ordered.name} is to be installed, and is never there")
+            raise CorruptData(f"{self._node.received_dir / install.name} is to be installed, and is never there")
         self._subscribe_at_ns = monotonic_ns() + _RESUBSCRIBE_INTERVAL_NS
-        self._log.warning("a received state is not there any more, subscribing again", name=ordered.name)
+        self._log.warning("a received state is not there any more, subscribing again", name=install.name)
 
     def _resubscribe_after_gap(self, first_index: int, next_index: int) -> None:
         now_ns = monotonic_ns()
@@ -334,16 +338,18 @@ class StorageProcess:
     def _serve_requests(self) -> None:
         now_ns = monotonic_ns()
         for frames in drain(self._router):
-            message = _decoded(frames, frames_expected=2)
-            if self._requests.take(frames[0], message, now_ns):
+            message = _decode_message(frames, frames_expected=2)
+            if self._reads.handle(frames[0], message, now_ns):
                 continue
             match message:
                 case [ipc.STATUS, int(instance_id), int(batch)]:
-                    self._reply(frames[0], [ipc.STATUS_IS, instance_id, batch, self.status()])
+                    self._reply(frames[0], [ipc.STATUS_REPLY, instance_id, batch, self.status()])
                 case [ipc.CHECKPOINT, int(instance_id), int(batch), str(name)]:
-                    self._checkpoints.ask(Order(instance_id, batch, name, partial(self._reply, frames[0])))
+                    self._checkpoints.submit(
+                        CheckpointRequest(instance_id, batch, name, partial(self._reply, frames[0]))
+                    )
                 case _:
-                    self._complain("requests")
+                    self._warn_unreadable("requests")
 
     def _reply(self, sender: bytes, message: list[Any]) -> None:
         if not try_send(self._router, sender, pack(message)):
@@ -355,22 +361,22 @@ class StorageProcess:
 
     # Reports, to consensus.
 
-    def _find_what_to_report(self) -> None:
+    def _update_report_due(self) -> None:
         now_ns = monotonic_ns()
         if self._flusher.poll(now_ns):
             self._counters.flushes_total += 1
             self._report_due = True
         elif self._unreported_bytes >= _REPORT_BYTES or (self._unreported_bytes and now_ns >= self._next_report_ns):
             self._report_due = True
-        elif self._machine.applied_index != self._told_index:
+        elif self._machine.applied_index != self._reported_index:
             self._report_due = self._report_due or self._is_due_sooner()
 
     def _is_due_sooner(self) -> bool:
         """Whether something is to be expired already, or before what consensus was told."""
         due_ms = self._machine.next_due_ms
-        return due_ms > 0 and (due_ms <= self._machine.clock_ms or not 0 < self._told_due_ms <= due_ms)
+        return due_ms > 0 and (due_ms <= self._machine.clock_ms or not 0 < self._reported_due_ms <= due_ms)
 
-    def _look_for_a_new_connection(self) -> None:
+    def _check_for_reconnect(self) -> None:
         while has_message(self._connections):
             recv_monitor_message(self._connections)
             self._subscribe_due = True
@@ -386,23 +392,23 @@ class StorageProcess:
             self._subscribe_at_ns = None
             self._subscribe_due = True
         if self._subscribe_due:
-            self._subscribe_due = not self._tell_consensus(ipc.SUBSCRIBE)
-            self._put_by.clear()  # all of it comes again
+            self._subscribe_due = not self._send_position(ipc.SUBSCRIBE)
+            self._deferred.clear()  # all of it comes again
         elif self._report_due:
-            self._report_due = not self._tell_consensus(ipc.APPLIED)
+            self._report_due = not self._send_position(ipc.APPLIED)
 
-    def _tell_consensus(self, kind: int) -> bool:
+    def _send_position(self, kind: int) -> bool:
         position = [self._machine.applied_index, self._flusher.flushed_index]
         due = [self._machine.clock_ms, self._machine.next_due_ms]
         if not try_send(self._consensus, pack([kind, self._instance_id, *position, *due])):
             return False
-        self._told_index, self._told_due_ms = self._machine.applied_index, self._machine.next_due_ms
+        self._reported_index, self._reported_due_ms = self._machine.applied_index, self._machine.next_due_ms
         self._unreported_bytes = 0
         self._next_report_ns = monotonic_ns() + _REPORT_INTERVAL_NS
         return True
 
     def status(self) -> dict[str, Any]:
-        """The fields of STATUS_IS."""
+        """The fields of STATUS_REPLY."""
         return {
             "incarnation": self._instance_id,
             "applied_index": self._machine.applied_index,
@@ -413,37 +419,37 @@ class StorageProcess:
             "keys_exact": self._engine.key_count.is_exact,
             "cache": self._cache.statistics(),
             "rocksdb": self._engine.statistics(),
-            "takes_writes": self._health.takes_writes,
-            "compaction_paused": self._health.compaction_paused,
+            "takes_writes": self._throttle.accepts_writes,
+            "compaction_paused": self._throttle.compaction_paused,
             "disk_free_bytes": self._disk_space.free_bytes(),
             "checkpoints": self._checkpoints.statistics(),
             "scrub": self._scrubber.statistics(),
             "state_hashes": self._state_hashes.statistics(),
-            "retention": self._upkeep.statistics(),
+            "retention": self._retention_worker.statistics(),
             "next_due_ms": self._machine.next_due_ms,
-            **self._requests.statistics(),
-            "times": {"write_applied": self._applier.times.figures()},
+            **self._reads.statistics(),
+            "times": {"write_applied": self._applier.latencies.snapshot()},
             "counters": asdict(self._counters)
             | {
                 "keys_written_total": self._machine.keys_written,
                 "keys_deleted_total": self._machine.keys_deleted,
-                "reads_waiting": self._requests.reads_waiting,
-                "reads_expired_total": self._requests.reads_expired,
+                "reads_waiting": self._reads.reads_waiting,
+                "reads_expired_total": self._reads.reads_expired,
             },
         }
 
-    def _complain(self, source: str) -> None:
+    def _warn_unreadable(self, source: str) -> None:
         """Count a message that cannot be read, and say so now and then."""
         self._counters.messages_unreadable_total += 1
         now_ns = monotonic_ns()
-        if now_ns >= self._next_complaint_ns:
-            self._next_complaint_ns = now_ns + _COMPLAINT_INTERVAL_NS
+        if now_ns >= self._next_warning_ns:
+            self._next_warning_ns = now_ns + _WARNING_INTERVAL_NS
             self._log.warning(
                 "dropped an unreadable message", source=source, dropped_total=self._counters.messages_unreadable_total
             )
 
 
-def _decoded(frames: list[bytes], frames_expected: int) -> Any:
+def _decode_message(frames: list[bytes], frames_expected: int) -> Any:
     """The message in the last frame, or None, which is no message."""
     if len(frames) != frames_expected:
         return None

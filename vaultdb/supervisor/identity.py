@@ -25,7 +25,7 @@ _ZOMBIE = b"Z"
 
 
 @dataclass(frozen=True)
-class Identity:
+class ProcessIdentity:
     pid: int
     create_time: float
     """Seconds since the Unix epoch, as psutil tells it; another number after the clock was set."""
@@ -33,14 +33,14 @@ class Identity:
     """The boot's id and the ticks from then on; None where they are not known."""
 
     @classmethod
-    def of(cls, pid: int) -> Identity:
+    def of(cls, pid: int) -> ProcessIdentity:
         """Of a process that exists: this one, or an unreaped child. Raises psutil.NoSuchProcess."""
         import psutil
 
         return cls(pid, psutil.Process(pid).create_time(), _start_of(pid))
 
     @classmethod
-    def parse(cls, record: object) -> Identity | None:
+    def parse(cls, record: object) -> ProcessIdentity | None:
         """From the pid and create_time of a status record; None when they are missing or not numbers."""
         if not isinstance(record, Mapping):
             return None

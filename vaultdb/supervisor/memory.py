@@ -15,18 +15,18 @@ _SHARE_BYTES_MAX = 512 * limits.MIB
 """Even with few keys, the tables that find them take an eighth of a cache's size."""
 
 
-def grown(config: Config, nodes: int, root: Path = Path("/")) -> Config:
+def with_api_cache_share(config: Config, nodes: int, root: Path = Path("/")) -> Config:
     """`config` with the size that `api.cache_percent` gives to the api's cache of each of `nodes` nodes."""
     api = config.api
     share_bytes = min((limit_bytes(root) or 0) * api.cache_percent // 100 // nodes, _SHARE_BYTES_MAX)
     return replace(config, api=replace(api, cache_bytes=max(api.cache_bytes, share_bytes), cache_percent=0))
 
 
-def fitted(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """Like `grown`, but with smaller caches if those of `nodes` nodes would take more than
+def fit_to_memory(config: Config, nodes: int, root: Path = Path("/")) -> Config:
+    """Like `with_api_cache_share`, but with smaller caches if those of `nodes` nodes would take more than
     `supervisor.caches_percent` of the limit. They all shrink by the same factor.
     """
-    config = grown(config, nodes, root)
+    config = with_api_cache_share(config, nodes, root)
     limit, wanted = limit_bytes(root), caches_bytes(config)
     storage, api = config.storage, config.api
     if limit is None or config.supervisor.caches_percent == 0:
@@ -77,8 +77,8 @@ def _limits(root: Path) -> Iterator[int]:
                 top, name = root / _CGROUPS / "memory", "memory.limit_in_bytes"
             else:
                 continue
-            place = top / path.lstrip("/")  # a container may see its own at the top instead
-            for directory in (place, *place.parents):
+            cgroup = top / path.lstrip("/")  # a container may see its own at the top instead
+            for directory in (cgroup, *cgroup.parents):
                 if directory.is_relative_to(top):
                     with contextlib.suppress(OSError, ValueError):  # "max": there is none
                         yield int((directory / name).read_text(encoding="ascii"))

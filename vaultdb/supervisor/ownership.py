@@ -15,9 +15,10 @@ from pathlib import Path
 
 import psutil
 
-from vaultdb import clock, limits
+from vaultdb import limits
 from vaultdb.errors import AlreadyOwned, ConfigInvalid, IoFailed, WrongIdentity
-from vaultdb.supervisor.identity import Identity
+from vaultdb.runtime import clock
+from vaultdb.supervisor.identity import ProcessIdentity
 
 _RETRY_MS = 10
 RECOVERY_NAME = "recovery.json"
@@ -59,12 +60,12 @@ class DataLock:
                     raise AlreadyOwned(f"{path.parent} is in use by {holder_of(path)}") from error
                 clock.sleep_ms(_RETRY_MS)
         lock = cls(path, fd)
-        lock.sign()
+        lock.write_owner()
         return lock
 
-    def sign(self) -> None:
+    def write_owner(self) -> None:
         """Write this process into the file, for the sentence that a second owner reads."""
-        text = json.dumps(Identity.of(os.getpid()).record()).encode()
+        text = json.dumps(ProcessIdentity.of(os.getpid()).record()).encode()
         try:
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, text, 0)
@@ -82,7 +83,7 @@ class DataLock:
 def holder_of(path: Path) -> str:
     """The holder of the lock file `path`: the process that signed it, or else any that has it open."""
     with contextlib.suppress(OSError, ValueError):
-        owner = Identity.parse(json.loads(path.read_text()))
+        owner = ProcessIdentity.parse(json.loads(path.read_text()))
         if owner is not None and owner.is_alive():
             return f"pid {owner.pid}"
     for process in psutil.process_iter():

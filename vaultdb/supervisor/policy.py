@@ -8,13 +8,13 @@ import signal
 from collections import deque
 from dataclasses import dataclass
 
-from vaultdb.clock import NS_PER_MS
 from vaultdb.config import SupervisorSettings
 from vaultdb.errors import ExitCode
+from vaultdb.runtime.clock import NS_PER_MS
 
-INCURABLE = frozenset({ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG})
+PERMANENT_FAILURES = frozenset({ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG})
 """Exit codes that a restart cannot change: the node ends at once with the same code. All others are restarted."""
-PATIENT = frozenset({ExitCode.IO_FAILED})
+TRANSIENT_FAILURES = frozenset({ExitCode.IO_FAILED})
 """Exit codes whose cause passes without anyone touching the node, as a full disk does: restarted for ever, and no part
 of a crash loop.
 """
@@ -32,7 +32,7 @@ class GiveUp:
     reason: str
 
 
-def end_of(exit_code: int) -> str:
+def exit_name(exit_code: int) -> str:
     """The signal or the exit code with which a process ended, by name. Negative: the number of the signal."""
     if exit_code < 0:
         try:
@@ -45,7 +45,7 @@ def end_of(exit_code: int) -> str:
 
 def describe(exit_code: int) -> str:
     """How a process ended, in words."""
-    return f"{'was killed by' if exit_code < 0 else 'ended with'} {end_of(exit_code)}"
+    return f"{'was killed by' if exit_code < 0 else 'ended with'} {exit_name(exit_code)}"
 
 
 class RestartPolicy:
@@ -67,9 +67,9 @@ class RestartPolicy:
         asked to.
         """
         settings = self._settings
-        if exit_code in INCURABLE:
+        if exit_code in PERMANENT_FAILURES:
             return GiveUp(exit_code, f"{self._name} {describe(exit_code)}, which a restart cannot cure")
-        if exit_code not in PATIENT and self._is_crash_loop(now_ns):
+        if exit_code not in TRANSIENT_FAILURES and self._is_crash_loop(now_ns):
             return GiveUp(
                 exit_code if exit_code > 0 else ExitCode.BROKEN_INVARIANT,
                 f"{self._name} ended {len(self._ends_ns)} times within {settings.crash_loop_window_ms} ms;"

@@ -7,7 +7,7 @@ import os
 import platform
 from pathlib import Path
 
-_CALLS = {
+_DISK_SYSCALLS = {
     "x86_64": {0: "read", 1: "write", 17: "pread", 18: "pwrite", 74: "fsync", 75: "fdatasync", 285: "fallocate"},
     "aarch64": {47: "fallocate", 63: "read", 64: "write", 67: "pread", 68: "pwrite", 82: "fsync", 83: "fdatasync"},
 }
@@ -39,7 +39,7 @@ def activity(pid: int) -> str:
 def _disk_call(pid: int, thread: int) -> str | None:
     with contextlib.suppress(OSError, ValueError):  # it runs, has ended, or is none of ours
         number, descriptor, *_ = Path(f"/proc/{pid}/task/{thread}/syscall").read_text().split()
-        name = _CALLS.get(platform.machine(), {}).get(int(number))
+        name = _DISK_SYSCALLS.get(platform.machine(), {}).get(int(number))
         if name is not None:
             path = os.readlink(f"/proc/{pid}/fd/{int(descriptor, 16)}")
             return f"{name} of {path}" if path.startswith("/") else None

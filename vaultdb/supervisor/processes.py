@@ -14,21 +14,21 @@ from typing import NoReturn
 
 import setproctitle
 
-from vaultdb import logs
-from vaultdb.clock import monotonic_ns
 from vaultdb.config import LoggingSettings
 from vaultdb.errors import ConfigInvalid, ExitCode, Fatal, IoFailed, NotRebuilt
-from vaultdb.supervision import Supervision
-from vaultdb.supervisor.identity import Identity
-from vaultdb.supervisor.open_files import allow_open_files
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.supervisor.identity import ProcessIdentity
+from vaultdb.supervisor.open_files import raise_open_files_limit
 from vaultdb.supervisor.signals import STOP_SIGNALS
 
-Main = Callable[[Supervision], int]
+Main = Callable[[SupervisorLink], int]
 """The work of a child; returns its exit code."""
 _DISK_FAILURES = {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EROFS}
 
 
-class LastWords:
+class ExitMessage:
     """The sentence with which a forked process ended, in a page of memory that it shares with its forker: a full disk
     cannot lose it, and nothing needs to be closed in siblings. To be made before the fork.
     """
@@ -36,15 +36,15 @@ class LastWords:
     def __init__(self) -> None:
         self._page = mmap.mmap(-1, mmap.PAGESIZE)
 
-    def say(self, sentence: str) -> None:
+    def write(self, message: str) -> None:
         """In the child. What does not fit is cut."""
-        words = sentence.encode(errors="backslashreplace")[: len(self._page) - 1]
-        self._page[: len(words) + 1] = words + b"\0"
+        exit_message = message.encode(errors="backslashreplace")[: len(self._page) - 1]
+        self._page[: len(exit_message) + 1] = exit_message + b"\0"
 
-    def heard(self) -> str | None:
+    def read(self) -> str | None:
         """In the forker, once the child has ended; None when it said nothing."""
-        words = self._page[:].split(b"\0", 1)[0]
-        return words.decode(errors="replace") if words else None
+        exit_message = self._page[:].split(b"\0", 1)[0]
+        return exit_message.decode(errors="replace") if exit_message else None
 
     def close(self) -> None:
         self._page.close()
@@ -55,26 +55,26 @@ class Child:
     it is unreaped.
     """
 
-    def __init__(self, name: str, pid: int, heartbeat_fd: int, words: LastWords) -> None:
+    def __init__(self, name: str, pid: int, heartbeat_fd: int, exit_message: ExitMessage) -> None:
         self.name = name
-        self.identity = Identity.of(pid)
+        self.identity = ProcessIdentity.of(pid)
         self.started_ns = monotonic_ns()
-        self.last_beat_ns = self.started_ns
-        self.has_beaten = False
+        self.last_heartbeat_ns = self.started_ns
+        self.has_sent_heartbeat = False
         self.heartbeat_fd = heartbeat_fd
-        self.last_words: str | None = None
+        self.exit_message: str | None = None
         """Why it ended, once it is reaped and if it said so."""
-        self.why_killed: str | None = None
+        self.kill_reason: str | None = None
         """Set by who kills it, who may have to wait for its end."""
-        self._words = words
+        self._shared_message = exit_message
         self._reaped = False
 
-    def listen(self, now_ns: int) -> None:
+    def read_heartbeats(self, now_ns: int) -> None:
         """Take the beats that have arrived."""
         with contextlib.suppress(BlockingIOError):
             while os.read(self.heartbeat_fd, 512):
-                self.last_beat_ns = now_ns
-                self.has_beaten = True
+                self.last_heartbeat_ns = now_ns
+                self.has_sent_heartbeat = True
 
     def signal(self, number: signal.Signals) -> None:
         if not self._reaped:
@@ -89,8 +89,8 @@ class Child:
             return None
         self._reaped = True
         os.close(self.heartbeat_fd)
-        self.last_words = self._words.heard() or self.why_killed
-        self._words.close()
+        self.exit_message = self._shared_message.read() or self.kill_reason
+        self._shared_message.close()
         return os.waitstatus_to_exitcode(status)
 
 
@@ -110,7 +110,7 @@ def fork_child(
     sibling holds open hides the death of its owner. `bound` stands on every log line. Raises OSError when the system
     refuses a process.
     """
-    words = LastWords()
+    exit_message = ExitMessage()
     read_fd, write_fd = os.pipe()
     os.set_blocking(read_fd, False)
     os.set_blocking(write_fd, False)
@@ -120,38 +120,40 @@ def fork_child(
         os.close(read_fd)
         release()
         setproctitle.setproctitle(title)
-        supervision = Supervision(write_fd, parent_pid, shared)
-        supervision.arm()
+        supervision = SupervisorLink(write_fd, parent_pid, shared)
+        supervision.install_signal_handlers()
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         return main(supervision)
 
     # A stop must not fall between the fork and `arm`.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
-        pid = fork(in_child, words, logging, bound)
+        pid = fork(in_child, exit_message, logging, bound)
     except OSError:
         os.close(read_fd)
-        words.close()
+        exit_message.close()
         raise
     finally:
         os.close(write_fd)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    return Child(name, pid, read_fd, words)
+    return Child(name, pid, read_fd, exit_message)
 
 
-def fork(main: Callable[[], int], words: LastWords, logging: LoggingSettings, bound: dict[str, str | int]) -> int:
+def fork(
+    main: Callable[[], int], exit_message: ExitMessage, logging: LoggingSettings, bound: dict[str, str | int]
+) -> int:
     """Fork a process whose whole life is `main`; the caller gets its pid. Raises OSError when the system refuses a
     process.
     """
     _flush_standard_streams()
     pid = os.fork()
     if pid == 0:
-        exit_with_outcome_of(main, words, logging, bound)
+        exit_with_outcome_of(main, exit_message, logging, bound)
     return pid
 
 
 def exit_with_outcome_of(
-    main: Callable[[], int], words: LastWords, logging: LoggingSettings, bound: dict[str, str | int]
+    main: Callable[[], int], exit_message: ExitMessage, logging: LoggingSettings, bound: dict[str, str | int]
 ) -> NoReturn:
     """Run `main` as the whole life of this process: whatever it raises becomes its last words, a line of the log, and
     the exit code.
@@ -159,33 +161,33 @@ def exit_with_outcome_of(
     code: int = ExitCode.BROKEN_INVARIANT
     try:
         logs.configure(logging, **bound)
-        allow_open_files()
+        raise_open_files_limit()
         if not faulthandler.is_enabled():
             faulthandler.enable()
-        code = _told_of_disks(main)
+        code = _run_with_disk_errors(main)
     except SystemExit as leaving:
         code = leaving.code if isinstance(leaving.code, int) else ExitCode.BROKEN_INVARIANT
     except NotRebuilt as error:  # the supervisor logs it, once
         code = error.exit_code
-        words.say(str(error))
+        exit_message.write(str(error))
     except Fatal as error:
         code = error.exit_code
-        words.say(str(error))
+        exit_message.write(str(error))
         logs.logger("process").error("ended by a fatal error", error=str(error), kind=error.code, exit_code=int(code))
     except ConfigInvalid as error:
         code = ExitCode.CONFIG
-        words.say(str(error))
+        exit_message.write(str(error))
         logs.logger("process").error("ended by a fatal error", error=str(error), kind=error.code, exit_code=int(code))
     except BaseException as error:  # noqa: BLE001 (the last frame of the process)
-        sentence = f"{type(error).__name__}: {error}"
-        words.say(sentence)
-        logs.logger("process").exception("ended by a bug", error=sentence, exit_code=int(code))
+        message = f"{type(error).__name__}: {error}"
+        exit_message.write(message)
+        logs.logger("process").exception("ended by a bug", error=message, exit_code=int(code))
     finally:
         _flush_standard_streams()
         os._exit(code)
 
 
-def _told_of_disks(main: Callable[[], int]) -> int:
+def _run_with_disk_errors(main: Callable[[], int]) -> int:
     """Run `main`. Raises IoFailed where a disk failed in a call that nothing guards: it is no bug, and the process is
     started again for as long as that lasts.
     """

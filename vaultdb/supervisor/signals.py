@@ -16,7 +16,7 @@ class SignalInbox:
     """Takes SIGTERM, SIGINT, SIGHUP (orders to stop) and SIGCHLD (wakes the wait) of this process until `close`.
 
     One per process, made by its main thread; takes what its forker blocked until now. A forked child calls
-    `leave_to_parent` first thing.
+    `reset_in_child` first thing.
     """
 
     def __init__(self) -> None:
@@ -26,8 +26,8 @@ class SignalInbox:
         os.set_blocking(self._wake_fd, False)
         self._previous_wake_fd = signal.set_wakeup_fd(self._wake_fd, warn_on_full_buffer=False)
         # A process that was started under nohup is to outlive the terminal.
-        taken = [n for n in STOP_SIGNALS if n != signal.SIGHUP or signal.getsignal(n) != signal.SIG_IGN]
-        self._previous = {number: signal.signal(number, self._on_stop) for number in taken}
+        handled = [n for n in STOP_SIGNALS if n != signal.SIGHUP or signal.getsignal(n) != signal.SIG_IGN]
+        self._previous = {number: signal.signal(number, self._on_stop) for number in handled}
         self._previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, self._on_child)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
@@ -45,7 +45,7 @@ class SignalInbox:
                     pass
         return ready - {self._fd}
 
-    def leave_to_parent(self) -> None:
+    def reset_in_child(self) -> None:
         """In a forked child: forget the handlers and close the inherited pipe. Stop signals must be blocked by the
         caller.
         """

@@ -5,38 +5,38 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from vaultdb.clock import NS_PER_S
 from vaultdb.config import NodeConfig
-from vaultdb.supervision import Supervision
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.supervisor.policy import RestartPolicy
 from vaultdb.supervisor.processes import Child
-from vaultdb.supervisor.usage import Usage
+from vaultdb.supervisor.usage import ResourceUsage
 
-ProcessMain = Callable[[NodeConfig, Supervision], int]
+ProcessMain = Callable[[NodeConfig, SupervisorLink], int]
 REBUILD = "rebuild"
-"""The process that replaces damaged data (rebuilding.py)."""
+"""The process that replaces damaged data (rebuild.py)."""
 
 
-class Slot:
+class ProcessSlot:
     def __init__(self, name: str, main: ProcessMain, policy: RestartPolicy) -> None:
         self.name = name
         self.main = main
         self.policy = policy
         self.child: Child | None = None
-        self.usage: Usage | None = None
+        self.usage: ResourceUsage | None = None
         self.restart_at_ns: int | None = None
         self.restarts = 0
         self.last_exit: int | None = None
-        self.last_words: str | None = None
+        self.exit_message: str | None = None
         """Why it ended the last time, in its own words; or why it was killed, in the supervisor's."""
 
     @property
     def state(self) -> str:
         if self.child is None:
             return "stopped" if self.restart_at_ns is None else "waiting"
-        if self.child.why_killed is not None:
+        if self.child.kill_reason is not None:
             return "hangs"  # who waits for a device cannot end before that answers
-        return "running" if self.child.has_beaten else "starting"
+        return "running" if self.child.has_sent_heartbeat else "starting"
 
     @property
     def is_needed(self) -> bool:
@@ -45,11 +45,11 @@ class Slot:
 
     def record(self, now_ns: int) -> dict[str, Any]:
         child = self.child
-        living: dict[str, Any] = {"pid": None, "create_time": None, "start": None, "uptime_s": 0.0}
+        process: dict[str, Any] = {"pid": None, "create_time": None, "start": None, "uptime_s": 0.0}
         if child is not None:
-            living = {**child.identity.record(), "uptime_s": round(max(0, now_ns - child.started_ns) / NS_PER_S, 1)}
+            process = {**child.identity.record(), "uptime_s": round(max(0, now_ns - child.started_ns) / NS_PER_S, 1)}
         usage = self.usage.record() if self.usage else {"rss_bytes": 0, "pss_bytes": 0, "cpu_percent": 0.0}
         return {
-            "name": self.name, **living, "state": self.state, "restarts": self.restarts, "last_exit": self.last_exit,
-            "last_words": self.last_words, **usage,
+            "name": self.name, **process, "state": self.state, "restarts": self.restarts, "last_exit": self.last_exit,
+            "last_words": self.exit_message, **usage,
         }  # fmt: skip

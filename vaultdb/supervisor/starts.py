@@ -13,20 +13,20 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from vaultdb.clock import wall_ms
 from vaultdb.errors import ExitCode
+from vaultdb.runtime.clock import wall_ms
 from vaultdb.supervisor import status
-from vaultdb.supervisor.policy import end_of
+from vaultdb.supervisor.policy import exit_name
 
 FILE_NAME = "starts.json"
 _HOUR_MS = 3_600_000
 STARTS_MAX = 200
 """The record has no more starts than this, the last ones."""
-_PATIENCE_S = 1
+_WRITE_TIMEOUT_S = 1
 """For the last record, when the node ends."""
 
 
-class Starts:
+class StartHistory:
     def __init__(self, directory: Path, boot: str | None) -> None:
         """`boot`: the id of the machine's present boot, if it has one."""
         self._path = directory / FILE_NAME
@@ -47,20 +47,20 @@ class Starts:
         self._write(is_running=True)
 
     def process_ended(self, exit_code: int) -> None:
-        self._last_end = end_of(exit_code)
+        self._last_end = exit_name(exit_code)
         self._write(is_running=True)
 
     def node_ended(self, exit_code: int) -> None:
-        self._last_end = "stopped" if exit_code == ExitCode.CLEAN else end_of(exit_code)
+        self._last_end = "stopped" if exit_code == ExitCode.CLEAN else exit_name(exit_code)
         self._write(is_running=False)
         self.wait()
 
     def wait(self) -> None:
         """Until the record is written, unless the disk hangs."""
         if (writer := self._writer) is not None:
-            writer.join(_PATIENCE_S)
+            writer.join(_WRITE_TIMEOUT_S)
 
-    def figures(self) -> dict[str, Any]:
+    def stats(self) -> dict[str, Any]:
         """For /status."""
         return {"last_hour": len(self._recent()), "last_end": self._last_end}
 

@@ -18,14 +18,14 @@ from functools import partial
 import psutil
 import setproctitle
 
-from vaultdb import logs
-from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ExitCode
-from vaultdb.service import Service
-from vaultdb.supervision import heed_log_level, shared_bytes, tell_starts
-from vaultdb.supervisor import origin, process_state, status
-from vaultdb.supervisor.identity import Identity
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns, wall_ms
+from vaultdb.runtime.service import Service
+from vaultdb.runtime.supervisor_link import apply_log_level, publish_start_count, shared_bytes
+from vaultdb.supervisor import process_state, restore_note, status
+from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import (
     DataLock,
     check_restored,
@@ -36,11 +36,11 @@ from vaultdb.supervisor.ownership import (
 )
 from vaultdb.supervisor.policy import GiveUp, RestartPolicy, describe
 from vaultdb.supervisor.processes import Child, fork_child
-from vaultdb.supervisor.rebuilding import Rebuilding
+from vaultdb.supervisor.rebuild import RebuildScheduler
 from vaultdb.supervisor.signals import SignalInbox
-from vaultdb.supervisor.slot import REBUILD, ProcessMain, Slot
-from vaultdb.supervisor.starts import Starts
-from vaultdb.supervisor.usage import Usage
+from vaultdb.supervisor.slot import REBUILD, ProcessMain, ProcessSlot
+from vaultdb.supervisor.starts import StartHistory
+from vaultdb.supervisor.usage import ResourceUsage
 
 START_ORDER = ("consensus", "storage", "api")
 STOP_ORDER = ("api", "consensus", "storage")
@@ -56,31 +56,37 @@ LOCK_GRACE_MS = 1_000
 
 class Supervisor:
     """Owns the node's lock, its runtime directory and its children. `mains` has one entry for each name of
-    START_ORDER, and may have "replace" and "rejoin" (rebuilding.py).
+    START_ORDER, and may have "replace" and "rejoin" (rebuild.py).
     """
 
-    def __init__(self, node: NodeConfig, mains: Mapping[str, ProcessMain], tell: Callable[[str], None] | None) -> None:
-        """`tell` passes the reason why the node gives up to its launcher. It is None if there is no launcher."""
+    def __init__(
+        self, node: NodeConfig, mains: Mapping[str, ProcessMain], report_failure: Callable[[str], None] | None
+    ) -> None:
+        """`report_failure` passes the reason why the node gives up to its launcher. It is None if there is no
+        launcher.
+        """
         self._node = node
-        self._tell = tell or (lambda _reason: None)
+        self._report_failure = report_failure or (lambda _reason: None)
         listed = tuple(address.id for address in node.config.nodes) if node.has_file else ()
-        self._service = Service.detect(listed, is_launched=tell is not None).record()
+        self._service = Service.detect(listed, is_launched=report_failure is not None).record()
         self._settings = node.config.supervisor
-        self._slots = {name: Slot(name, mains[name], RestartPolicy(name, self._settings)) for name in START_ORDER}
-        self._rebuilding: Rebuilding | None = None
+        self._slots = {
+            name: ProcessSlot(name, mains[name], RestartPolicy(name, self._settings)) for name in START_ORDER
+        }
+        self._rebuild: RebuildScheduler | None = None
         if node.config.cluster.auto_rebuild and "replace" in mains:
-            slot = self._slots[REBUILD] = Slot(REBUILD, mains["rejoin"], RestartPolicy(REBUILD, self._settings))
-            self._rebuilding = Rebuilding(node, slot, mains["replace"], mains["rejoin"])
+            slot = self._slots[REBUILD] = ProcessSlot(REBUILD, mains["rejoin"], RestartPolicy(REBUILD, self._settings))
+            self._rebuild = RebuildScheduler(node, slot, mains["replace"], mains["rejoin"])
         self._shared = mmap.mmap(-1, shared_bytes(node.config.api.cache_bytes))
         self._log = logs.logger("supervisor")
         self._state = "running"
         self._failure: GiveUp | None = None
-        self._identity = Identity.of(os.getpid())
-        self._usage = Usage.of(self._identity)
+        self._identity = ProcessIdentity.of(os.getpid())
+        self._usage = ResourceUsage.of(self._identity)
         self._started_ns = monotonic_ns()
         self._started_at = wall_ms() / 1000
         self._tick_ns = min(TICK_MS_MAX, max(10, self._settings.silence_timeout_ms // 4)) * NS_PER_MS
-        self._last_turn_ns = self._started_ns
+        self._last_check_ns = self._started_ns
         self._sample_due_ns = 0
 
     def run(self) -> int:
@@ -100,7 +106,7 @@ class Supervisor:
             cleanup.callback(lock.release)
             cleanup.callback(os.close, make_private_dir(node.runtime_dir, levels=2))
             empty_dir(node.runtime_dir)
-            self._starts = Starts(node.data_dir, self._identity.boot)
+            self._starts = StartHistory(node.data_dir, self._identity.boot)
             self._starts.started()
             outcome = self._supervise()
             self._stop_all()
@@ -118,17 +124,17 @@ class Supervisor:
         """Turn until a stop is asked for (None) or the policy gives up."""
         for name in START_ORDER:
             self._slots[name].restart_at_ns = self._started_ns
-        if self._rebuilding is not None:
-            self._rebuilding.resume(self._started_ns)
+        if self._rebuild is not None:
+            self._rebuild.resume(self._started_ns)
         self._log.info("node starts", pid=self._identity.pid)
-        origin.tell(self._node.data_dir)
+        restore_note.log_and_remove(self._node.data_dir)
         while not self._signals.stop_requests:
             now_ns = monotonic_ns()
             failure = self._reap(now_ns) or self._start_due(now_ns)
             if failure is not None:
                 self._state, self._failure = "failed", failure
                 return failure
-            self._listen(now_ns)
+            self._check_heartbeats(now_ns)
             if now_ns >= self._sample_due_ns:
                 self._sample(now_ns)
                 self._write_status(now_ns)
@@ -141,38 +147,38 @@ class Supervisor:
             exit_code = slot.child.reap() if slot.child else None
             if slot.child is None or exit_code is None:
                 continue
-            started_ns, slot.last_words, slot.child = slot.child.started_ns, slot.child.last_words, None
+            started_ns, slot.exit_message, slot.child = slot.child.started_ns, slot.child.exit_message, None
             failure = self._ended(slot, exit_code, started_ns, now_ns)
             if failure is not None:
                 return failure
         return None
 
-    def _ended(self, slot: Slot, exit_code: int, started_ns: int, now_ns: int) -> GiveUp | None:
+    def _ended(self, slot: ProcessSlot, exit_code: int, started_ns: int, now_ns: int) -> GiveUp | None:
         slot.last_exit = exit_code
         self._sample_due_ns = now_ns
-        if slot.name == REBUILD and self._rebuilding is not None:
-            if self._rebuilding.ended(exit_code, now_ns):
-                self._start_from_nothing(now_ns)
+        if slot.name == REBUILD and self._rebuild is not None:
+            if self._rebuild.ended(exit_code, now_ns):
+                self._restart_all(now_ns)
             return None
         self._starts.process_ended(exit_code)
         decision = slot.policy.ended(exit_code, started_ns, now_ns)
-        if exit_code == ExitCode.CORRUPT_DATA and self._rebuilding is not None:
+        if exit_code == ExitCode.CORRUPT_DATA and self._rebuild is not None:
             self._kill(REBUILD)
             for name in _WITH_DATA:
                 self._stop(name, monotonic_ns() + self._stop_share_ns)
-            self._rebuilding.begin(slot.last_words, now_ns)
+            self._rebuild.begin(slot.exit_message, now_ns)
             return None
         if isinstance(decision, GiveUp):
-            if slot.last_words:
-                self._tell(f"{slot.name}: {slot.last_words}")
-                return replace(decision, reason=f"{decision.reason}: {slot.last_words}")
-            self._tell(decision.reason)
+            if slot.exit_message:
+                self._report_failure(f"{slot.name}: {slot.exit_message}")
+                return replace(decision, reason=f"{decision.reason}: {slot.exit_message}")
+            self._report_failure(decision.reason)
             return decision
         slot.restart_at_ns = now_ns + decision.delay_ms * NS_PER_MS
         self._log.warning(f"{slot.name} {describe(exit_code)}", exit_code=exit_code, restart_in_ms=decision.delay_ms)
         return None
 
-    def _start_from_nothing(self, now_ns: int) -> None:
+    def _restart_all(self, now_ns: int) -> None:
         """The data is new, and what the api process and the shared memory know of it is void."""
         self._stop("api", monotonic_ns() + self._stop_share_ns)
         self._shared[:] = bytes(len(self._shared))
@@ -187,14 +193,14 @@ class Supervisor:
             try:
                 slot.child = self._fork(slot)
             except OSError as error:
-                slot.last_words = f"it cannot be forked: {error.strerror}"
+                slot.exit_message = f"it cannot be forked: {error.strerror}"
                 self._log.error(f"{slot.name} cannot be forked", error=str(error))
                 failure = self._ended(slot, ExitCode.IO_FAILED, now_ns, now_ns)
                 if failure is not None:
                     return failure
                 continue
             with contextlib.suppress(psutil.Error):
-                slot.usage = Usage.of(slot.child.identity)
+                slot.usage = ResourceUsage.of(slot.child.identity)
             self._sample_due_ns = now_ns
             if slot.name == REBUILD:
                 continue
@@ -204,7 +210,7 @@ class Supervisor:
             self._log.info(f"{slot.name} started", child=slot.child.identity.pid, restarts=slot.restarts)
         return None
 
-    def _fork(self, slot: Slot) -> Child:
+    def _fork(self, slot: ProcessSlot) -> Child:
         return fork_child(
             slot.name,
             f"vaultdb {self._node.name} {slot.name}",
@@ -220,39 +226,42 @@ class Supervisor:
         """Everything of the supervisor but the lock, which a child keeps so that nobody takes the data while it
         lives.
         """
-        self._signals.leave_to_parent()
+        self._signals.reset_in_child()
         for slot in self._slots.values():
             if slot.child is not None:
                 os.close(slot.child.heartbeat_fd)
 
     # ------------------------------------------------------------------ watching
 
-    def _listen(self, now_ns: int) -> None:
+    def _check_heartbeats(self, now_ns: int) -> None:
         """Take beats; kill who is silent. After a pause of this process itself everybody gets the whole time anew."""
         timeout_ns = self._settings.silence_timeout_ms * NS_PER_MS
-        paused = now_ns - self._last_turn_ns > self._tick_ns + timeout_ns // 2
-        self._last_turn_ns = now_ns
+        paused = now_ns - self._last_check_ns > self._tick_ns + timeout_ns // 2
+        self._last_check_ns = now_ns
         for slot in self._slots.values():
             child = slot.child
             if child is None:
                 continue
-            had_beaten = child.has_beaten
-            child.listen(now_ns)
-            if child.has_beaten and not had_beaten:
+            had_sent_heartbeat = child.has_sent_heartbeat
+            child.read_heartbeats(now_ns)
+            if child.has_sent_heartbeat and not had_sent_heartbeat:
                 self._sample_due_ns = now_ns
             if paused:
-                child.last_beat_ns = now_ns
+                child.last_heartbeat_ns = now_ns
             if slot.name == REBUILD:
                 continue  # it waits for other nodes, with deadlines of its own
-            silent_ns = now_ns - child.last_beat_ns
-            if silent_ns > timeout_ns * (1 if child.has_beaten else START_SILENCE_FACTOR) and not child.why_killed:
+            silent_ns = now_ns - child.last_heartbeat_ns
+            if (
+                silent_ns > timeout_ns * (1 if child.has_sent_heartbeat else START_SILENCE_FACTOR)
+                and not child.kill_reason
+            ):
                 self._kill_silent(slot, child, silent_ns)
 
-    def _kill_silent(self, slot: Slot, child: Child, silent_ns: int) -> None:
+    def _kill_silent(self, slot: ProcessSlot, child: Child, silent_ns: int) -> None:
         """Say for it what it hung in: it has no last words."""
         activity = process_state.activity(child.identity.pid)
         silent = f"it was silent for {silent_ns / NS_PER_S:.1f} s"
-        slot.last_words = child.why_killed = f"{silent} while it was {activity}" if activity else silent
+        slot.exit_message = child.kill_reason = f"{silent} while it was {activity}" if activity else silent
         child.signal(signal.SIGKILL)
         self._write_status(monotonic_ns())  # first: the log may lie on the disk that hangs
         self._log.error(f"{slot.name} is silent and is killed", silent_ms=silent_ns // NS_PER_MS, activity=activity)
@@ -269,10 +278,10 @@ class Supervisor:
                 slot.usage.sample(now_ns)
 
     def _write_status(self, now_ns: int) -> None:
-        starts = self._starts.figures()
-        tell_starts(self._shared, starts["last_hour"])
-        heed_log_level(self._shared)
-        own = {
+        starts = self._starts.stats()
+        publish_start_count(self._shared, starts["last_hour"])
+        apply_log_level(self._shared)
+        supervisor = {
             "name": "supervisor", **self._identity.record(), "state": self._state, "restarts": 0, "last_exit": None,
             "uptime_s": round((now_ns - self._started_ns) / NS_PER_S, 1), **self._usage.record(),
         }  # fmt: skip
@@ -280,7 +289,7 @@ class Supervisor:
             "node": self._node.name, "id": self._node.id, **self._identity.record(), "started_at": self._started_at,
             "state": self._state, "starts": starts, "service": self._service,
             "reason": self._failure and self._failure.reason, "exit_code": self._failure and self._failure.exit_code,
-            "processes": [own, *(slot.record(now_ns) for slot in self._slots.values() if slot.is_needed)],
+            "processes": [supervisor, *(slot.record(now_ns) for slot in self._slots.values() if slot.is_needed)],
         }  # fmt: skip
         status.write(self._node.supervisor_status_path, record)
 
@@ -295,8 +304,8 @@ class Supervisor:
             slot.restart_at_ns = None
         self._write_status(started_ns)
         self._kill(REBUILD)  # it goes on after the next start
-        for turn, name in enumerate(STOP_ORDER, start=1):
-            self._stop(name, started_ns + turn * self._stop_share_ns)
+        for position, name in enumerate(STOP_ORDER, start=1):
+            self._stop(name, started_ns + position * self._stop_share_ns)
 
     @property
     def _stop_share_ns(self) -> int:
@@ -319,7 +328,7 @@ class Supervisor:
             slot.child.signal(signal.SIGKILL)
             self._wait_for_end(slot, None)
 
-    def _wait_for_end(self, slot: Slot, deadline_ns: int | None) -> bool:
+    def _wait_for_end(self, slot: ProcessSlot, deadline_ns: int | None) -> bool:
         while slot.child is not None:
             now_ns = monotonic_ns()
             exit_code = slot.child.reap()
@@ -342,7 +351,7 @@ class Supervisor:
             remove_private_dir(self._node.runtime_dir)
 
 
-def run(node: NodeConfig, mains: Mapping[str, ProcessMain], tell: Callable[[str], None] | None = None) -> int:
+def run(node: NodeConfig, mains: Mapping[str, ProcessMain], report_failure: Callable[[str], None] | None = None) -> int:
     """Run a node in this process until it is told to stop. Call `logs.configure` before."""
     setproctitle.setproctitle(f"vaultdb {node.name} supervisor")
-    return Supervisor(node, mains, tell).run()
+    return Supervisor(node, mains, report_failure).run()

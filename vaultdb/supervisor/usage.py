@@ -8,15 +8,15 @@ from typing import Any
 
 import psutil
 
-from vaultdb.clock import NS_PER_S
-from vaultdb.supervisor.identity import Identity
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.supervisor.identity import ProcessIdentity
 
 PSS_INTERVAL_S = 10
 """The kernel walks every page table entry for it: too dear for each second."""
 
 
 @dataclass
-class Usage:
+class ResourceUsage:
     """Resources of one process as last sampled."""
 
     process: psutil.Process
@@ -26,7 +26,7 @@ class Usage:
     _pss_due_ns: int = field(default=0, repr=False)
 
     @classmethod
-    def of(cls, identity: Identity) -> Usage:
+    def of(cls, identity: ProcessIdentity) -> ResourceUsage:
         """Raises psutil.NoSuchProcess."""
         usage = cls(psutil.Process(identity.pid))
         usage.process.cpu_percent()  # the first call is the base of the next

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Self
 
 from vaultdb import Client
-from vaultdb.clock import deadline_after_ms, ms_until
 from vaultdb.errors import Unavailable
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 _START_MS = 300_000
 """The time limit for something that takes a second. A busy machine may need longer."""

@@ -33,7 +33,7 @@ def array_of(packed: Sequence[bytes]) -> bytes:
     return header + b"".join(packed)
 
 
-def items_in(packed: bytes) -> int:
+def array_length(packed: bytes) -> int:
     """How many elements a packed array has, by its first bytes alone; 0 for anything else."""
     first = packed[0] if packed else 0
     if 0x90 <= first <= 0x9F:

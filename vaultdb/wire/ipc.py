@@ -3,8 +3,8 @@
 Each is a msgpack array whose first element is a kind of this module. The two ROUTER sockets (consensus, storage) are
 bound by their owners; peers connect with a DEALER whose routing id is API or STORAGE below, so a restarted process
 takes its predecessor's place (ROUTER_HANDOVER). `instance_id` is drawn at random by a process at its start: what
-belongs to a predecessor is recognised and dropped. `deadline_ns` is on the machine's monotonic clock. A *batch* is
-what one process sent in one turn of its loop; its number is unique within an instance.
+belongs to a predecessor is recognised and dropped. `deadline_ns` is on the machine's monotonic clock. A *batch* is what
+one process sent in one turn of its loop; its number is unique within an instance.
 
 api → consensus
     PROPOSE, instance_id, batch, deadline_ns, queued, payload
@@ -16,7 +16,7 @@ api → consensus
         this node answers alone if it has one; REJECTED with the code too_stale if it cannot get one in that time.
     STATUS, instance_id, batch
     ADMIN, instance_id, batch, deadline_ns, operation, argument
-        A question or an order about the members; operations and their arguments: api/requests/cluster_requests.py.
+        A question or an order about the members; operations and their arguments: api/http/endpoints/cluster.py.
 
 consensus → api
     REJECTED, instance_id, batch, code, sentence, retry_after_s
@@ -28,7 +28,7 @@ consensus → api
         age_ms: how long ago it was asked what has been committed; 0 for a linearizable read.
     ADMIN_DONE, instance_id, batch, document
         Answer to ADMIN; a refusal comes as REJECTED.
-    STATUS_IS, instance_id, batch, {field: value}
+    STATUS_REPLY, instance_id, batch, {field: value}
 
 storage → consensus
     SUBSCRIBE, instance_id, applied_index, flushed_index, clock_ms, next_due_ms
@@ -73,7 +73,8 @@ api → storage
         here.
     CHECKPOINT, instance_id, batch, name
         Make the state as it is now, or a little later, durable in checkpoints/name: files and their manifest
-        (vaultdb/checkpoint.py). It takes seconds, and everything else goes on meanwhile. The name is a plain one that
+        (vaultdb/runtime/checkpoint.py). It takes seconds, and everything else goes on meanwhile. The name is a plain
+        one that
         is not there yet; deleting the directory is the asker's business.
     DIGEST, instance_id, batch
         The state hash; a scan in slices, so it may take seconds.
@@ -94,7 +95,7 @@ storage → api
         Answer to HISTORY: events (kv/store.py) without a gap from from_revision on, in as many bytes as were asked for,
         or one event. revision: of the state now, so there may be more. oldest: the first revision whose event is there.
         When that is above from_revision there are no events: those in between are gone.
-    PAST_IS, instance_id, batch, applied_index, revision, oldest, rows, next, purges
+    HISTORY_REPLY, instance_id, batch, applied_index, revision, oldest, rows, next, purges
         Answer to PAST. revision: the current one. oldest: the first revision whose event is there; without rows if that
         is more than one above the revision asked about, or if that is above the current one; BUSY_VIEWS if too many
         questions are under way. next: the key or revision where the rest begins, nil without any. Rows, by what:
@@ -116,16 +117,17 @@ storage → api
         count: keys written or deleted. A row may go on with body, replayed (kv/store.py): what the command answers,
         and whether that is the stored answer of an earlier one. came_ns: since when storage could have taken them, on
         the machine's monotonic clock.
-    CHECKPOINT_IS, instance_id, batch, made, name or sentence, index, revision
+    CHECKPOINT_REPLY, instance_id, batch, made, name or sentence, index, revision
         Answer to CHECKPOINT, to whoever asked (consensus too). made False: the sentence says why, nothing is left of
         it, index and revision are 0. Without an answer (storage ended meanwhile) nothing is left of it either, or all
         of it: ask again under another name.
-    DIGEST_IS, instance_id, batch, applied_index, revision, keys, hexdigest
-    STATUS_IS, instance_id, batch, {field: value}
+    DIGEST_REPLY, instance_id, batch, applied_index, revision, keys, hexdigest
+    STATUS_REPLY, instance_id, batch, {field: value}
 
 Opaque bytes inside these messages
     PROPOSAL  = [[request, command], ...]                  written by api, opened by storage
-        A pair may have a third element, by which a repeated command happens once (kv/answers.py). A string among them
+        A pair may have a third element, by which a repeated command happens once (kv/deduplication.py). A string among
+        them
         is the name of the token that the requests behind it came with. Programs that know only version 3 of the
         commands pass it over.
     ENTRY     = [stamp_ms, [[origin, instance_id, batch, PROPOSAL], ...]] or the same with behind_ms
@@ -150,7 +152,7 @@ STATUS = 3
 REJECTED = 4
 QUEUED = 5
 READ_STATE = 6
-STATUS_IS = 7
+STATUS_REPLY = 7
 SUBSCRIBE = 8
 APPLIED = 9
 ENTRIES = 10
@@ -158,19 +160,19 @@ READ = 11
 DIGEST = 12
 VALUES = 13
 RESULTS = 14
-DIGEST_IS = 15
+DIGEST_REPLY = 15
 ADMIN = 16
 ADMIN_DONE = 17
 CHECKPOINT = 18
-CHECKPOINT_IS = 19
+CHECKPOINT_REPLY = 19
 INSTALL = 20
 SCAN = 21
 PAGE = 22
 RELEASE = 23
-HISTORY = 24
+POLL_CHANGES = 24
 CHANGES = 25
-PAST = 26
-PAST_IS = 27
+HISTORY_QUERY = 26
+HISTORY_REPLY = 27
 
 DONE = 0
 REFUSED = 1
@@ -186,10 +188,10 @@ BUSY_VIEWS = -2
 VALUE = 1
 VERSIONS = 2
 DIFFERENCES = 3
-MOMENT = 4
+REVISION_AT_TIME = 4
 KEYS = 5
 NOW = -1
-DISPUTED = -2
+AMBIGUOUS_TIME = -2
 
 _FIELDS: dict[int, list[type]] = {
     PROPOSE: [int, int, int, bool, bytes],

@@ -10,7 +10,8 @@ acknowledged before the read came in; what happens later does not matter to that
 last lease behind, which stays true: those who gave it keep their promise, and the node itself is bound by it when it
 starts again (`ElectionTimer`).
 
-Both words are written whole, and rely on the order of writes as the table does that stands behind them (applied.py).
+Both words are written whole, and rely on the order of writes as the table does that stands behind them
+(applied_table.py).
 """
 
 from __future__ import annotations
@@ -18,30 +19,30 @@ from __future__ import annotations
 import mmap
 from typing import Self
 
-from vaultdb.wire.applied import LEASE_WORD, is_supported
+from vaultdb.wire.applied_table import LEASE_WORD, is_supported
 
 _UNTIL, _INDEX = LEASE_WORD, LEASE_WORD + 1
 
 
-class Lease:
+class SharedLeaderLease:
     """Consensus writes it, the api reads it."""
 
     def __init__(self, memory: mmap.mmap | bytearray) -> None:
         self._words = memoryview(memory).cast("Q")
         self._until_us = -1
-        """The value that `tell` wrote last, so that it only writes changes."""
-        self._told_index = -1
+        """The value that `publish` wrote last, so that it only writes changes."""
+        self._published_index = -1
 
     @classmethod
     def of(cls, memory: mmap.mmap | None) -> Self | None:
         """The lease in this memory, or None if there is no shared memory or it cannot be used for this."""
         return cls(memory) if memory is not None and is_supported() else None
 
-    def tell(self, until_us: int, index: int) -> None:
+    def publish(self, until_us: int, index: int) -> None:
         """Write the lease. Only consensus may call this. An `until_us` of 0 withdraws the lease."""
         words = self._words
-        if until_us and index != self._told_index:
-            words[_INDEX] = self._told_index = index
+        if until_us and index != self._published_index:
+            words[_INDEX] = self._published_index = index
         if until_us != self._until_us:
             words[_UNTIL] = self._until_us = until_us
 

@@ -34,13 +34,13 @@ from vaultdb.errors import AddressTaken, BrokenInvariant, IoFailed
 Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
-_ROUND_TRIP_AT, _RESENT_AT, _SENT_AT, _NEEDLESS_AT = 68, 100, 156, 216
+_ROUND_TRIP_AT, _RESENT_AT, _SENT_AT, _SPURIOUS_AT = 68, 100, 156, 216
 """Where `struct tcp_info` of Linux has tcpi_rtt, tcpi_total_retrans, tcpi_data_segs_out and tcpi_dsack_dups. It only
 grows at its end.
 """
 
 
-class Packets(NamedTuple):
+class PacketCounts(NamedTuple):
     """Those with data that a TCP connection has sent, and those of them that were lost."""
 
     sent: int
@@ -48,29 +48,29 @@ class Packets(NamedTuple):
     round_trip_us: int = 0
 
 
-def packets_in(info: bytes) -> Packets | None:
+def parse_tcp_info(info: bytes) -> PacketCounts | None:
     """The packets of a connection with this `struct tcp_info`; None if it has none. Those that were sent again although
     they had arrived are not lost, but late, as when one of the two machines is busy.
     """
     if len(info) < _SENT_AT + 4:
         return None
-    sent, resent, needless, round_trip_us = (
-        int.from_bytes(info[at : at + 4], sys.byteorder) for at in (_SENT_AT, _RESENT_AT, _NEEDLESS_AT, _ROUND_TRIP_AT)
+    sent, resent, spurious, round_trip_us = (
+        int.from_bytes(info[at : at + 4], sys.byteorder) for at in (_SENT_AT, _RESENT_AT, _SPURIOUS_AT, _ROUND_TRIP_AT)
     )
-    return Packets(sent, max(0, resent - needless), round_trip_us)
+    return PacketCounts(sent, max(0, resent - spurious), round_trip_us)
 
 
-def packets_of(fd: int) -> Packets | None:
+def packet_counts(fd: int) -> PacketCounts | None:
     """The packets of the connection with this descriptor; None if it is closed, or the system does not count them."""
     try:
         connection = tcp.socket(tcp.AF_INET, tcp.SOCK_STREAM, tcp.IPPROTO_TCP, fileno=fd)
         try:
-            info = connection.getsockopt(tcp.IPPROTO_TCP, tcp.TCP_INFO, _NEEDLESS_AT + 4)
+            info = connection.getsockopt(tcp.IPPROTO_TCP, tcp.TCP_INFO, _SPURIOUS_AT + 4)
         finally:
             connection.detach()
     except (OSError, AttributeError):
         return None
-    return packets_in(info)
+    return parse_tcp_info(info)
 
 
 CONNECTED = zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -83,8 +83,8 @@ WRITABLE = int(zmq.POLLOUT)
 """As plain integers: to combine members of pyzmq's enums makes a new one each time, which costs more than a message."""
 
 _HEARTBEAT_INTERVAL_MS = 500
-_DEALER_PATIENCE_MS = 2_000
-_ROUTER_PATIENCE_MS = 60_000
+_DEALER_TIMEOUT_MS = 2_000
+_ROUTER_TIMEOUT_MS = 60_000
 """The largest message between nodes, some 7 MiB (an append, and an entry with one large batch), at 1 Mbit/s."""
 _CONNECT_TIMEOUT_MS = 1_000
 _HANDSHAKE_TIMEOUT_MS = 1_000
@@ -98,7 +98,7 @@ _RECONNECT_MS = 10
 _RECONNECT_MAX_MS = 200
 
 
-class Curve(NamedTuple):
+class CurveKeys(NamedTuple):
     """Keys of 32 bytes: this node's, and for a connection that it makes that of the listener."""
 
     public: bytes
@@ -113,7 +113,7 @@ def curve_public(secret: bytes) -> bytes:
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 
 
-def _bounded(socket: Socket) -> Socket:
+def _set_limits(socket: Socket) -> Socket:
     socket.setsockopt(zmq.LINGER, 0)
     socket.setsockopt(zmq.SNDHWM, limits.SOCKET_HWM_MESSAGES)
     socket.setsockopt(zmq.RCVHWM, limits.SOCKET_HWM_MESSAGES)
@@ -121,17 +121,17 @@ def _bounded(socket: Socket) -> Socket:
     return socket
 
 
-def _over_tcp(socket: Socket, endpoint: str, patience_ms: int) -> None:
+def _set_tcp_options(socket: Socket, endpoint: str, timeout_ms: int) -> None:
     if endpoint.startswith("tcp://["):  # for names too it would be looked up alone, and most have an address of IPv4
         socket.setsockopt(zmq.IPV6, 1)
     socket.setsockopt(zmq.HEARTBEAT_IVL, _HEARTBEAT_INTERVAL_MS)
-    socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, patience_ms)
+    socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, timeout_ms)
     socket.setsockopt(zmq.CONNECT_TIMEOUT, _CONNECT_TIMEOUT_MS)
     socket.setsockopt(zmq.HANDSHAKE_IVL, _HANDSHAKE_TIMEOUT_MS)
 
 
 def bind_router(
-    context: zmq.Context[Socket], endpoint: str, curve: Curve | None = None, monitor_events: int = 0
+    context: zmq.Context[Socket], endpoint: str, curve: CurveKeys | None = None, monitor_events: int = 0
 ) -> Socket:
     """A ROUTER bound to `endpoint` (ipc or tcp). Raises AddressTaken, or IoFailed when no such address is here.
 
@@ -140,7 +140,7 @@ def bind_router(
 
     A stale ipc path of a dead predecessor is replaced: the caller holds the lock of the data directory.
     """
-    socket = _bounded(context.socket(zmq.ROUTER))
+    socket = _set_limits(context.socket(zmq.ROUTER))
     socket.setsockopt(zmq.ROUTER_MANDATORY, 1)
     socket.setsockopt(zmq.ROUTER_HANDOVER, 1)
     if curve is not None:
@@ -151,7 +151,7 @@ def bind_router(
     if monitor_events:
         socket.get_monitor_socket(monitor_events)
     if endpoint.startswith("tcp://"):
-        _over_tcp(socket, endpoint, _ROUTER_PATIENCE_MS)
+        _set_tcp_options(socket, endpoint, _ROUTER_TIMEOUT_MS)
     else:
         path = endpoint.removeprefix("ipc://")
         if len(os.fsencode(path)) > limits.IPC_PATH_BYTES_MAX:
@@ -171,14 +171,14 @@ def connect_dealer(
     endpoint: str,
     routing_id: bytes | None = None,
     monitor_events: int = 0,
-    curve: Curve | None = None,
+    curve: CurveKeys | None = None,
 ) -> Socket:
     """A DEALER that connects to `endpoint` now and for ever again.
 
     With `monitor_events`, `get_monitor_socket()` of the result is its monitor and misses nothing: one made after the
     connect can be too late for the first connection.
     """
-    socket = _bounded(context.socket(zmq.DEALER))
+    socket = _set_limits(context.socket(zmq.DEALER))
     socket.setsockopt(zmq.IMMEDIATE, 1)
     socket.setsockopt(zmq.RECONNECT_IVL, _RECONNECT_MS)
     socket.setsockopt(zmq.RECONNECT_IVL_MAX, _RECONNECT_MAX_MS)
@@ -189,7 +189,7 @@ def connect_dealer(
         socket.setsockopt(zmq.CURVE_PUBLICKEY, curve.public)
         socket.setsockopt(zmq.CURVE_SECRETKEY, curve.secret)
     if endpoint.startswith("tcp://"):
-        _over_tcp(socket, endpoint, _DEALER_PATIENCE_MS)
+        _set_tcp_options(socket, endpoint, _DEALER_TIMEOUT_MS)
     if monitor_events:
         socket.get_monitor_socket(monitor_events)
     socket.connect(endpoint)
@@ -199,7 +199,7 @@ def connect_dealer(
 UNKNOWN_ADDRESS = "unknown"
 
 
-class Question(NamedTuple):
+class AdmissionRequest(NamedTuple):
     """May somebody connect who has proved that this public key is his?"""
 
     request: bytes
@@ -215,31 +215,31 @@ def bind_admission(context: zmq.Context[Socket]) -> Socket:
     return socket
 
 
-def admission_questions(socket: Socket) -> Iterator[Question]:
+def admission_requests(socket: Socket) -> Iterator[AdmissionRequest]:
     """Those that wait. Each must be answered before the next is taken."""
     while has_message(socket):
         frames = socket.recv_multipart(DONTWAIT)
         _, request, _, address, _, _, *credentials = frames
-        yield Question(request, address.decode(errors="replace"), credentials[0] if credentials else b"")
+        yield AdmissionRequest(request, address.decode(errors="replace"), credentials[0] if credentials else b"")
 
 
-def answer_admission(socket: Socket, question: Question, name: str | None) -> None:
+def answer_admission(socket: Socket, admission: AdmissionRequest, name: str | None) -> None:
     """`name`: whose key it is; None: nobody's, who is turned away."""
     status, text = (b"400", b"unknown key") if name is None else (b"200", b"OK")
-    socket.send_multipart([_ZAP_VERSION, question.request, status, text, (name or "").encode(), b""], DONTWAIT)
+    socket.send_multipart([_ZAP_VERSION, admission.request, status, text, (name or "").encode(), b""], DONTWAIT)
 
 
-_BROKEN_OFF = (zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
-WATCHED = int(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | sum(_BROKEN_OFF))
-"""For the monitor of a listener that a ListenerWatch is to watch."""
+_HANDSHAKE_FAILED = (zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
+HANDSHAKE_EVENTS = int(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | sum(_HANDSHAKE_FAILED))
+"""For the monitor of a listener that a HandshakeMonitor is to watch."""
 
 
-class ListenerWatch:
+class HandshakeMonitor:
     """Tells who failed to connect before it came to the question whether he may."""
 
     def __init__(self, listener: Socket) -> None:
         """`listener` was bound with the events WATCHED."""
-        self.monitor: Socket = listener.get_monitor_socket(WATCHED)
+        self.monitor: Socket = listener.get_monitor_socket(HANDSHAKE_EVENTS)
         self._addresses: dict[int, str] = {}
         """By descriptor: libzmq names no addresses, and the connection may be gone when one is looked up."""
 
@@ -250,8 +250,8 @@ class ListenerWatch:
             event = recv_monitor_message(self.monitor)
             kind, descriptor = event["event"], event["value"]
             if kind == zmq.EVENT_ACCEPTED:
-                self._addresses[descriptor] = _address_at(descriptor)
-            elif kind in _BROKEN_OFF:
+                self._addresses[descriptor] = _peer_address(descriptor)
+            elif kind in _HANDSHAKE_FAILED:
                 has_failed = True  # the next event is the end of the same connection
             elif kind == zmq.EVENT_DISCONNECTED:
                 address = self._addresses.pop(descriptor, UNKNOWN_ADDRESS)
@@ -261,7 +261,7 @@ class ListenerWatch:
         return found
 
 
-def _address_at(descriptor: int) -> str:
+def _peer_address(descriptor: int) -> str:
     with contextlib.ExitStack() as closing, contextlib.suppress(OSError):
         closing.callback(os.close, copy := os.dup(descriptor))
         connection = tcp.socket(fileno=copy)
@@ -271,7 +271,7 @@ def _address_at(descriptor: int) -> str:
     return UNKNOWN_ADDRESS
 
 
-class Waiter:
+class SocketPoller:
     """Waits for several sockets and descriptors with one poll(2), where zmq.Poller needs one and more per socket.
 
     A socket's descriptor is edge-triggered: it tells of commands for the socket, not of messages, and whatever touches
@@ -286,7 +286,7 @@ class Waiter:
         self._two_way = list(two_way)
         self._poll = select.poll()
         self._sockets: dict[int, Socket] = {}
-        self._unsure: list[Socket] = []
+        self._to_recheck: list[Socket] = []
         for socket in (*self._two_way, *receiving):
             self.add(socket)
         for fd in descriptors:
@@ -297,33 +297,33 @@ class Waiter:
         fd = _descriptor(socket)
         self._sockets[fd] = socket
         self._poll.register(fd, select.POLLIN)
-        self._unsure.append(socket)
+        self._to_recheck.append(socket)
 
     def add_descriptor(self, fd: int) -> None:
         self._poll.register(fd, select.POLLIN)
 
-    def sent_on(self, socket: Socket) -> None:
+    def note_send(self, socket: Socket) -> None:
         """A socket that is not two-way was sent on once: that may have taken its edge."""
-        if socket not in self._unsure:
-            self._unsure.append(socket)
+        if socket not in self._to_recheck:
+            self._to_recheck.append(socket)
 
     def remove(self, socket: Socket) -> None:
         """To be called before the socket is closed."""
         fd = _descriptor(socket)
         del self._sockets[fd]
         self._poll.unregister(fd)
-        self._unsure = [other for other in self._unsure if other is not socket]
+        self._to_recheck = [other for other in self._to_recheck if other is not socket]
 
     def wait(self, timeout_ms: float) -> set[Socket | int]:
         """The sockets that have messages and the descriptors that are readable; empty after `timeout_ms`."""
-        ready: set[Socket | int] = {socket for socket in self._unsure if has_message(socket)}
+        ready: set[Socket | int] = {socket for socket in self._to_recheck if has_message(socket)}
         for fd, _ in self._poll.poll(0 if ready else timeout_ms):
             socket = self._sockets.get(fd)
             if socket is None:
                 ready.add(fd)
             elif has_message(socket):
                 ready.add(socket)
-        self._unsure = [*self._two_way, *(source for source in ready if not isinstance(source, int))]
+        self._to_recheck = [*self._two_way, *(source for source in ready if not isinstance(source, int))]
         return ready
 
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, TWO, Scene, fault
 from bench.chaos.target import Target
-from bench.partition import Link
+from bench.harness.partition import Link
 
 
 @fault(LEADER, FOLLOWER, TWO, lasts_s=(0.5, 10.0))

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, TWO, Scene, fault
-from bench.faults import Injection
+from bench.harness.strace import SyscallFault
 from vaultdb.errors import Unavailable
 from vaultdb.limits import MIB
 
@@ -22,7 +22,7 @@ def slow_disk(scene: Scene) -> Iterator[str]:
     delay_ms = scene.rng.choice((20, 200, 1_000))
     with contextlib.ExitStack() as injections:
         for pid in _writers(scene):
-            injections.enter_context(Injection(pid, _SYNCS, f"delay_enter={delay_ms * 1000}"))
+            injections.enter_context(SyscallFault(pid, _SYNCS, f"delay_enter={delay_ms * 1000}"))
         yield f"each sync of the disk takes {delay_ms} ms more"
 
 
@@ -30,7 +30,7 @@ def slow_disk(scene: Scene) -> Iterator[str]:
 def failing_disk(scene: Scene) -> Iterator[str]:
     """Makes one sync fail. The process exits, and reads the disk again when it restarts."""
     pid = scene.rng.choice(_writers(scene))
-    with Injection(pid, _SYNCS, "error=EIO:when=1"):
+    with SyscallFault(pid, _SYNCS, "error=EIO:when=1"):
         yield "a sync of the disk fails with EIO"
 
 

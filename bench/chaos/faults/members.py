@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, Scene, fault
-from bench.chaos.nodes import RELEASED
-from bench.cluster import ROOT
+from bench.harness.cluster import ROOT
+from bench.harness.machines import RELEASED
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import KIB
 

@@ -19,8 +19,8 @@ from bench.chaos.requests import Request as Whole
 from bench.chaos.run import Run
 from bench.checkers.history import Comparison, Operation, Telling
 from tests.bench.checkers.store import Store
-from vaultdb.clock import monotonic_ns
 from vaultdb.errors import Rejected
+from vaultdb.runtime.clock import monotonic_ns
 
 CLIENTS = 8
 EACH = 200

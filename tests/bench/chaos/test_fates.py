@@ -15,7 +15,7 @@ from bench.chaos.over_native import Native
 from bench.chaos.reads import Read
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, Record
 from bench.chaos.requests import Hand, Request
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from bench.chaos.writes import Batch, CompareAndSet, Increment, Put
 
 BROKEN = b""
@@ -72,7 +72,7 @@ def fate_of(
     async def ask() -> None:
         server = await asyncio.start_server(node, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        way = kind([Address("127.0.0.1", port, port)], random.Random(1))
+        way = kind([MemberAddress("127.0.0.1", port, port)], random.Random(1))
         way._is_careful = is_careful
         await record.ask(way, request, Hand(1, random.Random(1)))
         await way.close()
@@ -132,6 +132,6 @@ def test_a_node_that_cannot_be_reached_has_done_nothing() -> None:
         port = held.getsockname()[1]
         for kind in (Http, Native):
             record = Record("x")
-            way = kind([Address("127.0.0.1", port, port)], random.Random(1))
+            way = kind([MemberAddress("127.0.0.1", port, port)], random.Random(1))
             asyncio.run(record.ask(way, Put("register/1", "new"), Hand(1, random.Random(1))))
             assert (record.operations, record.fates["Put", REFUSED]) == ([], 1)

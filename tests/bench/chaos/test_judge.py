@@ -13,7 +13,7 @@ from bench.chaos.run import Run
 from bench.chaos.writes import Put
 from bench.checkers.history import Operation
 from bench.checkers.watches import CHANGE, PROGRESS, Frame, Watching
-from vaultdb.clock import NS_PER_S
+from vaultdb.runtime.clock import NS_PER_S
 
 KEY = "register/0"
 

@@ -12,13 +12,13 @@ from bench.chaos.operations import OPERATIONS
 from bench.chaos.past import ReadThen, ScanThen
 from bench.chaos.record import Record
 from bench.chaos.requests import Hand
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from bench.chaos.ways import WAYS
 from bench.checkers import tellings
 from bench.checkers.history import visible
 from bench.checkers.past import Past
-from bench.cluster import LocalCluster
-from vaultdb.clock import NS_PER_S
+from bench.harness.cluster import LocalCluster
+from vaultdb.runtime.clock import NS_PER_S
 
 pytestmark = pytest.mark.system
 
@@ -46,7 +46,7 @@ def test_an_operation_answers_what_its_step_says(node: LocalCluster, name: str) 
     record, hand = Record(name), LongHand(1, generator)
 
     async def ask_all() -> None:
-        way = WAYS[name]([Address("127.0.0.1", ports["http"], ports["native"])], generator)
+        way = WAYS[name]([MemberAddress("127.0.0.1", ports["http"], ports["native"])], generator)
         for operation in OPERATIONS * _EACH:
             if name in operation.ways:
                 await record.ask(way, operation.drawn(hand), hand)

@@ -9,7 +9,7 @@ import pytest
 from bench.chaos.judge import judged, void
 from bench.chaos.record import DONE
 from bench.chaos.run import run
-from bench.chaos.site import why_not
+from bench.chaos.site import missing_requirement
 
 pytestmark = pytest.mark.system
 
@@ -18,7 +18,7 @@ SECONDS = 8.0
 
 @pytest.fixture(autouse=True)
 def _site_is_possible() -> None:
-    if reason := why_not():
+    if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
 
 

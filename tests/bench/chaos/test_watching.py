@@ -7,16 +7,16 @@ import random
 
 import pytest
 
-from bench.chaos.site import Address
+from bench.chaos.site import MemberAddress
 from bench.chaos.watching import WATCHERS
 from bench.chaos.ways import VAULTDB, WAYS
 from bench.checkers.watches import CHANGE, Watching
-from bench.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster
 
 pytestmark = pytest.mark.system
 
 
-async def told(name: str, address: Address, revision: int) -> list[Watching]:
+async def told(name: str, address: MemberAddress, revision: int) -> list[Watching]:
     watcher = WATCHERS[name](WAYS[name]([address], random.Random(1)))
     watcher.position = revision - 3
 
@@ -30,7 +30,7 @@ async def told(name: str, address: Address, revision: int) -> list[Watching]:
 def test_values_that_are_no_text_are_told_alike() -> None:
     """Planted bug: a watcher that takes such a value for a deletion, or fails over it."""
     with LocalCluster(1) as node:
-        address = Address("127.0.0.1", node.ports(0)["http"], node.ports(0)["native"])
+        address = MemberAddress("127.0.0.1", node.ports(0)["http"], node.ports(0)["native"])
         loop = asyncio.new_event_loop()
         found: dict[str, list[str | None]] = {}
         for name in VAULTDB:

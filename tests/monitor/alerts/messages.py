@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from monitor.alerts.message import Event, Item, Message
-from vaultdb.health.findings import Finding, Order, Severity
-from vaultdb.health.lasting import Ended
+from monitor.alerts.message import AlertEvent, AlertItem, AlertMessage
+from vaultdb.health.findings import Finding, Remedy, Severity
+from vaultdb.health.tracker import ResolvedFinding
 
 NOW_MS = 1_798_700_000_000
 
@@ -17,14 +17,14 @@ def finding(code: str = "node_down", severity: Severity = Severity.WARNING, node
         why="connection refused",
         node=node,
         since_ms=NOW_MS - 5_000,
-        order=Order("sudo systemctl restart vaultdb", "vault3"),
+        order=Remedy("sudo systemctl restart vaultdb", "vault3"),
     )
 
 
-def begun(*findings: Finding) -> Message:
-    return Message(Event.BEGUN, "production", NOW_MS, tuple(map(Item, findings or [finding()])))
+def begun(*findings: Finding) -> AlertMessage:
+    return AlertMessage(AlertEvent.BEGUN, "production", NOW_MS, tuple(map(AlertItem, findings or [finding()])))
 
 
-def ended(*findings: Finding) -> Message:
-    items = tuple(Item(one, Ended(one, 205_000)) for one in findings or [finding()])
-    return Message(Event.ENDED, "production", NOW_MS, items)
+def ended(*findings: Finding) -> AlertMessage:
+    items = tuple(AlertItem(one, ResolvedFinding(one, 205_000)) for one in findings or [finding()])
+    return AlertMessage(AlertEvent.ENDED, "production", NOW_MS, items)

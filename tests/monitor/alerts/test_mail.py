@@ -16,18 +16,18 @@ from typing import Any
 import pytest
 
 from monitor import limits
-from monitor.alerts import ledger, mail
-from monitor.alerts.alerts import Alerts
-from monitor.alerts.calling import Undelivered
-from monitor.alerts.mail import Mail
-from monitor.store import Store
+from monitor.alerts import mail, notifications
+from monitor.alerts.http_request import DeliveryFailed
+from monitor.alerts.mail import MailReceiver
+from monitor.alerts.manager import AlertManager
+from monitor.store import MonitorStore
 from tests.certificates import made_certificates
 from tests.monitor.alerts.messages import NOW_MS, begun, finding
 from tests.monitor.alerts.receivers import HANG_UP, SILENCE, MailServer
 from tests.processes import wait_until
 from vaultdb.cluster import defaults
 from vaultdb.config import MailSettings
-from vaultdb.health.lasting import Lasting
+from vaultdb.health.tracker import FindingTracker
 
 Start = Callable[..., MailServer]
 
@@ -42,8 +42,8 @@ def settings_for(server: MailServer, **settings: Any) -> MailSettings:
     return MailSettings(port=server.port, **(plain | settings))
 
 
-def mail_over(server: MailServer, **settings: Any) -> Mail:
-    return Mail(settings_for(server, **settings), "a@example.com")
+def mail_over(server: MailServer, **settings: Any) -> MailReceiver:
+    return MailReceiver(settings_for(server, **settings), "a@example.com")
 
 
 def test_a_letter_has_what_is_wrong(mail_server: Start) -> None:
@@ -86,7 +86,7 @@ def test_the_login_is_encrypted(mail_server: Start, tmp_path: Path, monkeypatch:
     ],
 )
 def test_a_refusal_is_an_error(mail_server: Start, replies: dict[str, str], is_final: bool, reason: str) -> None:
-    with pytest.raises(Undelivered) as caught:
+    with pytest.raises(DeliveryFailed) as caught:
         mail_over(mail_server(**replies)).send(begun())
     assert caught.value.is_final == is_final
     assert str(caught.value).startswith(reason)
@@ -111,7 +111,7 @@ def test_a_mail_that_is_not_confirmed_in_time_is_not_sent_again(
 
     monkeypatch.setattr(mail, "_confirm", impatiently)
     monkeypatch.setattr(mail, "deadline", lambda *_: contextlib.nullcontext())
-    with pytest.raises(Undelivered, match="did not confirm") as caught:
+    with pytest.raises(DeliveryFailed, match="did not confirm") as caught:
         mail_over(mail_server(END=SILENCE)).send(begun())
     assert caught.value.is_final
     assert timeouts_s == [600], "RFC 5321, 4.5.3.2.6"
@@ -130,26 +130,26 @@ def test_the_content_is_ascii_with_doubled_dots_and_a_stable_id(mail_server: Sta
 class Monitor:
     """Runs the alerts of a monitor, whose only receivers are those of `settings_for`."""
 
-    def __init__(self, server: MailServer, directory: Path, lasting: Lasting) -> None:
+    def __init__(self, server: MailServer, directory: Path, lasting: FindingTracker) -> None:
         config = defaults.load(data_dir=str(directory))
         config = replace(config, monitor=replace(config.monitor, mail=settings_for(server)))
-        self.store, self._lasting = Store(directory, {ledger.KIND: limits.WEEK_MS}), lasting
-        self.alerts = Alerts(config, self.store, lasting)
+        self.store, self._lasting = MonitorStore(directory, {notifications.KIND: limits.WEEK_MS}), lasting
+        self.alerts = AlertManager(config, self.store, lasting)
         self._minutes = count(1)
 
     def see(self, *nodes: str) -> None:
         """Let two minutes pass in which these nodes are down."""
         for _ in range(2):
             now_ms = 60_000 * next(self._minutes)
-            self._lasting.follow([finding(node=node) for node in nodes], NOW_MS + now_ms)
-            self.alerts.follow(self._lasting, now_ms * 10**6, NOW_MS + now_ms, lambda _: False)
-            self.alerts.turn(now_ms * 10**6)
+            self._lasting.update([finding(node=node) for node in nodes], NOW_MS + now_ms)
+            self.alerts.update(self._lasting, now_ms * 10**6, NOW_MS + now_ms, lambda _: False)
+            self.alerts.tick(now_ms * 10**6)
 
 
 def test_a_deferred_recipient_is_retried_alone(mail_server: Start, tmp_path: Path) -> None:
     """The other recipient gets no second copy, and does not wait for later alerts."""
     server = mail_server(**{"b@example.com": "451 greylisted"})
-    monitor = Monitor(server, tmp_path, Lasting())
+    monitor = Monitor(server, tmp_path, FindingTracker())
     monitor.see("node1")
     monitor.see("node1", "node2")
     wait_until(lambda: len(server.recipients) == 2 and "rcpt TO:<b@example.com>" in server.commands, "b is deferred")
@@ -161,12 +161,14 @@ def test_a_deferred_recipient_is_retried_alone(mail_server: Start, tmp_path: Pat
 
 
 def test_what_the_last_release_announced_to_all_recipients_stays_open(mail_server: Start, tmp_path: Path) -> None:
-    store, lasting = Store(tmp_path, {ledger.KIND: limits.WEEK_MS}), Lasting()
-    old = ledger.Ledger(hashlib.blake2b(b"mail to a@example.com, b@example.com", digest_size=8).hexdigest(), store)
-    old.tell(finding())
-    old.sent(begun(), has_arrived=True)
+    store, lasting = MonitorStore(tmp_path, {notifications.KIND: limits.WEEK_MS}), FindingTracker()
+    old = notifications.NotificationLog(
+        hashlib.blake2b(b"mail to a@example.com, b@example.com", digest_size=8).hexdigest(), store
+    )
+    old.mark_notified(finding())
+    old.record_outcome(begun(), has_arrived=True)
     store.close()
-    lasting.remember([finding()], NOW_MS)
+    lasting.restore([finding()], NOW_MS)
     server = mail_server()
     monitor = Monitor(server, tmp_path, lasting)
     monitor.see("node3")
@@ -179,7 +181,7 @@ def test_what_the_last_release_announced_to_all_recipients_stays_open(mail_serve
 def test_a_server_without_encryption_gets_nothing(mail_server: Start) -> None:
     """It was asked for. Planted bug: a fall-back to clear text."""
     server = mail_server()
-    with pytest.raises(Undelivered, match="STARTTLS"):
+    with pytest.raises(DeliveryFailed, match="STARTTLS"):
         mail_over(server, encryption="starttls").send(begun())
     assert server.letters == []
 
@@ -190,6 +192,6 @@ def test_a_password_that_cannot_be_sent_is_named(mail_server: Start, tmp_path: P
     password.touch(0o600)
     password.write_text("pässword")
     server = mail_server()
-    with pytest.raises(Undelivered, match="must be ASCII"):
+    with pytest.raises(DeliveryFailed, match="must be ASCII"):
         mail_over(server, encryption="starttls", user="vaultdb", password_file=str(password)).send(begun())
     assert server.commands == []

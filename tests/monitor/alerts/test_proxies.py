@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from monitor.alerts.calling import Undelivered, call
+from monitor.alerts.http_request import DeliveryFailed, send_request
 from monitor.alerts.proxies import proxy_for
 from tests.certificates import made_certificates
 from tests.monitor.alerts.receivers import WebReceiver
@@ -19,9 +19,9 @@ def test_http_is_forwarded(receiver: WebReceiver, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("http_proxy", f"http://ann:p%40ss@127.0.0.1:{receiver.port}")
     target = WebReceiver()
     try:
-        call(f"{target.url}/hook?a=b", {"a": 1})
+        send_request(f"{target.url}/hook?a=b", {"a": 1})
         monkeypatch.setenv("no_proxy", "127.0.0.1")
-        call(f"{target.url}/direct")
+        send_request(f"{target.url}/direct")
     finally:
         target.stop()
     assert (receiver.requests, receiver.logins) == ([("POST", f"{target.url}/hook?a=b", {"a": 1})], [LOGIN])
@@ -35,9 +35,9 @@ def test_https_is_tunnelled(receiver: WebReceiver, tmp_path: Path, monkeypatch: 
     target = WebReceiver(certificate=(f"{tmp_path}/monitor.crt", f"{tmp_path}/monitor.key"))
     receiver.tunnel_port = target.port
     try:
-        call(f"https://127.0.0.1:{target.port}/s3cret", {"a": 1})
-        with pytest.raises(Undelivered, match="certificate is not accepted"):
-            call(f"https://127.0.0.9:{target.port}/s3cret")
+        send_request(f"https://127.0.0.1:{target.port}/s3cret", {"a": 1})
+        with pytest.raises(DeliveryFailed, match="certificate is not accepted"):
+            send_request(f"https://127.0.0.9:{target.port}/s3cret")
     finally:
         target.stop()
     assert (receiver.requests[0], receiver.logins[0]) == (("CONNECT", f"127.0.0.1:{target.port}", None), LOGIN)
@@ -48,12 +48,12 @@ def test_a_refusal_names_the_proxy_without_its_password(receiver: WebReceiver, m
     monkeypatch.setenv("https_proxy", f"http://ann:s3cret@127.0.0.1:{receiver.port}")
     receiver.answers.append(407)
     url = f"https://127.0.0.1:{receiver.port}/"
-    with pytest.raises(Undelivered, match=rf"407 .* \(through the proxy 127.0.0.1:{receiver.port}\)$"):
-        call(url)
+    with pytest.raises(DeliveryFailed, match=rf"407 .* \(through the proxy 127.0.0.1:{receiver.port}\)$"):
+        send_request(url)
     for wrong in ("socks5://ann:s3cret@127.0.0.1:1", "http://ann:s3cret@127.0.0.1:port"):
         monkeypatch.setenv("https_proxy", wrong)
-        with pytest.raises(Undelivered, match=r"^the variable https_proxy must be a URL like [^@]*$"):
-            call(url)
+        with pytest.raises(DeliveryFailed, match=r"^the variable https_proxy must be a URL like [^@]*$"):
+            send_request(url)
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from monitor.alerts.calling import Undelivered
-from monitor.alerts.webhooks import Webhook
+from monitor.alerts.http_request import DeliveryFailed
+from monitor.alerts.webhooks import WebhookReceiver
 from tests.monitor.alerts.messages import NOW_MS, begun, ended, finding
 from tests.monitor.alerts.receivers import WebReceiver
 from vaultdb.config import WebhookSettings
@@ -15,7 +15,7 @@ from vaultdb.health.findings import Severity
 
 
 def test_json_has_the_findings_as_a_node_shows_them(receiver: WebReceiver) -> None:
-    webhook = Webhook(1, WebhookSettings(url=f"{receiver.url}/hook?a=b"))
+    webhook = WebhookReceiver(1, WebhookSettings(url=f"{receiver.url}/hook?a=b"))
     webhook.send(begun())
     webhook.send(ended())
     (method, path, first), (_, _, last) = receiver.requests
@@ -25,7 +25,7 @@ def test_json_has_the_findings_as_a_node_shows_them(receiver: WebReceiver) -> No
         "cluster": "production",
         "at_ms": NOW_MS,
         "headline": "production: node3 is <down> & out",
-        "findings": [finding().record(NOW_MS) | {"lasted_ms": None}],
+        "findings": [finding().to_json(NOW_MS) | {"lasted_ms": None}],
     }
     assert last["event"] == "ended"
     assert last["headline"] == "production: resolved: node3 is <down> & out"
@@ -34,7 +34,7 @@ def test_json_has_the_findings_as_a_node_shows_them(receiver: WebReceiver) -> No
 
 
 def test_slack_gets_text_without_its_control_characters(receiver: WebReceiver) -> None:
-    Webhook(1, WebhookSettings(format="slack", url=receiver.url)).send(begun(finding(), finding(node="node4")))
+    WebhookReceiver(1, WebhookSettings(format="slack", url=receiver.url)).send(begun(finding(), finding(node="node4")))
     assert receiver.bodies == [
         {
             "text": "*production: node3 is &lt;down&gt; &amp; out (and 1 more)*\n"
@@ -51,7 +51,7 @@ def test_pagerduty_gets_an_event_for_each_finding_and_its_end(receiver: WebRecei
     key = tmp_path / "key"
     key.touch(0o600)
     key.write_text("R0UT1NG\n")
-    webhook = Webhook(1, WebhookSettings(format="pagerduty", url=receiver.url, key_file=str(key)))
+    webhook = WebhookReceiver(1, WebhookSettings(format="pagerduty", url=receiver.url, key_file=str(key)))
     other = finding("disk_full", Severity.CRITICAL)
     webhook.send(begun(finding(), other))
     webhook.send(ended(other))
@@ -77,8 +77,8 @@ def test_pagerduty_gets_an_event_for_each_finding_and_its_end(receiver: WebRecei
 def test_a_refusal_is_an_error(receiver: WebReceiver, status: int, is_final: bool, reason: str) -> None:
     """Redirects are not followed: only the configuration says who is told."""
     receiver.answers.append(status)
-    with pytest.raises(Undelivered) as caught:
-        Webhook(1, WebhookSettings(url=receiver.url)).send(begun())
+    with pytest.raises(DeliveryFailed) as caught:
+        WebhookReceiver(1, WebhookSettings(url=receiver.url)).send(begun())
     assert (caught.value.is_final, str(caught.value)) == (is_final, reason)
     assert len(receiver.requests) == 1
 
@@ -98,18 +98,18 @@ def test_a_refusal_is_an_error(receiver: WebReceiver, status: int, is_final: boo
 def test_retry_after_is_read(receiver: WebReceiver, value: str, wait_s: int) -> None:
     receiver.answers.append(429)
     receiver.headers = {"Retry-After": value, "Date": "Wed, 21 Oct 2015 07:28:00 GMT"}
-    with pytest.raises(Undelivered) as caught:
-        Webhook(1, WebhookSettings(url=receiver.url)).send(begun())
+    with pytest.raises(DeliveryFailed) as caught:
+        WebhookReceiver(1, WebhookSettings(url=receiver.url)).send(begun())
     assert caught.value.retry_after_ms == 1000 * wait_s
 
 
 def test_a_url_may_come_from_a_file(receiver: WebReceiver, tmp_path: Path) -> None:
     """It is a secret: others may not read the file, and no message shows it. Once the file is right, it is used."""
     file = tmp_path / "hook"
-    webhook = Webhook(1, WebhookSettings(format="slack", url_file=str(file)))
+    webhook = WebhookReceiver(1, WebhookSettings(format="slack", url_file=str(file)))
 
     def fault() -> str:
-        with pytest.raises(Undelivered) as caught:
+        with pytest.raises(DeliveryFailed) as caught:
             webhook.send(begun())
         assert not caught.value.is_final
         return str(caught.value)

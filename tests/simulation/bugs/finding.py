@@ -8,7 +8,7 @@ from multiprocessing import get_context
 from os import cpu_count
 from random import Random
 
-from bench.results import Result
+from bench.harness.results import CampaignResult
 from tests.simulation.bugs.planting import BUGS, planted
 from tests.simulation.cluster import SimulationFailed, run_seed
 from tests.simulation.plan import Plan
@@ -33,7 +33,7 @@ def find(number: int, first: int, seeds: int) -> tuple[int, str]:
     return 0, f"not found in {seeds} seeds; other failures: {len(others)} {others[:2]}"
 
 
-def find_all(pattern: str = "", first: int = 1, *, from_pinned: bool = False) -> Result:
+def find_all(pattern: str = "", first: int = 1, *, from_pinned: bool = False) -> CampaignResult:
     """Print after how many seeds from `first` on, or from its pinned one, each is found. A fault: not found, or with
     another symptom.
     """
@@ -51,4 +51,4 @@ def find_all(pattern: str = "", first: int = 1, *, from_pinned: bool = False) ->
             rows = ", ".join(map(str, sought.rows))
             verdict = f"after {took:4} of {sought.seeds:4} seeds" if took else "MISSED               "
             print(f"{verdict}  {sought.name} (row {rows})\n    {what[:200]}", flush=True)
-    return Result({"bugs_planted": len(numbers), "bugs_found": len(numbers) - len(missed)}, missed, first)
+    return CampaignResult({"bugs_planted": len(numbers), "bugs_found": len(numbers) - len(missed)}, missed, first)

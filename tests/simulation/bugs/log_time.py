@@ -14,14 +14,14 @@ EARLY = r"log time moves by"
 
 @bug(36, seeds=20, symptom=EARLY)
 def stamps_are_the_leaders_wall_clock(patches: Patches) -> None:
-    original = Driver.turn
+    original = Driver.run_once
 
     def turn(self: Driver, now_ns: int, wall_ms: int, boot_ns: int) -> None:
-        if self._time.is_known:
-            self._time._base = wall_ms, boot_ns
+        if self._log_time.is_known:
+            self._log_time._base = wall_ms, boot_ns
         original(self, now_ns, wall_ms, boot_ns)
 
-    patches.setattr(Driver, "turn", turn)
+    patches.setattr(Driver, "run_once", turn)
 
 
 @bug(36, seeds=200, symptom=EARLY)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.simulation.bugs.planting import FOLLOWERS, LOST, STALE, TWO_LEADERS, Patches, bug, lost_disks, voters_change
-from vaultdb.consensus.members.admission import Admission, Reason, Standing, _Judgement
+from vaultdb.consensus.members.admission import Admission, ExclusionReason, Trust, _Assessment
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.peers.format import Sender
 from vaultdb.errors import ChangeRefused
@@ -83,13 +83,13 @@ def a_leader_counts_itself_after_removing_itself(patches: Patches) -> None:
 
 @bug(23, seeds=1000, pinned=52, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
 def a_wiped_disk_is_trusted(patches: Patches) -> None:
-    original = Admission._judge
+    original = Admission._assess
 
-    def judge(self: Admission, sender: Sender) -> _Judgement:
+    def judge(self: Admission, sender: Sender) -> _Assessment:
         judged = original(self, sender)
-        return judged._replace(standing=Standing.MEMBER, reason=None) if judged.reason is Reason.WIPED else judged
+        return judged._replace(trust=Trust.MEMBER, reason=None) if judged.reason is ExclusionReason.WIPED else judged
 
-    patches.setattr(Admission, "_judge", judge)
+    patches.setattr(Admission, "_assess", judge)
 
 
 @bug(24, seeds=8000, pinned=1253, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)

@@ -22,7 +22,7 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.protocol import HANDLERS, Protocol
 from vaultdb.raft.reads import ReadRounds
 from vaultdb.raft.state import RaftConfig, Role
-from vaultdb.wire.lease import Lease
+from vaultdb.wire.lease import SharedLeaderLease
 
 
 def _reads_without_term_commit(patches: Patches) -> None:
@@ -42,14 +42,14 @@ def reads_are_served_before_the_first_commit(patches: Patches) -> None:
 
 @bug(11, seeds=100, symptom=STALE)
 def reads_join_the_running_round(patches: Patches) -> None:
-    original = ReadRounds.ask
+    original = ReadRounds.add
 
     def ask(self: ReadRounds, origin: int, context: int) -> None:
         original(self, origin, context)
         if self._running:
             self._running.append(self._waiting.pop())
 
-    patches.setattr(ReadRounds, "ask", ask)
+    patches.setattr(ReadRounds, "add", ask)
 
 
 @bug(11, seeds=100, pinned=4, symptom=STALE)
@@ -92,18 +92,18 @@ def a_lease_counts_ticks_that_stall(patches: Patches) -> None:
 @bug(12, seeds=200, pinned=27, symptom=STALE, needs=leases)
 def a_lease_counts_from_before_the_turn(patches: Patches) -> None:
     """The clock was read before what the turn answers had arrived."""
-    original = Driver.turn
+    original = Driver.run_once
 
     def turn(self: Driver, now_ns: int, wall_ms: int, _boot_ns: int) -> None:
         original(self, now_ns, wall_ms, now_ns)
 
-    patches.setattr(Driver, "turn", turn)
+    patches.setattr(Driver, "run_once", turn)
 
 
 @bug(12, seeds=1000, pinned=581, symptom=STALE, needs=leases)
 def a_promise_counts_time_before_it_was_asked_for(patches: Patches) -> None:
     """Ticks are passed after what arrived meanwhile."""
-    original = Driver.turn
+    original = Driver.run_once
     passed: dict[Driver, int] = {}
 
     def pass_ticks(self: Driver, ticks: int) -> None:
@@ -113,9 +113,9 @@ def a_promise_counts_time_before_it_was_asked_for(patches: Patches) -> None:
         original_pass(self, passed.pop(self, 0))
         original(self, now_ns, wall_ms, boot_ns)
 
-    original_pass = Driver.pass_ticks
-    patches.setattr(Driver, "pass_ticks", pass_ticks)
-    patches.setattr(Driver, "turn", turn)
+    original_pass = Driver.advance_ticks
+    patches.setattr(Driver, "advance_ticks", pass_ticks)
+    patches.setattr(Driver, "run_once", turn)
 
 
 @bug(12, seeds=200, pinned=10, symptom=STALE, needs=leases)
@@ -156,7 +156,7 @@ def a_promise_ends_with_the_connection(patches: Patches) -> None:
 
     def lost_leader(self: ElectionTimer) -> None:
         original(self)
-        self._promised = 0
+        self._promised_ticks = 0
 
     patches.setattr(ElectionTimer, "lost_leader", lost_leader)
 
@@ -186,21 +186,21 @@ def _shared_leases(plan: Plan) -> bool:
 
 @bug(12, seeds=200, pinned=5, symptom=STALE, needs=_shared_leases)
 def the_api_hears_of_commits_when_its_lease_is_renewed(patches: Patches) -> None:
-    original = Lease.tell
-    told: dict[Lease, int] = {}
+    original = SharedLeaderLease.publish
+    told: dict[SharedLeaderLease, int] = {}
 
-    def tell(self: Lease, until_us: int, index: int) -> None:
+    def tell(self: SharedLeaderLease, until_us: int, index: int) -> None:
         if told.get(self) != until_us:
             told[self] = until_us
             original(self, until_us, index)
 
-    patches.setattr(Lease, "tell", tell)
+    patches.setattr(SharedLeaderLease, "publish", tell)
 
 
 @bug(12, seeds=200, pinned=42, symptom=STALE, needs=_shared_leases)
 def the_api_does_not_look_at_the_clock(patches: Patches) -> None:
-    original = Lease.index
-    patches.setattr(Lease, "index", lambda self, _now_us: original(self, 0))
+    original = SharedLeaderLease.index
+    patches.setattr(SharedLeaderLease, "index", lambda self, _now_us: original(self, 0))
 
 
 @bug(13, seeds=500, pinned=48, symptom=STALE, needs=_shared_leases)

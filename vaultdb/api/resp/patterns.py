@@ -7,16 +7,16 @@ import re
 _STAR, _ANY, _OPEN, _CLOSE, _ESCAPE = b"*?[]\\"
 
 
-class Pattern:
+class GlobPattern:
     def __init__(self, text: bytes) -> None:
         self.prefix = b""
         """Every key that matches begins with it."""
         pieces = [b""]
         is_literal = True
-        at = 0
-        while at < len(text):
-            byte = text[at]
-            at += 1
+        position = 0
+        while position < len(text):
+            byte = text[position]
+            position += 1
             if byte in (_STAR, _ANY, _OPEN):
                 is_literal = False
             if byte == _STAR:
@@ -24,12 +24,12 @@ class Pattern:
             elif byte == _ANY:
                 pieces[-1] += b"."
             elif byte == _OPEN:
-                group, at = _group(text, at)
+                group, position = _character_class(text, position)
                 pieces[-1] += group
             else:
-                if byte == _ESCAPE and at < len(text):
-                    byte = text[at]
-                    at += 1
+                if byte == _ESCAPE and position < len(text):
+                    byte = text[position]
+                    position += 1
                 pieces[-1] += re.escape(bytes((byte,)))
                 if is_literal:
                     self.prefix += bytes((byte,))
@@ -38,29 +38,29 @@ class Pattern:
         first, *others = pieces
         found = b"".join(b"(?>.*?%b)" % piece for piece in others[:-1])
         last = b".*%b" % others[-1] if others else b""
-        self._whole = re.compile(first + found + last, re.DOTALL)
+        self._regex = re.compile(first + found + last, re.DOTALL)
 
     def matches(self, key: bytes) -> bool:
-        return self._whole.fullmatch(key) is not None
+        return self._regex.fullmatch(key) is not None
 
 
-def _group(text: bytes, at: int) -> tuple[bytes, int]:
+def _character_class(text: bytes, position: int) -> tuple[bytes, int]:
     """The class of bytes that the brackets stand for, and where the pattern goes on."""
-    is_negated = text[at : at + 1] == b"^"
-    at += is_negated
+    is_negated = text[position : position + 1] == b"^"
+    position += is_negated
     members = bytearray()
-    while at < len(text) and text[at] != _CLOSE:
-        if text[at] == _ESCAPE and at + 1 < len(text):
-            members.append(text[at + 1])
-            at += 2
-        elif text[at + 1 : at + 2] == b"-" and at + 2 < len(text):
-            low, high = sorted((text[at], text[at + 2]))
+    while position < len(text) and text[position] != _CLOSE:
+        if text[position] == _ESCAPE and position + 1 < len(text):
+            members.append(text[position + 1])
+            position += 2
+        elif text[position + 1 : position + 2] == b"-" and position + 2 < len(text):
+            low, high = sorted((text[position], text[position + 2]))
             members += bytes(range(low, high + 1))
-            at += 3
+            position += 3
         else:
-            members.append(text[at])
-            at += 1
+            members.append(text[position])
+            position += 1
     inside = b"".join(b"\\x%02x" % byte for byte in sorted(set(members)))
     if not inside:
-        return (b"." if is_negated else b"(?!)."), at + 1
-    return b"[%b%b]" % (b"^" if is_negated else b"", inside), at + 1
+        return (b"." if is_negated else b"(?!)."), position + 1
+    return b"[%b%b]" % (b"^" if is_negated else b"", inside), position + 1

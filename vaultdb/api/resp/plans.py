@@ -9,23 +9,23 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from vaultdb.api.requests.levels import Level
-from vaultdb.api.requests.once import Once
-from vaultdb.api.requests.results import Values, WriteResult
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.results import ReadValues, WriteResult
 from vaultdb.api.resp.replies import Reply
 from vaultdb.kv import commands
 
 
-class Look(NamedTuple):
+class ReadPlan(NamedTuple):
     """A command that is answered by reading keys."""
 
     keys: Sequence[bytes]
-    answer: Callable[[Values], Reply]
-    level: Level | None = None
+    make_reply: Callable[[ReadValues], Reply]
+    level: ConsistencyLevel | None = None
     """None: that of the connection."""
 
     @property
-    def once(self) -> None:
+    def idempotency_key(self) -> None:
         """A read needs no name."""
 
     @property
@@ -41,17 +41,17 @@ class Look(NamedTuple):
         """Raises BadRequest or TooLarge."""
         return [commands.op_get(key) for key in self.keys]
 
-    def answer_from(self, results: list[Any]) -> Reply:
+    def reply_from_results(self, results: list[Any]) -> Reply:
         """The answer by the results of `operations`."""
-        return self.answer(Values(results, 0, 0))
+        return self.make_reply(ReadValues(results, 0, 0))
 
 
-class Change(NamedTuple):
+class WritePlan(NamedTuple):
     """A command that is answered by one of the state machine."""
 
     command: commands.Command
-    answer: Callable[[WriteResult], Reply]
-    once: Once | None = None
+    make_reply: Callable[[WriteResult], Reply]
+    idempotency_key: IdempotencyKey | None = None
     """Carried out once, however often it is sent."""
 
     @property
@@ -62,8 +62,8 @@ class Change(NamedTuple):
     def operations(self) -> list[commands.Op]:
         """Those of a command that sets or deletes keys, counts, or is a transaction whose comparisons hold."""
         match self.command:
-            case [commands.PUT, flat, *bound]:
-                return [[commands.PUT, key, value, *bound] for key, value in zip(flat[::2], flat[1::2], strict=True)]
+            case [commands.PUT, flat, *expiry]:
+                return [[commands.PUT, key, value, *expiry] for key, value in zip(flat[::2], flat[1::2], strict=True)]
             case [commands.DELETE, keys]:
                 return [[commands.DELETE, key] for key in keys]
             case [commands.TXN, _, operations, _]:
@@ -71,14 +71,14 @@ class Change(NamedTuple):
             case _:
                 return [self.command]
 
-    def answer_from(self, results: list[Any]) -> Reply:
+    def reply_from_results(self, results: list[Any]) -> Reply:
         """The answer by the results of `operations`."""
         kind = self.command[0]
         if kind == commands.TXN:
-            return self.answer(WriteResult(0, 0, body=[True, results]))
+            return self.make_reply(WriteResult(0, 0, body=[True, results]))
         if kind == commands.INCREMENT:
-            return self.answer(WriteResult(0, 1, body=results[0]))
-        return self.answer(WriteResult(0, sum(result or 0 for result in results)))
+            return self.make_reply(WriteResult(0, 1, body=results[0]))
+        return self.make_reply(WriteResult(0, sum(result or 0 for result in results)))
 
 
-Plan = Look | Change
+CommandPlan = ReadPlan | WritePlan

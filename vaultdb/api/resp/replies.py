@@ -33,31 +33,31 @@ Reply = Any
 """bytes, int, None, a list or dict of these, or Raw."""
 
 
-class Raw(bytes):
+class EncodedReply(bytes):
     """An answer that is encoded already."""
 
 
-class Refusal(Exception):
+class CommandError(Exception):
     """A command is answered with this error and does nothing. The text begins with the word for programs."""
 
 
-OK = Raw(b"+OK\r\n")
-QUEUED = Raw(b"+QUEUED\r\n")
-NO_ARRAY = Raw(b"*-1\r\n")
+OK = EncodedReply(b"+OK\r\n")
+QUEUED = EncodedReply(b"+QUEUED\r\n")
+NULL_ARRAY = EncodedReply(b"*-1\r\n")
 """In version 2; version 3 has one null for all."""
-_TO_HTTP = b"this port speaks Redis' protocol; HTTP has a port of its own, 11000 by default\n"
-NO_HTTP = Raw(
+_WRONG_PORT_MESSAGE = b"this port speaks Redis' protocol; HTTP has a port of its own, 11000 by default\n"
+WRONG_PORT_RESPONSE = EncodedReply(
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%b"
-    % (len(_TO_HTTP), _TO_HTTP)
+    % (len(_WRONG_PORT_MESSAGE), _WRONG_PORT_MESSAGE)
 )
-_NULL = Raw(b"_\r\n")
+_NULL = EncodedReply(b"_\r\n")
 
 SYNTAX = "ERR syntax error"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_A_FLOAT = "ERR value is not a valid float"
 OVERFLOW = "ERR increment or decrement would overflow"
 
-_FIRST_WORDS: tuple[tuple[type[VaultError], str], ...] = (
+_ERROR_CODES: tuple[tuple[type[VaultError], str], ...] = (
     (Unknown, "UNKNOWN"),
     (InsufficientStorage, "OOM"),
     (Unauthorized, "NOAUTH"),
@@ -69,50 +69,50 @@ _FIRST_WORDS: tuple[tuple[type[VaultError], str], ...] = (
 _LINE_ENDS = str.maketrans("\r\n", "  ")
 
 
-def wrong_number(command: str) -> Refusal:
-    return Refusal(f"ERR wrong number of arguments for '{command}' command")
+def wrong_arity(command: str) -> CommandError:
+    return CommandError(f"ERR wrong number of arguments for '{command}' command")
 
 
-def simple(text: str) -> Raw:
-    return Raw(b"+%b\r\n" % text.encode())
+def simple_string(text: str) -> EncodedReply:
+    return EncodedReply(b"+%b\r\n" % text.encode())
 
 
-def error(text: str) -> Raw:
+def error(text: str) -> EncodedReply:
     """`text` begins with the word for programs."""
-    return Raw(b"-%b\r\n" % text.translate(_LINE_ENDS).encode(errors="replace"))
+    return EncodedReply(b"-%b\r\n" % text.translate(_LINE_ENDS).encode(errors="replace"))
 
 
-def error_of(fault: Exception) -> Raw:
+def error_reply(exception: Exception) -> EncodedReply:
     """The answer to a command that ended with an exception. What is neither a VaultError nor a Refusal is a bug, and
     nobody knows how far the command had come.
     """
-    if isinstance(fault, Refusal):
-        return error(str(fault))
-    if isinstance(fault, NotANumber):
+    if isinstance(exception, CommandError):
+        return error(str(exception))
+    if isinstance(exception, NotANumber):
         return error(NOT_AN_INTEGER)
-    if isinstance(fault, OutOfRange):
+    if isinstance(exception, OutOfRange):
         return error(OVERFLOW)
-    if isinstance(fault, VaultError):
-        return error(f"{word_of(fault)} {fault}")
+    if isinstance(exception, VaultError):
+        return error(f"{error_code(exception)} {exception}")
     return error("UNKNOWN internal error; the log of this node has more about it")
 
 
-def word_of(fault: VaultError) -> str:
+def error_code(exception: VaultError) -> str:
     """The first word of its error."""
-    return next((word for kind, word in _FIRST_WORDS if isinstance(fault, kind)), "ERR")
+    return next((code for kind, code in _ERROR_CODES if isinstance(exception, kind)), "ERR")
 
 
-def pushed(parts: list[Reply], protocol: int) -> Raw:
+def encode_push(parts: list[Reply], protocol: int) -> EncodedReply:
     """A message that nobody asked for, or may not have: version 3 has a type of its own for these."""
     begin = b">" if protocol > 2 else b"*"
-    return Raw(begin + encode(parts, protocol)[1:])
+    return EncodedReply(begin + encode(parts, protocol)[1:])
 
 
-def null_of(protocol: int) -> bytes:
+def null_reply(protocol: int) -> bytes:
     return b"$-1\r\n" if protocol == 2 else _NULL
 
 
-_HEADS = [b"\r\n$%d\r\n" % length for length in range(1_024)]
+_BULK_HEADERS = [b"\r\n$%d\r\n" % length for length in range(1_024)]
 """Of usual values: to make them anew would take as long as all else."""
 
 
@@ -124,7 +124,7 @@ def bulk_strings(found: Sequence[Sequence[Any] | None], null: bytes) -> bytes:
     try:
         values = [one[0] for one in found]  # type: ignore[index]
         parts = 2 * values
-        parts[::2] = [_HEADS[length] for length in map(len, values)]
+        parts[::2] = [_BULK_HEADERS[length] for length in map(len, values)]
         parts[0] = parts[0][2:]
     except (TypeError, IndexError):  # one is missing, or large, or there are none
         return b"".join([null if one is None else b"$%d\r\n%b\r\n" % (len(one[0]), one[0]) for one in found])
@@ -138,12 +138,12 @@ def encode(reply: Reply, protocol: int) -> bytes:
     kind = type(reply)
     if kind is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
-    if kind is Raw:
-        return _NULL if reply is NO_ARRAY and protocol > 2 else reply
+    if kind is EncodedReply:
+        return _NULL if reply is NULL_ARRAY and protocol > 2 else reply
     if kind is int:
         return b":%d\r\n" % reply
     if reply is None:
-        return null_of(protocol)
+        return null_reply(protocol)
     if kind is dict:
         parts = [encode(part, protocol) for pair in reply.items() for part in pair]
         head = b"*%d\r\n" % len(parts) if protocol == 2 else b"%%%d\r\n" % len(reply)

@@ -11,9 +11,9 @@ import re
 from collections import deque
 from typing import Any
 
-from vaultdb.api.resp.replies import simple
+from vaultdb.api.resp.replies import simple_string
 
-_PART = re.compile(r"[\[\]()|+]|[^\s\[\]()|+]+")
+_TOKEN = re.compile(r"[\[\]()|+]|[^\s\[\]()|+]+")
 _TYPES = {
     "key": "key newkey source destination",
     "pattern": "pattern",
@@ -23,18 +23,18 @@ _TYPES = {
 }
 _TYPE_OF = {name: kind for kind, names in _TYPES.items() for name in names.split()}
 
-Argument = dict[bytes, Any]
+ArgumentSpec = dict[bytes, Any]
 """As COMMAND DOCS tells it."""
 
 
-def parsed(usage: str) -> list[Argument]:
+def parse_usage(usage: str) -> list[ArgumentSpec]:
     """The arguments, without the name of the command."""
-    return _sequence(deque(_PART.findall(usage)))
+    return _sequence(deque(_TOKEN.findall(usage)))
 
 
-def _sequence(parts: deque[str]) -> list[Argument]:
+def _sequence(parts: deque[str]) -> list[ArgumentSpec]:
     """The arguments up to the end of a group."""
-    found: list[Argument] = []
+    found: list[ArgumentSpec] = []
     while parts and parts[0] not in ("]", ")", "|"):
         part = parts.popleft()
         if part in ("[", "("):
@@ -50,12 +50,12 @@ def _sequence(parts: deque[str]) -> list[Argument]:
             parts.popleft()
         for flag, applies in (("optional", part == "["), ("multiple", is_multiple)):
             if applies:
-                argument.setdefault(b"flags", []).append(simple(flag))
+                argument.setdefault(b"flags", []).append(simple_string(flag))
         found.append(argument)
     return found
 
 
-def _group(parts: deque[str]) -> Argument:
+def _group(parts: deque[str]) -> ArgumentSpec:
     """One argument of all up to the closing bracket."""
     choices = [_block(_sequence(parts))]
     while parts.popleft() == "|":
@@ -63,52 +63,52 @@ def _group(parts: deque[str]) -> Argument:
     return choices[0] if len(choices) == 1 else {b"name": b"choice", b"type": b"oneof", b"arguments": choices}
 
 
-def _block(arguments: list[Argument]) -> Argument:
+def _block(arguments: list[ArgumentSpec]) -> ArgumentSpec:
     return arguments[0] if len(arguments) == 1 else {b"name": b"group", b"type": b"block", b"arguments": arguments}
 
 
-def _named(name: str) -> Argument:
+def _named(name: str) -> ArgumentSpec:
     return {b"name": name.encode(), b"type": _TYPE_OF.get(name, "string").encode()}
 
 
-def arity_of(arguments: list[Argument], names: int = 1) -> int:
+def arity_of(arguments: list[ArgumentSpec], names: int = 1) -> int:
     """The number of words with these names; negative: at least so many."""
-    fewest = names + sum(map(_fewest, arguments))
+    fewest = names + sum(map(_min_words, arguments))
     return fewest if all(map(_is_fixed, arguments)) else -fewest
 
 
-def keys_of(arguments: list[Argument]) -> tuple[int, int, int]:
+def key_positions(arguments: list[ArgumentSpec]) -> tuple[int, int, int]:
     """Which words are keys: the first, the last (-1: of all), the step; the name is 0."""
     first = last = 0
-    for place, argument in enumerate(arguments, 1):
+    for position, argument in enumerate(arguments, 1):
         is_block = argument[b"type"] == b"block"
         parts = argument[b"arguments"] if is_block else [argument]
-        if parts[0][b"type"] != b"key" or _is(argument, "optional"):
+        if parts[0][b"type"] != b"key" or _has_flag(argument, "optional"):
             continue
-        if _is(argument, "multiple"):
-            return place, -1, len(parts)
-        first, last = first or place, place
+        if _has_flag(argument, "multiple"):
+            return position, -1, len(parts)
+        first, last = first or position, position
     return first, last, int(first > 0)
 
 
-def _is(argument: Argument, flag: str) -> bool:
-    return simple(flag) in argument.get(b"flags", ())
+def _has_flag(argument: ArgumentSpec, flag: str) -> bool:
+    return simple_string(flag) in argument.get(b"flags", ())
 
 
-def _fewest(argument: Argument) -> int:
+def _min_words(argument: ArgumentSpec) -> int:
     """The fewest words that an argument takes."""
-    if _is(argument, "optional"):
+    if _has_flag(argument, "optional"):
         return 0
     parts = argument.get(b"arguments", ())
     if argument[b"type"] == b"oneof":
-        return min(map(_fewest, parts))
+        return min(map(_min_words, parts))
     if argument[b"type"] == b"block":
-        return sum(map(_fewest, parts))
+        return sum(map(_min_words, parts))
     return int(b"token" in argument) + int(argument[b"type"] != b"pure-token")
 
 
-def _is_fixed(argument: Argument) -> bool:
+def _is_fixed(argument: ArgumentSpec) -> bool:
     """Whether it always takes as many words."""
     parts = argument.get(b"arguments", ())
-    is_even = argument[b"type"] != b"oneof" or len({*map(_fewest, parts)}) == 1
+    is_even = argument[b"type"] != b"oneof" or len({*map(_min_words, parts)}) == 1
     return b"flags" not in argument and is_even and all(map(_is_fixed, parts))

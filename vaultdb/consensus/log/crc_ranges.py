@@ -20,7 +20,7 @@ _STEP = 4096
 """A sum is kept for each so many bytes; up to there, summing up is the faster way."""
 
 
-class RangeSums:
+class RangeChecksums:
     """The checksums of ranges of `data`, which must not change."""
 
     def __init__(self, data: bytes) -> None:

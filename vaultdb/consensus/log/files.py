@@ -13,13 +13,13 @@ from pathlib import Path
 from vaultdb import limits
 from vaultdb.consensus.log import format as fmt
 from vaultdb.consensus.log.format import SegmentHeader
-from vaultdb.disks import sync_directory, write_all
 from vaultdb.errors import CorruptData
-from vaultdb.failpoints import reach
+from vaultdb.runtime.disks import sync_directory, write_all
+from vaultdb.runtime.failpoints import reach
 from vaultdb.wire.codec import pack
 
 _SUFFIX = ".log"
-_PIECE_BYTES = 8 * limits.MIB
+_CHUNK_BYTES = 8 * limits.MIB
 
 
 def segment_path(directory: Path, number: int) -> Path:
@@ -35,7 +35,7 @@ def segment_numbers(directory: Path) -> list[int]:
 def holds_log(directory: Path) -> bool:
     """Whether a log was begun there. Raises CorruptData where the disk cannot tell."""
     numbers = segment_numbers(directory) if directory.exists() else []
-    return bool(numbers) and not (numbers == [1] and is_unborn(directory, 1))
+    return bool(numbers) and not (numbers == [1] and is_uninitialized(directory, 1))
 
 
 def has_been_written(directory: Path) -> bool:
@@ -46,13 +46,16 @@ def has_been_written(directory: Path) -> bool:
     if numbers != [1]:
         return bool(numbers)
     try:
-        return not is_unborn(directory, 1) and segment_path(directory, 1).stat().st_size > read_header(directory, 1)[1]
+        return (
+            not is_uninitialized(directory, 1)
+            and segment_path(directory, 1).stat().st_size > read_header(directory, 1)[1]
+        )
     except CorruptData:
         return True
 
 
 @contextlib.contextmanager
-def reading(number: int) -> Iterator[None]:
+def translate_read_errors(number: int) -> Iterator[None]:
     """A sector that the disk does not give back is damage: a restart does not cure it."""
     try:
         yield
@@ -90,7 +93,7 @@ def create_segment(directory: Path, header: SegmentHeader) -> int:
     return len(record)
 
 
-def is_unborn(directory: Path, number: int) -> bool:
+def is_uninitialized(directory: Path, number: int) -> bool:
     """Whether the crash came while the segment was begun: no header was durable, so nothing stands behind it.
 
     A file that is longer than a header has held records, whatever is left of them.
@@ -98,7 +101,7 @@ def is_unborn(directory: Path, number: int) -> bool:
     path = segment_path(directory, number)
     if path.stat().st_size > fmt.HEADER_BYTES_MAX:
         return False
-    with reading(number):
+    with translate_read_errors(number):
         data = memoryview(path.read_bytes())
     return fmt.decode_record(data, number, 0) is None and not fmt.has_valid_record(data, number, 0)
 
@@ -106,7 +109,7 @@ def is_unborn(directory: Path, number: int) -> bool:
 def read_header(directory: Path, number: int) -> tuple[SegmentHeader, int]:
     """The header and where it ends. Raises CorruptData when it is damaged or of an unknown version."""
     path = segment_path(directory, number)
-    with reading(number), path.open("rb") as file:
+    with translate_read_errors(number), path.open("rb") as file:
         data = file.read(fmt.FRAME_BYTES)
         data += file.read(fmt.record_bytes(data) - fmt.FRAME_BYTES)
     framed = fmt.decode_record(data, number, 0)
@@ -116,16 +119,16 @@ def read_header(directory: Path, number: int) -> tuple[SegmentHeader, int]:
     return header, len(data)
 
 
-def read_into(directory: Path, number: int, buffer: bytearray, beat: Callable[[], None]) -> memoryview:
-    """The segment's content, in the `buffer`, which is long enough; `beat` is called after each piece. To read many
-    this way costs a quarter of read_bytes, whose fresh memory the kernel must clear first.
+def read_into(directory: Path, number: int, buffer: bytearray, heartbeat: Callable[[], None]) -> memoryview:
+    """The segment's content, in the `buffer`, which is long enough; `heartbeat` is called after each piece. To read
+    many this way costs a quarter of read_bytes, whose fresh memory the kernel must clear first.
     """
     view = memoryview(buffer)
     size = 0
-    with reading(number), segment_path(directory, number).open("rb", buffering=0) as file:
-        while count := file.readinto(view[size : size + _PIECE_BYTES]):
+    with translate_read_errors(number), segment_path(directory, number).open("rb", buffering=0) as file:
+        while count := file.readinto(view[size : size + _CHUNK_BYTES]):
             size += count
-            beat()
+            heartbeat()
     return view[:size]
 
 

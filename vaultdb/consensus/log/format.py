@@ -62,7 +62,7 @@ from typing import NamedTuple
 import crc32c
 
 from vaultdb import limits, versions
-from vaultdb.consensus.log.crc_ranges import RangeSums
+from vaultdb.consensus.log.crc_ranges import RangeChecksums
 from vaultdb.errors import BadRequest, WrongRelease
 from vaultdb.raft.messages import Entry
 from vaultdb.raft.state import HardState
@@ -76,7 +76,7 @@ SEGMENT = 1
 WRITE = 2
 
 _FRAME = struct.Struct("<4sIIB")
-_PLACE = struct.Struct("<QQB")
+_CRC_PREFIX = struct.Struct("<QQB")
 _WRITE = struct.Struct("<QqQQII")
 _WRITE_1 = struct.Struct("<QqQQI")
 _HEADER_FIELDS_1 = 9
@@ -107,7 +107,7 @@ class SegmentHeader(NamedTuple):
     begins: bool
 
 
-class Frame(NamedTuple):
+class RecordHeader(NamedTuple):
     length: int
     crc: int
     kind: int
@@ -133,9 +133,9 @@ class WriteRecord(NamedTuple):
     notes: bytes
 
 
-def crc_of_place(segment: int, offset: int, kind: int) -> int:
+def crc_seed(segment: int, offset: int, kind: int) -> int:
     """The beginning of a record's checksum."""
-    return crc_of(_PLACE.pack(segment, offset, kind))
+    return crc_of(_CRC_PREFIX.pack(segment, offset, kind))
 
 
 def crc_of(payload: bytes | memoryview, before: int = 0) -> int:
@@ -145,7 +145,7 @@ def crc_of(payload: bytes | memoryview, before: int = 0) -> int:
 
 def encode_record(kind: int, payload: bytes, segment: int, offset: int) -> bytes:
     """One framed record, to stand at `offset` of `segment`."""
-    crc = crc_of(payload, crc_of_place(segment, offset, kind))
+    crc = crc_of(payload, crc_seed(segment, offset, kind))
     return _FRAME.pack(MAGIC, len(payload), crc, kind) + payload
 
 
@@ -170,12 +170,12 @@ def record_bytes(frame: bytes) -> int:
     return FRAME_BYTES + (_FRAME.unpack_from(frame)[1] if len(frame) >= FRAME_BYTES else 0)
 
 
-def decode_frame(frame: bytes) -> Frame | None:
+def decode_frame(frame: bytes) -> RecordHeader | None:
     """None when it is cut short or no frame."""
     if len(frame) < FRAME_BYTES:
         return None
     magic, length, crc, kind = _FRAME.unpack_from(frame)
-    return Frame(length, crc, kind) if magic == MAGIC else None
+    return RecordHeader(length, crc, kind) if magic == MAGIC else None
 
 
 def decode_record(data: bytes | memoryview, segment: int, offset: int) -> tuple[int, memoryview] | None:
@@ -187,7 +187,7 @@ def decode_record(data: bytes | memoryview, segment: int, offset: int) -> tuple[
     payload = view[offset + FRAME_BYTES : offset + FRAME_BYTES + length]
     if magic != MAGIC or len(payload) != length:
         return None
-    if crc32c.crc32c(payload, crc32c.crc32c(_PLACE.pack(segment, offset, kind))) != crc:
+    if crc32c.crc32c(payload, crc32c.crc32c(_CRC_PREFIX.pack(segment, offset, kind))) != crc:
         return None
     return kind, payload
 
@@ -248,7 +248,7 @@ def decode_writes(data: memoryview, header: SegmentHeader, offset: int) -> Itera
         yield start, offset, record
 
 
-def behind_torn(data: memoryview, offset: int, version: int) -> int:
+def offset_after_torn(data: memoryview, offset: int, version: int) -> int:
     """Where to look for a valid record behind the invalid one at `offset` of a segment whose content is `data`.
 
     If the invalid one's parts add up, its length is right, and the next record, if there was one, stands at its end:
@@ -268,23 +268,23 @@ def behind_torn(data: memoryview, offset: int, version: int) -> int:
     return offset + FRAME_BYTES + size if size == frame.length else offset + 1
 
 
-def has_valid_record(data: memoryview, segment: int, offset: int, beat: Callable[[], None] = lambda: None) -> bool:
-    """Whether any valid record stands at or behind `offset` of `segment`, whose content is `data`. `beat` is called
-    again and again.
+def has_valid_record(data: memoryview, segment: int, offset: int, heartbeat: Callable[[], None] = lambda: None) -> bool:
+    """Whether any valid record stands at or behind `offset` of `segment`, whose content is `data`. `heartbeat` is
+    called again and again.
 
     A client's value may look like one record in another, thousands of them, each of which reaches to the end: their
     checksums are right nowhere, but summing up each by itself would take minutes.
     """
     rest = bytes(data[offset:])
-    sums = RangeSums(rest)
+    sums = RangeChecksums(rest)
     at = rest.find(MAGIC)
     while at >= 0:
-        beat()
+        heartbeat()
         frame = decode_frame(rest[at : at + FRAME_BYTES])
         if frame is not None and at + FRAME_BYTES + frame.length <= len(rest):
             start = at + FRAME_BYTES
-            place = crc_of_place(segment, offset + at, frame.kind)
-            if sums.crc(start, start + frame.length, place) == frame.crc:
+            seed = crc_seed(segment, offset + at, frame.kind)
+            if sums.crc(start, start + frame.length, seed) == frame.crc:
                 return True
         at = rest.find(MAGIC, at + 1)
     return False

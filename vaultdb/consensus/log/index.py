@@ -40,7 +40,7 @@ class LogIndex:
         """The term of an entry, or of the base. Raises BrokenInvariant outside the log."""
         return self.base_term if index == self.base_index else self._terms[self._position(index)]
 
-    def places(self, first: int, last: int, bytes_max: int) -> list[tuple[int, Location]]:
+    def locations(self, first: int, last: int, bytes_max: int) -> list[tuple[int, Location]]:
         """(segment, location) of the entries from `first` to `last`, but of no more than `bytes_max`; at least one.
 
         Raises BrokenInvariant outside the log.
@@ -76,7 +76,7 @@ class LogIndex:
             del column[: index - self.base_index]
         self.base_index, self.base_term = index, base_term
 
-    def begin(self, index: int, term: int) -> None:
+    def reset(self, index: int, term: int) -> None:
         """The log is empty and begins after this position."""
         for column in self._columns:
             del column[:]

@@ -8,10 +8,10 @@ for longer than the supervisor waits for a silent loop.
 
 from __future__ import annotations
 
-from vaultdb.clock import NS_PER_MS, NS_PER_S, monotonic_ns
-from vaultdb.consensus.log.writer import Completion, LogWriter, Write
+from vaultdb.consensus.log.writer import Completion, LogWrite, LogWriter
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
-QUICK_NS = 2 * NS_PER_MS
+FAST_NS = 2 * NS_PER_MS
 """Syncs that take no longer on average are quick."""
 HUNG_NS = 100 * NS_PER_MS
 PROBATION_NS = 60 * NS_PER_S
@@ -25,12 +25,12 @@ class LoopWriter:
         """For how long a write may keep waiting, and for how long the loop may be silent."""
         self._writer = writer
         self._may_write = stall_timeout_ms <= silence_timeout_ms
-        self._waiting: list[Write] = []
-        self._trusted_ns = 0
+        self._waiting: list[LogWrite] = []
+        self._probation_ends_ns = 0
         """The disk is taken for a quick one from then on."""
-        self.written_here_total = 0
+        self.inline_writes_total = 0
 
-    def submit(self, write: Write) -> None:
+    def submit(self, write: LogWrite) -> None:
         """Queue a write for the end of the turn."""
         self._waiting.append(write)
 
@@ -47,12 +47,12 @@ class LoopWriter:
         began_ns = monotonic_ns()
         if self._writer.slowest_ns > HUNG_NS:
             self._writer.slowest_ns = 0
-            self._trusted_ns = began_ns + PROBATION_NS
-        is_quick = self._may_write and self._writer.average_ns <= QUICK_NS and began_ns >= self._trusted_ns
-        begins_anew = any(write.snapshot is not None for write in writes)
-        if not is_quick or begins_anew or not self._writer.is_idle:
+            self._probation_ends_ns = began_ns + PROBATION_NS
+        is_fast = self._may_write and self._writer.average_ns <= FAST_NS and began_ns >= self._probation_ends_ns
+        has_snapshot = any(write.snapshot is not None for write in writes)
+        if not is_fast or has_snapshot or not self._writer.is_idle:
             for write in writes:
                 self._writer.submit(write)
             return []
-        self.written_here_total += 1
-        return [self._writer.write_here(writes)]
+        self.inline_writes_total += 1
+        return [self._writer.write_inline(writes)]

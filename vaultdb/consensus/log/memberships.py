@@ -16,39 +16,41 @@ class MembershipHistory:
     """
 
     def __init__(self, base_index: int, at_base: Membership) -> None:
-        self._held = [(base_index, at_base)]
+        self._history = [(base_index, at_base)]
 
     @property
     def oldest(self) -> Membership:
         """The one at the base, which is settled."""
-        return self._held[0][1]
+        return self._history[0][1]
 
     @property
     def newest(self) -> Membership:
-        return self._held[-1][1]
+        return self._history[-1][1]
 
     def all(self) -> tuple[tuple[int, Membership], ...]:
-        return tuple(self._held)
+        return tuple(self._history)
 
     def copy(self) -> MembershipHistory:
-        made = MembershipHistory(*self._held[0])
-        made._held += self._held[1:]
-        return made
+        duplicate = MembershipHistory(*self._history[0])
+        duplicate._history += self._history[1:]
+        return duplicate
 
     def replace(self, first_index: int, changes: Sequence[tuple[int, Membership]]) -> None:
         """Entries took the place of all that stood from `first_index` on, and brought `changes`.
 
         Raises BrokenInvariant when that reaches below the base.
         """
-        if first_index <= self._held[0][0]:
-            raise BrokenInvariant(f"index {first_index} is replaced, but what is up to {self._held[0][0]} is settled")
-        while self._held[-1][0] >= first_index:
-            self._held.pop()
-        self._held += changes
+        if first_index <= self._history[0][0]:
+            raise BrokenInvariant(
+                f"index {first_index} is replaced, but what is up to {self._history[0][0]} is settled"
+            )
+        while self._history[-1][0] >= first_index:
+            self._history.pop()
+        self._history += changes
 
     def rebase(self, index: int) -> None:
         """Nothing at or below `index` will be asked for or taken back any more. Never moves the base back."""
-        if index <= self._held[0][0]:
+        if index <= self._history[0][0]:
             return
-        at = bisect_right(self._held, index, key=lambda held: held[0])
-        self._held[:at] = [(index, self._held[at - 1][1])]
+        at = bisect_right(self._history, index, key=lambda held: held[0])
+        self._history[:at] = [(index, self._history[at - 1][1])]

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from vaultdb import limits
-from vaultdb.clock import NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.consensus.log import format as fmt
-from vaultdb.consensus.log.files import reading, segment_numbers, segment_path
+from vaultdb.consensus.log.files import segment_numbers, segment_path, translate_read_errors
 from vaultdb.errors import CorruptData, IoFailed, VaultError
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
 
-_PIECE_BYTES = 128 * limits.KIB
+_CHUNK_BYTES = 128 * limits.KIB
 _PASS_INTERVAL_NS = 3_600 * NS_PER_S
 """The time from the beginning of a pass to the next one's: a short log is not read all the time."""
 
@@ -25,7 +25,7 @@ def check_segment(path: Path, number: int) -> Iterator[int]:
 
     Raises CorruptData; OSError, FileNotFoundError among them when it was cut off before it was opened.
     """
-    with reading(number), path.open("rb", buffering=_PIECE_BYTES) as file:
+    with translate_read_errors(number), path.open("rb", buffering=_CHUNK_BYTES) as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # a copy in the page cache proves nothing
         size = os.fstat(file.fileno()).st_size
         start = read = 0
@@ -33,16 +33,16 @@ def check_segment(path: Path, number: int) -> Iterator[int]:
             frame = fmt.decode_frame(file.read(fmt.FRAME_BYTES))
             if frame is None or start + fmt.FRAME_BYTES + frame.length > size:
                 raise _damaged(path, start)
-            crc = fmt.crc_of_place(number, start, frame.kind)
+            crc = fmt.crc_seed(number, start, frame.kind)
             left = frame.length
             while left:
-                piece = file.read(min(left, _PIECE_BYTES))
-                if not piece:
+                chunk = file.read(min(left, _CHUNK_BYTES))
+                if not chunk:
                     raise _damaged(path, start)
-                crc = fmt.crc_of(piece, crc)
-                left -= len(piece)
-                read += len(piece)
-                if read >= _PIECE_BYTES:
+                crc = fmt.crc_of(chunk, crc)
+                left -= len(chunk)
+                read += len(chunk)
+                if read >= _CHUNK_BYTES:
                     yield read
                     read = 0
             if crc != frame.crc:
@@ -80,7 +80,7 @@ class LogScrub:
         if self._failure is not None:
             raise self._failure
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         return {
             "passes_total": self.passes_total,
             "bytes_total": self.bytes_total,

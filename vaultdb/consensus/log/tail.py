@@ -24,20 +24,20 @@ from vaultdb.consensus.log.files import create_segment, segment_path
 from vaultdb.consensus.log.format import SegmentHeader
 from vaultdb.consensus.log.memberships import MembershipHistory
 from vaultdb.consensus.peers import roster as rosters
-from vaultdb.disks import write_all
 from vaultdb.errors import IoFailed
-from vaultdb.failpoints import reach
 from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.raft.state import HardState, Snapshot
+from vaultdb.runtime.disks import write_all
+from vaultdb.runtime.failpoints import reach
 
 FILL_BYTES = 256 * limits.KIB
 _RECORD_BYTES_FILLED_FOR = FILL_BYTES // 4
 """Longer records are so few that twice the bytes cost more than the journal."""
 
 
-class Written(NamedTuple):
+class WrittenRecord(NamedTuple):
     """One durable WRITE record."""
 
     segment: int
@@ -47,7 +47,7 @@ class Written(NamedTuple):
     entries: list[fmt.Location]
     memberships: list[tuple[int, Membership]]
     """Those among `entries`, with their index."""
-    begun: SegmentHeader | None
+    new_segment: SegmentHeader | None
     """Set when the record is the first of a new segment. If that segment `begins` the log, all before it is void."""
 
 
@@ -79,7 +79,7 @@ class LogTail:
         self._hard_state = hard_state
         self._notes = notes
         self._memberships = memberships
-        self._mark()
+        self._write_mark()
 
     def write(
         self,
@@ -89,7 +89,7 @@ class LogTail:
         *,
         snapshot: Snapshot | None = None,
         notes: bytes = b"",
-    ) -> Written:
+    ) -> WrittenRecord:
         """Append one record and make it durable. With `snapshot` it stands in a segment that begins the log after it.
 
         Raises CorruptData on an entry that could not be recovered. Raises IoFailed, after which nothing may be written:
@@ -97,26 +97,28 @@ class LogTail:
         """
         changes = [(e.index, membership.decode(e.payload)) for e in entries if e.kind == EntryKind.MEMBERSHIP]
         try:
-            begun = self._begin_segment() if snapshot is None and self._size >= segment_bytes else None
+            new_segment = self._begin_segment() if snapshot is None and self._size >= segment_bytes else None
             self._hard_state = hard_state or self._hard_state
             self._notes = notes or self._notes
             if snapshot is not None:
-                begun = self._begin_log(snapshot)
+                new_segment = self._begin_log(snapshot)
             if entries:
                 self._memberships.replace(entries[0].index, changes)
                 self._last_index, self._last_term = entries[-1].index, entries[-1].term
             record, locations = fmt.encode_write(self._hard_state, entries, notes, self._header.number, self._size)
-            self._put(record, segment_bytes)
+            self._write_record(record, segment_bytes)
         except OSError as error:
             raise IoFailed(f"log segment {self._header.number} cannot be written: {error.strerror}") from error
         if snapshot is not None:
             reach("log.anew.durable")
-        return Written(self._header.number, self._size, entries[0].index if entries else 0, locations, changes, begun)
+        return WrittenRecord(
+            self._header.number, self._size, entries[0].index if entries else 0, locations, changes, new_segment
+        )
 
     def close(self) -> None:
         os.close(self._fd)
 
-    def _put(self, record: bytes, segment_bytes: int) -> None:
+    def _write_record(self, record: bytes, segment_bytes: int) -> None:
         """Make `record` durable."""
         end = self._size + len(record)
         zeros = b""
@@ -126,9 +128,9 @@ class LogTail:
         write_all(self._fd, record + zeros, self._size)
         os.fdatasync(self._fd)
         self._size = end
-        self._mark()
+        self._write_mark()
 
-    def _mark(self) -> None:
+    def _write_mark(self) -> None:
         """The last record is durable."""
         mark, _ = fmt.encode_write(self._hard_state, (), b"", self._header.number, self._size)
         write_all(self._fd, mark, self._size)

@@ -3,7 +3,7 @@
 Two threads share the log without a lock, because each owns its half. The *tail* (tail.py: the open segment, its
 size, the log's last position, the membership there) belongs to the log writer's thread. The *index* (here: term and
 place of every entry; the memberships; reading; cutting) belongs to the process's loop, which hears of a finished write
-by its `Written`.
+by its `WrittenRecord`.
 
 The tail makes files, the index deletes them, for it alone reads the older ones. So a segment that begins the log
 anew (after a snapshot) is durable when the loop hears of it, and only then the segments before it go; a crash before
@@ -23,31 +23,31 @@ from vaultdb.consensus.log import format as fmt
 from vaultdb.consensus.log.files import (
     create_segment,
     holds_log,
-    is_unborn,
+    is_uninitialized,
     make_directory,
     make_durable,
     read_header,
     read_into,
-    reading,
     segment_numbers,
     segment_path,
+    translate_read_errors,
 )
 from vaultdb.consensus.log.format import SegmentHeader
 from vaultdb.consensus.log.index import LogIndex
 from vaultdb.consensus.log.memberships import MembershipHistory
-from vaultdb.consensus.log.tail import LogTail, Written
-from vaultdb.disks import sync_directory
+from vaultdb.consensus.log.tail import LogTail, WrittenRecord
 from vaultdb.errors import CorruptData, Fatal, IoFailed, WrongIdentity
-from vaultdb.failpoints import reach
 from vaultdb.raft import membership
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind
 from vaultdb.raft.state import HardState, RestoredState
+from vaultdb.runtime.disks import sync_directory
+from vaultdb.runtime.failpoints import reach
 
 _LOG_ID_BYTES = 8
 
 
-def draw_log_id() -> int:
+def random_log_id() -> int:
     """64 random bits."""
     return int.from_bytes(os.urandom(_LOG_ID_BYTES))
 
@@ -77,11 +77,11 @@ class WriteAheadLog:
         node: int,
         first_membership: Membership,
         *,
-        draw: Callable[[], int] = draw_log_id,
-        beat: Callable[[], None] = lambda: None,
+        new_log_id: Callable[[], int] = random_log_id,
+        heartbeat: Callable[[], None] = lambda: None,
     ) -> None:
         """Open or create the log in `directory`. Raises CorruptData, WrongIdentity or IoFailed. That may take minutes;
-        `beat` is called meanwhile, at every record.
+        `heartbeat` is called meanwhile, at every record.
 
         `first_membership` is in force at index 0 of a log that is created, or was written before logs told of
         memberships. Such a log also draws its id now.
@@ -89,7 +89,7 @@ class WriteAheadLog:
         self._directory = directory
         self._cluster, self._node = cluster, node
         self._first_membership = first_membership
-        self._beat = beat
+        self._heartbeat = heartbeat
         self._segments: list[Segment] = []
         self._index = LogIndex()
         self._memberships = MembershipHistory(0, first_membership)
@@ -102,7 +102,7 @@ class WriteAheadLog:
         self.cut_bytes = 0
         """Bytes of a torn, never acknowledged tail that recovery removed."""
         try:
-            self._recover(draw)
+            self._recover(new_log_id)
         except Fatal:
             self.close()
             raise
@@ -187,10 +187,13 @@ class WriteAheadLog:
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
         """Those from `first` to `last`, but of no more than `bytes_max`; at least one. Raises CorruptData, IoFailed."""
         found: list[Entry] = []
-        for number, places in groupby(self._index.places(first, last, bytes_max), key=itemgetter(0)):
+        for number, locations in groupby(self._index.locations(first, last, bytes_max), key=itemgetter(0)):
             try:
-                with reading(number), segment_path(self._directory, number).open("rb", buffering=0) as file:
-                    for _, (term, kind, offset, length, crc) in places:
+                with (
+                    translate_read_errors(number),
+                    segment_path(self._directory, number).open("rb", buffering=0) as file,
+                ):
+                    for _, (term, kind, offset, length, crc) in locations:
                         payload = os.pread(file.fileno(), length, offset)
                         if len(payload) != length or fmt.crc_of(payload) != crc:
                             fault = f"does not hold what was written to it at offset {offset}"
@@ -200,17 +203,17 @@ class WriteAheadLog:
                 raise IoFailed(f"log segment {number} cannot be read: {error.strerror}") from error
         return found
 
-    def written(self, record: Written) -> None:
+    def written(self, record: WrittenRecord) -> None:
         """Take a durable record into the index, and delete the segments that it made void."""
-        if record.begun is not None and record.begun.begins:
-            void = [segment.header.number for segment in self._segments]
+        if record.new_segment is not None and record.new_segment.begins:
+            obsolete = [segment.header.number for segment in self._segments]
             self.close()
-            self._begin_with(record.begun)
-            self._delete_void(void)
-        elif record.begun is not None:
-            self._add_segment(record.begun)
+            self._begin_with(record.new_segment)
+            self._delete_obsolete(obsolete)
+        elif record.new_segment is not None:
+            self._add_segment(record.new_segment)
         self._segments[-1].size = record.end
-        self._take(record.first_index, record.entries, record.memberships)
+        self._index_entries(record.first_index, record.entries, record.memberships)
 
     def cut(self, index: int) -> int:
         """Delete the oldest segments if they hold nothing above `index`; returns the new base index, at most `index`.
@@ -246,7 +249,9 @@ class WriteAheadLog:
         """Forget the segments. Their files are open only while they are read."""
         self._segments.clear()
 
-    def _take(self, first_index: int, entries: list[fmt.Location], memberships: list[tuple[int, Membership]]) -> None:
+    def _index_entries(
+        self, first_index: int, entries: list[fmt.Location], memberships: list[tuple[int, Membership]]
+    ) -> None:
         """Entries that stand in the last segment."""
         if not entries:
             return
@@ -263,11 +268,11 @@ class WriteAheadLog:
 
     def _begin_with(self, header: SegmentHeader) -> None:
         """Make `header`'s segment the first of an empty log."""
-        self._index.begin(header.base_index, header.base_term)
-        self._memberships = MembershipHistory(self.base_index, self._at_base_of(header))
+        self._index.reset(header.base_index, header.base_term)
+        self._memberships = MembershipHistory(self.base_index, self._base_membership(header))
         self._add_segment(header)
 
-    def _at_base_of(self, header: SegmentHeader) -> Membership:
+    def _base_membership(self, header: SegmentHeader) -> Membership:
         return self._first_membership if header.version == fmt.VERSION_1 else membership.decode(header.membership)
 
     def _add_segment(self, header: SegmentHeader) -> None:
@@ -293,38 +298,38 @@ class WriteAheadLog:
         self._add_segment(header)
         self._segments[-1].size = size
 
-    def _delete_void(self, numbers: list[int]) -> None:
+    def _delete_obsolete(self, numbers: list[int]) -> None:
         """Not synced: a file that comes back after a crash is found void again, and deleted."""
         for number in numbers:
             segment_path(self._directory, number).unlink()
             reach("log.void.removed")
 
-    def _recover(self, draw: Callable[[], int]) -> None:
+    def _recover(self, new_log_id: Callable[[], int]) -> None:
         """Read every segment that counts."""
         numbers = segment_numbers(self._directory) if self._directory.exists() else []
-        if len(numbers) > 1 and is_unborn(self._directory, numbers[-1]):
+        if len(numbers) > 1 and is_uninitialized(self._directory, numbers[-1]):
             segment_path(self._directory, numbers.pop()).unlink()
         if not holds_log(self._directory):
             make_directory(self._directory)
-            self.log_id = draw()
+            self.log_id = new_log_id()
             self._begin_segment(1)
             return
         headers = self._read_headers(numbers)
         log_ids = {header.log_id for header, _ in headers.values() if header.version != fmt.VERSION_1}
         if len(log_ids) > 1:
             raise CorruptData(f"the log in {self._directory} is mixed from {len(log_ids)} logs of this node")
-        self.log_id = log_ids.pop() if log_ids else draw()
+        self.log_id = log_ids.pop() if log_ids else new_log_id()
         self._read_segments(headers)
         if self.hard_state.commit > self.last_index:
             raise CorruptData(
                 f"the log in {self._directory} ends at index {self.last_index},"
                 f" but {self.hard_state.commit} was committed"
             )
-        void = [number for number in numbers if number < min(headers)]
+        obsolete = [number for number in numbers if number < min(headers)]
         last = self._segments[-1].header
-        if last.version == fmt.VERSION_1 or (last.begins and void):
+        if last.version == fmt.VERSION_1 or (last.begins and obsolete):
             self._begin_segment(last.number + 1)
-        self._delete_void(void)
+        self._delete_obsolete(obsolete)
 
     def _read_headers(self, numbers: list[int]) -> dict[int, tuple[SegmentHeader, int]]:
         """Each header and where it ends, by number: from the last segment back to the one that begins the log."""
@@ -350,7 +355,7 @@ class WriteAheadLog:
         while True:
             try:
                 for number in numbers:
-                    data = read_into(self._directory, number, buffer, self._beat)
+                    data = read_into(self._directory, number, buffer, self._heartbeat)
                     self._recover_segment(*headers[number], data, is_last=number == numbers[-1])
                 return
             except _ReachesBelowBase as error:
@@ -371,10 +376,10 @@ class WriteAheadLog:
         for start, after, record in fmt.decode_writes(data, header, offset):
             self.hard_state = record.hard_state
             self.notes = record.notes or self.notes
-            self._take(record.first_index, record.entries, _memberships_in(record, data))
+            self._index_entries(record.first_index, record.entries, _memberships_in(record, data))
             last, end = start, after
-            self._beat()
-        if end < len(data) and (not is_last or self._is_followed(data, header, end)):
+            self._heartbeat()
+        if end < len(data) and (not is_last or self._has_later_record(data, header, end)):
             raise CorruptData(f"log segment {path.name} is damaged at offset {end}, in data that was durable")
         if is_last:
             self.cut_bytes = len(bytes(data[end:]).rstrip(b"\0"))
@@ -391,14 +396,16 @@ class WriteAheadLog:
         else:
             if self._segments[-1].header.version < header.version:
                 # The membership counts that the log was given then, not the one that it is given now.
-                self._memberships = MembershipHistory(self.base_index, self._at_base_of(header))
+                self._memberships = MembershipHistory(self.base_index, self._base_membership(header))
             self._add_segment(header)
         self.hard_state = HardState(header.term, header.vote, header.commit)
         self.notes = header.notes
 
-    def _is_followed(self, data: memoryview, header: SegmentHeader, end: int) -> bool:
+    def _has_later_record(self, data: memoryview, header: SegmentHeader, end: int) -> bool:
         """Whether a valid record stands behind the invalid one at `end`."""
-        return fmt.has_valid_record(data, header.number, fmt.behind_torn(data, end, header.version), self._beat)
+        return fmt.has_valid_record(
+            data, header.number, fmt.offset_after_torn(data, end, header.version), self._heartbeat
+        )
 
 
 def _memberships_in(record: fmt.WriteRecord, data: memoryview) -> list[tuple[int, Membership]]:

@@ -11,18 +11,18 @@ import threading
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from vaultdb.clock import NS_PER_MS, monotonic_ns
-from vaultdb.consensus.log.tail import LogTail, Written
+from vaultdb.consensus.log.tail import LogTail, WrittenRecord
 from vaultdb.consensus.mailbox import Mailbox
 from vaultdb.errors import IoFailed, VaultError
 from vaultdb.raft.messages import Entry
 from vaultdb.raft.state import HardState, Snapshot
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 _AVERAGED = 16
 """Syncs that count for the average."""
 
 
-class Write(NamedTuple):
+class LogWrite(NamedTuple):
     """One Ready's share of the log. `number` is the Ready's; all else may be empty: a marker in the order.
 
     `snapshot`, if any, empties the log and begins it after itself; `entries` follow.
@@ -40,7 +40,7 @@ class Completion(NamedTuple):
     """Everything submitted up to the Ready `number` is durable."""
 
     number: int
-    written: Written | None
+    written: WrittenRecord | None
     took_ns: int = 0
     """The time of the write and its sync."""
 
@@ -51,13 +51,13 @@ class LogWriter:
     def __init__(self, tail: LogTail, segment_bytes: int) -> None:
         self._tail = tail
         self._segment_bytes = segment_bytes
-        self._submitted: SimpleQueue[Write | None] = SimpleQueue()
+        self._submitted: SimpleQueue[LogWrite | None] = SimpleQueue()
         """None: no more will come."""
         self._done: Mailbox[tuple[int, Completion]] = Mailbox()
         """With the number of writes that it is about."""
         self._failure: VaultError | None = None
         self._busy_since_ns: int | None = None
-        self._open = 0
+        self._in_flight = 0
         """Writes that were submitted, and that `completions` has not told of."""
         self.slowest_ns = 0
         """The longest sync since somebody set this to 0."""
@@ -68,11 +68,11 @@ class LogWriter:
         self._worker = threading.Thread(target=self._run, name="log-writer", daemon=True)
         self._worker.start()
 
-    def submit(self, write: Write) -> None:
+    def submit(self, write: LogWrite) -> None:
         """Queue a write. The queue is bounded: the core refuses proposals, and a follower's window closes, until those
         before are durable.
         """
-        self._open += 1
+        self._in_flight += 1
         self._submitted.put(write)
 
     def completions(self) -> list[Completion]:
@@ -80,15 +80,15 @@ class LogWriter:
         done = self._done.take()
         if self._failure is not None:
             raise self._failure
-        self._open -= sum(writes for writes, _ in done)
+        self._in_flight -= sum(writes for writes, _ in done)
         return [completion for _, completion in done]
 
     @property
     def is_idle(self) -> bool:
         """Everything submitted is durable, and was reported: the log is not in use."""
-        return self._open == 0
+        return self._in_flight == 0
 
-    def write_here(self, batch: list[Write]) -> Completion:
+    def write_inline(self, batch: list[LogWrite]) -> Completion:
         """Write in the caller's thread, which may only be the loop's, while `is_idle`. Raises IoFailed."""
         if self._failure is not None:
             raise self._failure
@@ -119,7 +119,7 @@ class LogWriter:
             self._failure = error if isinstance(error, VaultError) else IoFailed(f"the log writer failed: {error!r}")
             os.eventfd_write(self.fd, 1)
 
-    def _write(self, batch: list[Write]) -> Completion:
+    def _write(self, batch: list[LogWrite]) -> Completion:
         """One record and one sync for all of it."""
         hard_state: HardState | None = None
         snapshot: Snapshot | None = None

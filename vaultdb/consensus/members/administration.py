@@ -21,18 +21,18 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple
 
-from vaultdb.clock import NS_PER_MS, NS_PER_S
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.members import changes
-from vaultdb.consensus.members.changes import Planned
-from vaultdb.consensus.members.upgrade import Outlook
+from vaultdb.consensus.members.changes import PlannedChange
+from vaultdb.consensus.members.upgrade import UpgradeStatus
 from vaultdb.consensus.peers.format import Admin, AdminAnswer
-from vaultdb.consensus.peers.roster import Member, Roster, render
-from vaultdb.consensus.requests.answers import Answers
+from vaultdb.consensus.peers.roster import Roster, RosterMember, render
+from vaultdb.consensus.requests.replies import ApiReplies
 from vaultdb.errors import REJECTIONS, BadRequest, Busy, ChangeNotYet, ChangeRefused, Rejected, Unavailable
 from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
 
 MEMBERS_HERE = "members_here"
@@ -47,7 +47,7 @@ _RESEND_NS = NS_PER_S
 
 
 @dataclass(slots=True)
-class Request:
+class PendingAdminRequest:
     """`origin` and `number` name it everywhere; `batch` is the api's name of it, on the node that was asked."""
 
     origin: NodeId
@@ -58,7 +58,7 @@ class Request:
     refuse_at_ns: int
     """If no leader has taken it by then."""
     batch: tuple[int, int] | None = None
-    again: bool = False
+    is_retry: bool = False
     """It went to a leader before, and may be done."""
     term: int = 0
     """The term in which a leader, perhaps this node, got it last. 0: none did."""
@@ -66,7 +66,7 @@ class Request:
     resend_at_ns: int = 0
 
 
-class View(NamedTuple):
+class LeadershipView(NamedTuple):
     """The state of the node in one turn. `roster`: of the newest membership."""
 
     roster: Roster
@@ -74,11 +74,11 @@ class View(NamedTuple):
     """This node leads a quorum and has committed in its term."""
     reaches_leader: bool
     """Another node leads that would listen to this one."""
-    why_not: Callable[[], str]
+    unavailable_reason: Callable[[], str]
     """Why there is no leader that could act."""
 
 
-class Administration:
+class AdminRequests:
     """Owns the requests of this node's api until they are answered, and of others while this node leads."""
 
     def __init__(
@@ -86,32 +86,32 @@ class Administration:
         me: NodeId,
         raft: RaftNode,
         peers: Peers,
-        answers: Answers,
+        replies: ApiReplies,
         document: Callable[[], dict[str, Any]],
-        outlook: Callable[[], Outlook],
-        listed: Mapping[NodeId, Member],
+        upgrade_status: Callable[[], UpgradeStatus],
+        listed: Mapping[NodeId, RosterMember],
         keys_of: Callable[[str], Sequence[str]],
         *,
         leader_wait_ms: int,
         request_timeout_ms: int,
         first_number: int,
     ) -> None:
-        """`document` gives the members document, `outlook` how things stand with versions; `listed` is what the
+        """`document` gives the members document, `upgrade_status` how things stand with versions; `listed` is what the
         configuration lists, `keys_of` gives the public keys that this node's file has for a name. `first_number` should
         be random: answers to a predecessor's requests must not fit ours.
         """
         self._id = me
         self._raft = raft
         self._peers = peers
-        self._answers = answers
+        self._replies = replies
         self._document = document
-        self._outlook = outlook
+        self._upgrade_status = upgrade_status
         self._listed = listed
         self._keys_of = keys_of
         self._wait_ns = leader_wait_ms * NS_PER_MS
         self._timeout_ns = request_timeout_ms * NS_PER_MS
         self._numbers = count(first_number)
-        self._requests: dict[tuple[NodeId, int], Request] = {}
+        self._requests: dict[tuple[NodeId, int], PendingAdminRequest] = {}
 
     def __len__(self) -> int:
         return len(self._requests)
@@ -121,101 +121,103 @@ class Administration:
     def add(self, instance_id: int, batch: int, deadline_ns: int, operation: str, argument: Any, now_ns: int) -> None:
         """ADMIN of wire/ipc.py. Raises BadRequest for an operation that there is not."""
         if operation == MEMBERS_HERE:
-            self._answers.send([ipc.ADMIN_DONE, instance_id, batch, self._document()])
+            self._replies.send([ipc.ADMIN_DONE, instance_id, batch, self._document()])
         elif operation == VERSIONS:
-            self._answers.send([ipc.ADMIN_DONE, instance_id, batch, self._outlook().document()])
+            self._replies.send([ipc.ADMIN_DONE, instance_id, batch, self._upgrade_status().document()])
         elif operation not in (MEMBERS, CHANGE, TRANSFER, UPGRADE):
             raise BadRequest(f"{operation!r} is no operation on the members")
-        elif operation == UPGRADE and (outlook := self._outlook()).obstacles:
-            self._answers.refuse(instance_id, batch, _not_yet(outlook))  # a leader of the first release knows of none
+        elif operation == UPGRADE and (upgrade_status := self._upgrade_status()).obstacles:
+            self._replies.refuse(
+                instance_id, batch, _not_yet(upgrade_status)
+            )  # a leader of the first release knows of none
         elif len(self._requests) >= REQUESTS_MAX:
-            self._answers.refuse(instance_id, batch, _too_many())
+            self._replies.refuse(instance_id, batch, _too_many())
         else:
             number, refuse_at_ns = next(self._numbers), min(deadline_ns, now_ns + self._wait_ns)
-            self._requests[self._id, number] = Request(
+            self._requests[self._id, number] = PendingAdminRequest(
                 self._id, number, operation, argument, deadline_ns, refuse_at_ns, (instance_id, batch)
             )
 
-    def on_request(self, src: NodeId, asked: Admin, now_ns: int) -> None:
+    def on_request(self, src: NodeId, message: Admin, now_ns: int) -> None:
         """A follower's. Unless this node leads it is dropped: the follower asks again, somebody else if need be."""
-        if self._raft.role is not Role.LEADER or (src, asked.request) in self._requests:
+        if self._raft.role is not Role.LEADER or (src, message.request) in self._requests:
             return
-        request = Request(
-            src, asked.request, asked.operation, asked.argument, now_ns + self._timeout_ns, now_ns + self._wait_ns
+        request = PendingAdminRequest(
+            src, message.request, message.operation, message.argument, now_ns + self._timeout_ns, now_ns + self._wait_ns
         )
-        request.again = asked.again
+        request.is_retry = message.is_retry
         if len(self._requests) >= REQUESTS_MAX:
             self._refuse(request, _too_many())
         else:
-            self._requests[src, asked.request] = request
+            self._requests[src, message.request] = request
 
     def on_answer(self, answer: AdminAnswer) -> None:
         request = self._requests.get((self._id, answer.request))
         if request is None:
             return
         if answer.ok:
-            self._done(request, answer.answer)
+            self._complete(request, answer.answer)
         else:
             match answer.answer:
-                case [str(code), str(sentence)]:
-                    self._refuse(request, REJECTIONS.get(code, Unavailable)(sentence))
+                case [str(code), str(message)]:
+                    self._refuse(request, REJECTIONS.get(code, Unavailable)(message))
 
     # One turn.
 
-    def turn(self, now_ns: int, view: View) -> None:
+    def update(self, now_ns: int, view: LeadershipView) -> None:
         raft = self._raft
         # Finished requests are answered first: a request that begins below may undo them, and then nobody could tell.
-        waiting = [r for r in [*self._requests.values()] if not self._is_answered_by_what_happened(r, view.roster)]
+        waiting = [r for r in [*self._requests.values()] if not self._complete_if_applied(r, view.roster)]
         for request in waiting:
-            is_own, is_question = request.origin == self._id, request.operation == MEMBERS
-            if now_ns >= request.deadline_ns or (raft.role is not Role.LEADER and not is_own):
+            is_local, is_query = request.origin == self._id, request.operation == MEMBERS
+            if now_ns >= request.deadline_ns or (raft.role is not Role.LEADER and not is_local):
                 del self._requests[request.origin, request.number]
             elif view.leads:
                 self._execute(request, view, now_ns)
-            elif is_own and now_ns >= request.refuse_at_ns and (is_question or not request.term):
-                self._refuse(request, Unavailable(view.why_not()))
+            elif is_local and now_ns >= request.refuse_at_ns and (is_query or not request.term):
+                self._refuse(request, Unavailable(view.unavailable_reason()))
             elif view.reaches_leader:
                 self._forward(request, now_ns)
 
-    def _is_answered_by_what_happened(self, request: Request, roster: Roster) -> bool:
+    def _complete_if_applied(self, request: PendingAdminRequest, roster: Roster) -> bool:
         """Its effect is there, whatever became of the leader that made it."""
         raft = self._raft
         is_settled = raft.is_membership_committed and not raft.membership.is_joint
         if request.operation == UPGRADE:
-            outlook = self._outlook()
-            if is_settled and outlook.newest == outlook.in_use:
-                self._done(request, outlook.document())
+            upgrade_status = self._upgrade_status()
+            if is_settled and upgrade_status.newest == upgrade_status.in_use:
+                self._complete(request, upgrade_status.document())
                 return True
         elif request.operation == CHANGE:
             was_made_here = request.term > 0 and request.leader == self._id
-            may_be_made = was_made_here or request.again or 0 < request.term < raft.term
+            may_be_made = was_made_here or request.is_retry or 0 < request.term < raft.term
             if may_be_made and is_settled and changes.is_in_effect(request.argument, raft.membership, roster):
-                self._done(request, self._document())
+                self._complete(request, self._document())
                 return True
         elif request.operation == TRANSFER and 0 < request.term < raft.term and raft.leader != NOBODY:
             if raft.leader == request.argument or (request.argument == NOBODY and raft.leader != request.leader):
-                self._done(request, {"leader": raft.leader, "term": raft.term})
+                self._complete(request, {"leader": raft.leader, "term": raft.term})
             else:
                 self._refuse(request, ChangeRefused(f"node {raft.leader} leads since, which was not asked for"))
             return True
         return False
 
-    def _forward(self, request: Request, now_ns: int) -> None:
+    def _forward(self, request: PendingAdminRequest, now_ns: int) -> None:
         if request.term == self._raft.term and now_ns < request.resend_at_ns:
             return
         self._peers.send(
             self._raft.leader, Admin(request.number, request.operation, request.argument, request.term > 0)
         )
-        self._given(request, now_ns)
+        self._mark_sent(request, now_ns)
 
-    def _given(self, request: Request, now_ns: int) -> None:
-        request.again = request.again or request.term > 0
+    def _mark_sent(self, request: PendingAdminRequest, now_ns: int) -> None:
+        request.is_retry = request.is_retry or request.term > 0
         request.term, request.leader, request.resend_at_ns = self._raft.term, self._raft.leader, now_ns + _RESEND_NS
 
-    def _execute(self, request: Request, view: View, now_ns: int) -> None:
+    def _execute(self, request: PendingAdminRequest, view: LeadershipView, now_ns: int) -> None:
         try:
             if request.operation == MEMBERS:
-                self._done(request, self._document())
+                self._complete(request, self._document())
             elif request.operation in (CHANGE, UPGRADE):
                 self._change(request, view, now_ns)
             elif request.operation == TRANSFER:
@@ -225,63 +227,63 @@ class Administration:
         except Rejected as error:
             self._refuse(request, error)
 
-    def _change(self, request: Request, view: View, now_ns: int) -> None:
+    def _change(self, request: PendingAdminRequest, view: LeadershipView, now_ns: int) -> None:
         """Propose it, once earlier proposals are through."""
         raft = self._raft
-        is_under_way = not raft.is_membership_committed or raft.membership.is_joint
-        if is_under_way and request.term == raft.term and request.leader == self._id:
+        in_progress = not raft.is_membership_committed or raft.membership.is_joint
+        if in_progress and request.term == raft.term and request.leader == self._id:
             return  # perhaps this very one: only what comes of it can answer
-        if is_under_way or raft.transferring != NOBODY:
+        if in_progress or raft.transferring != NOBODY:
             if now_ns >= request.refuse_at_ns:
                 raise ChangeRefused("another change of the members or of the leader is under way")
             return
-        if (request.again or request.term) and changes.gives_an_id_again(request.argument, view.roster):
+        if (request.is_retry or request.term) and changes.reuses_node_id(request.argument, view.roster):
             # Done before, and undone by a later request? The node would never be listened to: its disk is retired.
             del self._requests[request.origin, request.number]
             return
         try:
-            planned = self._planned(request, view.roster)
+            planned = self._plan(request, view.roster)
             raft.propose_membership(planned.changes, context=render(planned.roster))
         except ChangeNotYet:
             if now_ns >= request.refuse_at_ns:
                 raise
         else:
-            self._given(request, now_ns)
+            self._mark_sent(request, now_ns)
 
-    def _planned(self, request: Request, roster: Roster) -> Planned:
+    def _plan(self, request: PendingAdminRequest, roster: Roster) -> PlannedChange:
         """Raises Rejected."""
         if request.operation == CHANGE:
             return changes.plan(request.argument, self._raft.membership, roster, self._listed, self._keys_of)
-        outlook = self._outlook()
-        if outlook.obstacles:
-            raise _not_yet(outlook)
-        return Planned([], roster._replace(versions=outlook.newest))
+        upgrade_status = self._upgrade_status()
+        if upgrade_status.obstacles:
+            raise _not_yet(upgrade_status)
+        return PlannedChange([], roster._replace(versions=upgrade_status.newest))
 
-    def _transfer(self, request: Request, now_ns: int) -> None:
+    def _transfer(self, request: PendingAdminRequest, now_ns: int) -> None:
         raft, target = self._raft, request.argument
         if type(target) is not int:
             raise BadRequest("leadership is handed over to a node id")
         if target == self._id:
-            self._done(request, {"leader": self._id, "term": raft.term})
+            self._complete(request, {"leader": self._id, "term": raft.term})
         elif request.term != raft.term or request.leader != self._id:
             raft.transfer_leadership(target)
-            self._given(request, now_ns)
+            self._mark_sent(request, now_ns)
         elif raft.transferring == NOBODY:
             raise Unavailable(f"leadership was not taken over in time; node {self._id} still leads")
 
     # Answers.
 
-    def _done(self, request: Request, document: Any) -> None:
+    def _complete(self, request: PendingAdminRequest, document: Any) -> None:
         self._requests.pop((request.origin, request.number), None)
         if request.batch is not None:
-            self._answers.send([ipc.ADMIN_DONE, *request.batch, document])
+            self._replies.send([ipc.ADMIN_DONE, *request.batch, document])
         else:
             self._peers.send(request.origin, AdminAnswer(request.number, True, document))
 
-    def _refuse(self, request: Request, error: Rejected) -> None:
+    def _refuse(self, request: PendingAdminRequest, error: Rejected) -> None:
         self._requests.pop((request.origin, request.number), None)
         if request.batch is not None:
-            self._answers.refuse(*request.batch, error)
+            self._replies.refuse(*request.batch, error)
         else:
             self._peers.send(request.origin, AdminAnswer(request.number, False, [error.code, str(error)]))
 
@@ -290,5 +292,5 @@ def _too_many() -> Busy:
     return Busy(f"{REQUESTS_MAX} requests about the members wait already")
 
 
-def _not_yet(outlook: Outlook) -> ChangeRefused:
-    return ChangeRefused("newer formats cannot be switched on yet: " + "; ".join(outlook.obstacles))
+def _not_yet(upgrade_status: UpgradeStatus) -> ChangeRefused:
+    return ChangeRefused("newer formats cannot be switched on yet: " + "; ".join(upgrade_status.obstacles))

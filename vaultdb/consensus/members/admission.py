@@ -25,62 +25,64 @@ from enum import Enum, IntEnum
 from typing import Any, NamedTuple
 
 from vaultdb import versions
-from vaultdb.clock import NS_PER_S
-from vaultdb.consensus.conditions import Condition
+from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.members.durable_positions import PositionTable
-from vaultdb.consensus.members.upgrade import Speakers, check_introduction
-from vaultdb.consensus.peers.format import Hello, Item, Notice, Offer, PublicKeys, Sender, Spoken
+from vaultdb.consensus.members.upgrade import PeerVersions, check_announcement
+from vaultdb.consensus.peers.format import Hello, Notice, Offer, PeerItem, PublicKeys, Sender, VersionAnnouncement
 from vaultdb.consensus.peers.roster import UNFORMED, Roster, log_id_text
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import Append, Heartbeat, InstallSnapshot, NodeId, TimeoutNow, VoteRequest
 from vaultdb.raft.quorum import has_quorum
+from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.versions import Versions
 
 _NOTICE_INTERVAL_NS = NS_PER_S
 _SENDERS_MAX = 256
-_MEMORY_NS = 10 * NS_PER_S
+_FORGET_AFTER_NS = 10 * NS_PER_S
 """A sender that does not belong here and was not heard for so long is forgotten."""
-TO_GO_ON = "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/backup.md)"
+RECOVERY_HINT = (
+    "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/backup.md)"
+)
 """For a cluster that has lost a majority for good: it can neither remove nor add members."""
 
 
-class Standing(Enum):
+class Trust(Enum):
     MEMBER = "member"
-    ASKER = "asker"
+    REQUESTS_ONLY = "asker"
     """Its requests and its orders as a leader count, its assertions do not."""
-    OUTCAST = "outcast"
+    IGNORED = "outcast"
     """It belongs to this cluster, but nothing that it says counts."""
     FOREIGN = "foreign"
     """It belongs to another cluster."""
 
 
-class Reason(IntEnum):
+class ExclusionReason(IntEnum):
     OLD_COPY = 1
     WIPED = 2
     REMOVED = 3
     TOO_OLD = 4
 
 
-_CERTAIN = frozenset({Reason.OLD_COPY, Reason.TOO_OLD})
+_CERTAIN = frozenset({ExclusionReason.OLD_COPY, ExclusionReason.TOO_OLD})
 """Reasons that hold whatever happens to the newest membership, because the versions in use are committed. A peer that
 has not yet been heard to name the versions it understands repeats them when it is told that it is refused. Until then
 its vote may be the one that is missing.
 """
-_COUNTS: dict[Standing, frozenset[type[Item]]] = {
-    Standing.ASKER: frozenset(
-        {VoteRequest, Append, Heartbeat, InstallSnapshot, Offer, TimeoutNow, Hello, Spoken, PublicKeys}
+_ACCEPTED_ITEMS: dict[Trust, frozenset[type[PeerItem]]] = {
+    Trust.REQUESTS_ONLY: frozenset(
+        {VoteRequest, Append, Heartbeat, InstallSnapshot, Offer, TimeoutNow, Hello, VersionAnnouncement, PublicKeys}
     ),
-    Standing.OUTCAST: frozenset({Hello, Spoken}),
-    Standing.FOREIGN: frozenset(),
+    Trust.IGNORED: frozenset({Hello, VersionAnnouncement}),
+    Trust.FOREIGN: frozenset(),
 }
 _CAMPAIGN_ITEMS = frozenset({VoteRequest, TimeoutNow})
 """A silenced node does not answer these."""
 
 
-class _Judgement(NamedTuple):
+class _Assessment(NamedTuple):
     sender: Sender
-    standing: Standing
-    reason: Reason | None
+    trust: Trust
+    reason: ExclusionReason | None
 
 
 class Admission:
@@ -99,20 +101,22 @@ class Admission:
         """A leader that was cut off while it formed the cluster may have thought of another."""
         self._retired: frozenset[str] = frozenset()
         """Until their retirement is committed the cluster may need their votes, and ask for them."""
-        self.speakers = Speakers(me)
-        self._judged: dict[NodeId, _Judgement] = {}
-        self._heard: dict[NodeId, str] = {me.src: log_id_text(me.log_id)}
+        self.peer_versions = PeerVersions(me)
+        self._assessments: dict[NodeId, _Assessment] = {}
+        self._log_ids: dict[NodeId, str] = {me.src: log_id_text(me.log_id)}
         self._next_notice_ns: dict[NodeId, int] = {}
         self._notice: Notice | None = None
         self._foreign: dict[NodeId, tuple[str, int]] = {}
         """The nodes that belong to another cluster of this name: its id, and when they were heard last."""
-        self._refusal = Condition("a node is not listened to", "a node that was not listened to is gone", level="error")
-        self._intrusion = Condition(
+        self._refusal_condition = LoggedCondition(
+            "a node is not listened to", "a node that was not listened to is gone", level="error"
+        )
+        self._foreign_condition = LoggedCondition(
             "a node of another cluster of the same name speaks to this one; one of them is configured wrongly",
             "a node of another cluster of the same name speaks to this one no more",
             level="error",
         )
-        self._exclusion = Condition(
+        self._exclusion_condition = LoggedCondition(
             "this node is not listened to, and does not vote",
             "this node is a member in good standing again",
             level="error",
@@ -135,185 +139,195 @@ class Admission:
         return self._membership
 
     @property
-    def heard(self) -> dict[NodeId, str]:
+    def log_ids(self) -> dict[NodeId, str]:
         """The id of the log that each node spoke with last, this node included."""
-        return self._heard
+        return self._log_ids
 
     @property
     def notice(self) -> str | None:
         """Why this node is not listened to; None while nobody says so."""
-        return None if self._notice is None else self._notice.sentence
+        return None if self._notice is None else self._notice.message
 
     @property
     def has_lost_data(self) -> bool:
         """Whether the others ignore this node because its directory was wiped or replaced by an old copy."""
-        return self._notice is not None and self._notice.reason in (Reason.WIPED, Reason.OLD_COPY)
+        return self._notice is not None and self._notice.reason in (ExclusionReason.WIPED, ExclusionReason.OLD_COPY)
 
     @property
     def is_silenced(self) -> bool:
         return self._notice is not None
 
     def membership_changed(
-        self, membership: Membership, index: int, roster: Roster, decided: Roster | None = None
+        self, membership: Membership, index: int, roster: Roster, committed_roster: Roster | None = None
     ) -> None:
-        """The newest membership, or the newest committed one, is another. `decided`: the roster of the latter; None:
-        they are one and the same.
+        """The newest membership, or the newest committed one, is another. `committed_roster`: the roster of the latter;
+        None: they are one and the same.
         """
-        certain = decided or roster
-        self._cluster_id, self._retired, self._in_use = certain.cluster_id, frozenset(certain.retired), certain.versions
+        committed = committed_roster or roster
+        self._cluster_id, self._retired, self._in_use = (
+            committed.cluster_id,
+            frozenset(committed.retired),
+            committed.versions,
+        )
         self._membership, self._index, self._roster = membership, index, roster
-        self._judged.clear()
-        self._heard = {self._me.src: log_id_text(self._me.log_id)}
+        self._assessments.clear()
+        self._log_ids = {self._me.src: log_id_text(self._me.log_id)}
         if roster.cluster_id:
             known = {int(member.log_id, 16) for member in roster.members.values() if member.log_id}
-            self._durable_positions.keep(known | {self._me.log_id})
-        own = self._judge(self.me)
-        is_removed_for_good = own.reason is Reason.REMOVED and decided is None
-        if own.reason is Reason.OLD_COPY:
-            self._silence(self._objection(own, self.me))  # an earlier process was told so
-        elif own.reason is Reason.WIPED or is_removed_for_good:
+            self._durable_positions.retain(known | {self._me.log_id})
+        own = self._assess(self.me)
+        is_removed_for_good = own.reason is ExclusionReason.REMOVED and committed_roster is None
+        if own.reason is ExclusionReason.OLD_COPY:
+            self._silence(self._make_notice(own, self.me))  # an earlier process was told so
+        elif own.reason is ExclusionReason.WIPED or is_removed_for_good:
             # Void as soon as the log no longer says so.
-            self._silence(self._objection(own, self.me)._replace(index=0))
-        elif own.reason is None and self._is_void(self._notice, index):
+            self._silence(self._make_notice(own, self.me)._replace(index=0))
+        elif own.reason is None and self._is_obsolete(self._notice, index):
             self._notice = None
 
     # Senders.
 
-    def standing(self, sender: Sender) -> Standing:
+    def trust_of(self, sender: Sender) -> Trust:
         """Cheap for a sender that has not changed."""
-        judged = self._judged.get(sender.src)
-        if judged is None or judged.sender != sender or self._is_unmasked(judged):
-            if len(self._judged) >= _SENDERS_MAX:
+        assessment = self._assessments.get(sender.src)
+        if assessment is None or assessment.sender != sender or self._is_found_stale(assessment):
+            if len(self._assessments) >= _SENDERS_MAX:
                 self._forget_senders()
-            judged = self._judged[sender.src] = self._judge(sender)
-            if judged.standing in (Standing.MEMBER, Standing.ASKER):
-                self._heard[sender.src] = log_id_text(sender.log_id)
-        return judged.standing
+            assessment = self._assessments[sender.src] = self._assess(sender)
+            if assessment.trust in (Trust.MEMBER, Trust.REQUESTS_ONLY):
+                self._log_ids[sender.src] = log_id_text(sender.log_id)
+        return assessment.trust
 
-    def said(self, sender: Sender, spoken: Spoken) -> None:
+    def on_versions(self, sender: Sender, announcement: VersionAnnouncement) -> None:
         """Take note of the formats that its program understands.
 
         Raises WrongRelease when this node's own program does not know those in use.
         """
-        self.speakers.said(sender, spoken)
-        self._judged.pop(sender.src, None)
-        if self.standing(sender) is not Standing.OUTCAST:
-            check_introduction(spoken)
+        self.peer_versions.on_announcement(sender, announcement)
+        self._assessments.pop(sender.src, None)
+        if self.trust_of(sender) is not Trust.IGNORED:
+            check_announcement(announcement)
 
-    def _is_unmasked(self, judged: _Judgement) -> bool:
+    def _is_found_stale(self, assessment: _Assessment) -> bool:
         """It runs on an old copy, but the position that shows it was heard of only after it was judged."""
-        return judged.standing is not Standing.OUTCAST and self._durable_positions.is_ahead_of(judged.sender)
+        return assessment.trust is not Trust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
 
     def _forget_senders(self) -> None:
         """There are not so many nodes: somebody invents them."""
-        self._judged.clear()
-        self.speakers.keep({self._me.src, *self._membership.nodes})
+        self._assessments.clear()
+        self.peer_versions.retain({self._me.src, *self._membership.nodes})
         self._foreign.clear()
         self._next_notice_ns.clear()
-        self._heard = {self._me.src: log_id_text(self._me.log_id)}
+        self._log_ids = {self._me.src: log_id_text(self._me.log_id)}
 
-    def counts(self, standing: Standing, item: Item) -> bool:
+    def accepts(self, trust: Trust, item: PeerItem) -> bool:
         """Whether this node listens to an item from a sender of that standing. Counts those that it drops."""
-        if standing is Standing.MEMBER and self._notice is None:
+        if trust is Trust.MEMBER and self._notice is None:
             return True
-        is_heard = standing is Standing.MEMBER or type(item) in _COUNTS[standing]
-        if standing is Standing.OUTCAST and type(item) is Notice and item.reason == Reason.TOO_OLD:
+        is_accepted = trust is Trust.MEMBER or type(item) in _ACCEPTED_ITEMS[trust]
+        if trust is Trust.IGNORED and type(item) is Notice and item.reason == ExclusionReason.TOO_OLD:
             # It is only answered with what this program understands, and two may take each other for too old.
-            is_heard = True
+            is_accepted = True
         if self.is_silenced and type(item) in _CAMPAIGN_ITEMS:
-            is_heard = False
-        self.dropped_total += not is_heard
-        return is_heard
+            is_accepted = False
+        self.dropped_total += not is_accepted
+        return is_accepted
 
-    def objection(self, sender: Sender, now_ns: int, *, is_committed: bool) -> Notice | None:
+    def notice_for(self, sender: Sender, now_ns: int, *, is_committed: bool) -> Notice | None:
         """The notice for a sender that is no member in good standing; None if there is nothing to tell, or it was told
         within the last second, or the membership that says so is not committed and may be taken back.
         """
-        judged = self._judged.get(sender.src)
-        if judged is None or judged.standing is Standing.MEMBER or now_ns < self._next_notice_ns.get(sender.src, 0):
+        assessment = self._assessments.get(sender.src)
+        if assessment is None or assessment.trust is Trust.MEMBER or now_ns < self._next_notice_ns.get(sender.src, 0):
             return None
         self._next_notice_ns[sender.src] = now_ns + _NOTICE_INTERVAL_NS
-        if judged.standing is Standing.FOREIGN:
+        if assessment.trust is Trust.FOREIGN:
             self._foreign[sender.src] = (sender.cluster_id, now_ns)
             ids = {"its_cluster_id": sender.cluster_id, "cluster_id": self._cluster_id}
-            self._intrusion.tell(True, now_ns, sender.src, src=sender.src, **ids)
-        if judged.reason is None or not (is_committed or judged.reason in _CERTAIN):
+            self._foreign_condition.report(True, now_ns, sender.src, src=sender.src, **ids)
+        if assessment.reason is None or not (is_committed or assessment.reason in _CERTAIN):
             return None
-        notice = self._objection(judged, sender)
-        self._refusal.tell(True, now_ns, (sender.src, judged.reason), src=sender.src, sentence=notice.sentence)
+        notice = self._make_notice(assessment, sender)
+        self._refusal_condition.report(
+            True, now_ns, (sender.src, assessment.reason), src=sender.src, sentence=notice.message
+        )
         return notice
 
-    def turn(self, now_ns: int) -> None:
+    def update(self, now_ns: int) -> None:
         """Begin and end the conditions in the log."""
         if self.is_silenced:
-            self._exclusion.tell(True, now_ns, sentence=self.notice)
+            self._exclusion_condition.report(True, now_ns, sentence=self.notice)
         else:
-            self._exclusion.tell(False, now_ns)
-        self._refusal.lapse(now_ns, _MEMORY_NS)
-        self._intrusion.lapse(now_ns, _MEMORY_NS)
+            self._exclusion_condition.report(False, now_ns)
+        self._refusal_condition.expire(now_ns, _FORGET_AFTER_NS)
+        self._foreign_condition.expire(now_ns, _FORGET_AFTER_NS)
 
     @property
     def has_lost_majority(self) -> bool:
         """So many voters speak with another disk than the cluster knows, or an old one: the rest is no majority."""
-        lost = {src for src, judged in self._judged.items() if judged.reason in (Reason.WIPED, Reason.OLD_COPY)}
+        lost = {
+            src
+            for src, assessment in self._assessments.items()
+            if assessment.reason in (ExclusionReason.WIPED, ExclusionReason.OLD_COPY)
+        }
         return not has_quorum(self._membership.voter_sets, {*self._membership.nodes} - lost)
 
     def foreign(self, now_ns: int) -> list[dict[str, Any]]:
         """The nodes that spoke lately and belong to another cluster of the same name, and its id."""
-        heard_after_ns = now_ns - _MEMORY_NS
+        heard_after_ns = now_ns - _FORGET_AFTER_NS
         return [
             {"id": node, "cluster_id": cluster_id}
             for node, (cluster_id, at_ns) in self._foreign.items()
             if at_ns > heard_after_ns
         ]
 
-    def _judge(self, sender: Sender) -> _Judgement:
+    def _assess(self, sender: Sender) -> _Assessment:
         roster, nodes = self._roster, self._membership.nodes
         src, log_id = sender.src, log_id_text(sender.log_id)
         member = roster.members.get(src)
         if self._cluster_id and sender.cluster_id not in ("", self._cluster_id):
-            return _Judgement(sender, Standing.FOREIGN, None)
-        if self._lacks(sender):
-            return _Judgement(sender, Standing.OUTCAST, Reason.TOO_OLD)
+            return _Assessment(sender, Trust.FOREIGN, None)
+        if self._missing_versions(sender):
+            return _Assessment(sender, Trust.IGNORED, ExclusionReason.TOO_OLD)
         if self._durable_positions.is_ahead_of(sender):
-            return _Judgement(sender, Standing.OUTCAST, Reason.OLD_COPY)
+            return _Assessment(sender, Trust.IGNORED, ExclusionReason.OLD_COPY)
         if log_id in roster.retired:
-            standing = Standing.OUTCAST if log_id in self._retired else Standing.ASKER
-            return _Judgement(sender, standing, Reason.REMOVED)
+            trust = Trust.IGNORED if log_id in self._retired else Trust.REQUESTS_ONLY
+            return _Assessment(sender, trust, ExclusionReason.REMOVED)
         # A leader or candidate has the cluster's id in its log once members have changed or were bound.
-        newer = Standing.ASKER if sender.cluster_id else Standing.OUTCAST
+        newer = Trust.REQUESTS_ONLY if sender.cluster_id else Trust.IGNORED
         if nodes and src not in nodes:
             # Another log id may be of a member that this log does not reach to.
             was_member = member is not None and member.log_id == log_id
-            return _Judgement(sender, newer, Reason.REMOVED if was_member else None)
+            return _Assessment(sender, newer, ExclusionReason.REMOVED if was_member else None)
         if member is not None and member.log_id not in ("", log_id):
-            return _Judgement(sender, newer, Reason.WIPED)
-        return _Judgement(sender, Standing.MEMBER, None)
+            return _Assessment(sender, newer, ExclusionReason.WIPED)
+        return _Assessment(sender, Trust.MEMBER, None)
 
-    def _lacks(self, sender: Sender) -> str:
+    def _missing_versions(self, sender: Sender) -> str:
         """The versions in use that its program does not know."""
-        return versions.lacking(self.speakers.heard(sender).newest, self._in_use)
+        return versions.describe_unsupported(self.peer_versions.program_of(sender).newest, self._in_use)
 
-    def _objection(self, judged: _Judgement, sender: Sender) -> Notice:
-        assert judged.reason is not None
+    def _make_notice(self, assessment: _Assessment, sender: Sender) -> Notice:
+        assert assessment.reason is not None
         node = f"node {sender.src}"
         when_copied = "use the command `rebuild` on its machine"
         when_wiped = f"if its data is lost, {when_copied}"
         if self.has_lost_majority:
             when_copied = when_wiped = (
-                f"a majority of the voters is like that, so none can be removed or added: {TO_GO_ON}"
+                f"a majority of the voters is like that, so none can be removed or added: {RECOVERY_HINT}"
             )
-        sentence = {
-            Reason.OLD_COPY: f"{node} runs on an old copy of its data directory: it started at term"
+        message = {
+            ExclusionReason.OLD_COPY: f"{node} runs on an old copy of its data directory: it started at term"
             f" {sender.start_term}, index {sender.start_index}, and had promised more; {when_copied}",
-            Reason.WIPED: f"{node} has another log (incarnation {log_id_text(sender.log_id)}) than the one"
+            ExclusionReason.WIPED: f"{node} has another log (incarnation {log_id_text(sender.log_id)}) than the one"
             f" that the cluster knows it by; {when_wiped}",
-            Reason.REMOVED: f"{node} is not a member of the cluster any more; stop it, or wipe its data directory and"
+            ExclusionReason.REMOVED: f"{node} is not a member of the cluster any more; stop it, or wipe its data directory and"
             " add it again",
-            Reason.TOO_OLD: f"{node} runs a release that does not know {self._lacks(sender)}, which the cluster uses;"
+            ExclusionReason.TOO_OLD: f"{node} runs a release that does not know {self._missing_versions(sender)}, which the cluster uses;"
             " install the release of the other nodes",
-        }[judged.reason]
-        return Notice(sender.instance_id, self._index, judged.reason, sentence)
+        }[assessment.reason]
+        return Notice(sender.instance_id, self._index, assessment.reason, message)
 
     # This node.
 
@@ -322,21 +336,21 @@ class Admission:
         node's own log; or of the same one, which has removed it: then it is committed, and until it was, this node's
         log might have been needed (thesis §4.2.2).
         """
-        is_news = notice.index > self._index or (notice.index == self._index and self._is_removed)
-        if notice.instance_id == self._me.instance_id and (notice.reason == Reason.OLD_COPY or is_news):
+        is_newer = notice.index > self._index or (notice.index == self._index and self._is_removed)
+        if notice.instance_id == self._me.instance_id and (notice.reason == ExclusionReason.OLD_COPY or is_newer):
             self._silence(notice)
-            if notice.reason == Reason.OLD_COPY:
-                self._durable_positions.condemn(self._me.log_id)
+            if notice.reason == ExclusionReason.OLD_COPY:
+                self._durable_positions.mark_old_copy(self._me.log_id)
 
     @staticmethod
-    def _is_void(notice: Notice | None, index: int) -> bool:
+    def _is_obsolete(notice: Notice | None, index: int) -> bool:
         """Whether the notice is older than the membership of `index`, which knows this node well."""
-        return notice is not None and notice.reason != Reason.OLD_COPY and notice.index < index
+        return notice is not None and notice.reason != ExclusionReason.OLD_COPY and notice.index < index
 
     @property
     def _is_removed(self) -> bool:
-        return self._judge(self.me).reason is Reason.REMOVED
+        return self._assess(self.me).reason is ExclusionReason.REMOVED
 
     def _silence(self, notice: Notice) -> None:
-        if self._notice is None or self._notice.reason != Reason.OLD_COPY:
+        if self._notice is None or self._notice.reason != ExclusionReason.OLD_COPY:
             self._notice = notice

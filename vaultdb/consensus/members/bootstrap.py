@@ -11,30 +11,30 @@ from typing import Any
 
 import zmq
 
-from vaultdb.clock import NS_PER_MS, monotonic_ns
 from vaultdb.config import NodeConfig
-from vaultdb.consensus.members.founding import Founding
-from vaultdb.consensus.members.upgrade import introduction
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.members.founding import FoundingDecision
+from vaultdb.consensus.members.upgrade import version_announcement
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.bus import PeerBus
 from vaultdb.consensus.peers.format import Hello, Sender
-from vaultdb.consensus.peers.keys import keys_of
-from vaultdb.consensus.peers.names import PeerNames
-from vaultdb.consensus.requests.answers import Answers
+from vaultdb.consensus.peers.keys import load_peer_keys
+from vaultdb.consensus.peers.resolver import PeerResolver
+from vaultdb.consensus.requests.replies import ApiReplies
 from vaultdb.errors import BadRequest, TooStale, Unavailable
-from vaultdb.logs import logger
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NOBODY
-from vaultdb.supervision import BEAT_INTERVAL_MS, Supervision
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.logs import logger
+from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink
 from vaultdb.versions import FIRST
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.codec import unpack
 
-_QUICK_NS = 500 * NS_PER_MS
+_EXPLAIN_AFTER_NS = 500 * NS_PER_MS
 """All nodes that start together have answered by then."""
 
 
-def first_membership(node: NodeConfig, log_id: int, supervision: Supervision) -> Membership | None:
+def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink) -> Membership | None:
     """The membership with which the empty log of `node` begins; None when the process is told to stop meanwhile.
 
     `log_id`: of that log. The others may remember the node by it from now on. Raises AddressTaken;
@@ -51,50 +51,50 @@ class _Bootstrap:
     def __init__(self, node: NodeConfig, log_id: int, context: zmq.Context[sockets.Socket]) -> None:
         self._node = node
         self._context = context
-        self._waiter = sockets.Waiter()
-        self._peers = PeerBus(context, node, self._waiter, PeerNames(), keys_of(node))
+        self._waiter = sockets.SocketPoller()
+        self._peers = PeerBus(context, node, self._waiter, PeerResolver(), load_peer_keys(node))
         self._hello = Hello(node.me.host, node.me.peer_port)
         self._begun_ns = monotonic_ns()
         names = {address.id: address.name for address in node.config.nodes}
-        patience_ns = node.config.cluster.founding_timeout_ms * NS_PER_MS
-        self._founding = Founding(node.id, names, self._begun_ns, patience_ns)
+        timeout_ns = node.config.cluster.founding_timeout_ms * NS_PER_MS
+        self._founding = FoundingDecision(node.id, names, self._begun_ns, timeout_ns)
         me = Sender(node.config.cluster.name, "", node.id, log_id, secrets.randbits(62), 0, 0)
-        self._peers.set_members({peer.id: (Address(peer.host, peer.peer_port),) for peer in node.peers}, me)
+        self._peers.set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),) for peer in node.peers}, me)
         self._local: sockets.Socket | None = None
-        self._answers = Answers(self)
+        self._replies = ApiReplies(self)
         self._logger = logger("consensus")
-        self._said = ""
+        self._last_logged = ""
 
-    def run(self, supervision: Supervision) -> Membership | None:
+    def run(self, supervision: SupervisorLink) -> Membership | None:
         while not supervision.stopping:
-            supervision.beat()
-            self._turn()
+            supervision.heartbeat()
+            self._run_once()
             now_ns = monotonic_ns()
             membership = self._founding.decide(now_ns)
             if membership is not None:
-                self._say(membership)
+                self._log_decision(membership)
                 return membership
-            if now_ns - self._begun_ns >= _QUICK_NS:
+            if now_ns - self._begun_ns >= _EXPLAIN_AFTER_NS:
                 self._explain()
         return None
 
-    def _turn(self) -> None:
-        ready = self._waiter.wait(BEAT_INTERVAL_MS)
-        self._peers.attend(ready)
+    def _run_once(self) -> None:
+        ready = self._waiter.wait(HEARTBEAT_INTERVAL_MS)
+        self._peers.authenticate(ready)
         for monitor in self._peers.monitors.keys() & ready:
             for change in self._peers.connection_changes(monitor):
                 if change.connected:
-                    self._peers.send(change.peer, introduction(FIRST))
+                    self._peers.send(change.peer, version_announcement(FIRST))
                     self._peers.send(change.peer, self._hello)
         self._founding.rejected_by = self._peers.rejected_by
         if self._peers.listener in ready:
             for frame in self._peers.receive():
-                self._founding.heard(frame, monotonic_ns())
+                self._founding.on_frame(frame, monotonic_ns())
         self._peers.flush()
         if self._local is not None and self._local in ready:
-            self._answer(self._local)
+            self._reply_to_api(self._local)
 
-    def _say(self, membership: Membership) -> None:
+    def _log_decision(self, membership: Membership) -> None:
         if not membership.voters:
             self._logger.info("a cluster sends its log", cluster_id=self._founding.cluster_id)
         elif self._founding.silent:
@@ -107,18 +107,18 @@ class _Bootstrap:
         if self._local is None:
             self._local = sockets.bind_router(self._context, self._node.consensus_endpoint)
             self._waiter.add(self._local)
-        if self._said != self._founding.sentence:
-            self._said = self._founding.sentence
-            self._logger.warning(self._said)
+        if self._last_logged != self._founding.description:
+            self._last_logged = self._founding.description
+            self._logger.warning(self._last_logged)
 
     # The api process.
 
     def send(self, message: bytes) -> bool:
         assert self._local is not None
-        self._waiter.sent_on(self._local)
+        self._waiter.note_send(self._local)
         return sockets.try_send(self._local, ipc.API, message)
 
-    def _answer(self, local: sockets.Socket) -> None:
+    def _reply_to_api(self, local: sockets.Socket) -> None:
         """Storage, which subscribes here too, does so again when the driver is there."""
         for frames in sockets.drain(local):
             if frames[0] != ipc.API:
@@ -129,11 +129,11 @@ class _Bootstrap:
                 continue
             match message:
                 case [ipc.STATUS, int(instance_id), int(batch)]:
-                    self._answers.send([ipc.STATUS_IS, instance_id, batch, self._status()])
+                    self._replies.send([ipc.STATUS_REPLY, instance_id, batch, self._status()])
                 case [ipc.READ_INDEX, int(instance_id), int(batch), _, int(max_staleness_ms)] if max_staleness_ms >= 0:
-                    self._answers.refuse(instance_id, batch, TooStale(self._founding.sentence))
+                    self._replies.refuse(instance_id, batch, TooStale(self._founding.description))
                 case [int(), int(instance_id), int(batch), *_]:
-                    self._answers.refuse(instance_id, batch, Unavailable(self._founding.sentence))
+                    self._replies.refuse(instance_id, batch, Unavailable(self._founding.description))
 
     def _status(self) -> dict[str, Any]:
         """The fields that the driver would tell of an empty log, and why there is no driver."""
@@ -146,7 +146,7 @@ class _Bootstrap:
             "last_index": 0,
             "stable_index": 0,
             "admitted": False,
-            "notice": self._founding.sentence,
+            "notice": self._founding.description,
             "awaited_cluster_id": self._founding.cluster_id,
             "peers": [{"id": peer.id, "connected": peer.id in self._peers.connected} for peer in self._node.peers],
         }

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 
-from vaultdb import hosts
 from vaultdb.config import NodeAddress
 from vaultdb.consensus.peers.keys import is_key
-from vaultdb.consensus.peers.roster import Member, Roster, member_of, pruned, readmitting, with_member
+from vaultdb.consensus.peers.roster import Roster, RosterMember, member_of, pruned, with_keys_unretired, with_member
 from vaultdb.errors import BadRequest, ChangeNotYet, ChangeRefused, NotFound
+from vaultdb.net import hosts
 from vaultdb.raft.membership import Change, ChangeKind, Membership
 from vaultdb.raft.messages import NodeId
 from vaultdb.versions import PEERS_WITH_KEYS
@@ -23,7 +23,7 @@ _WILDCARDS = ("0.0.0.0", "0", "::")
 _ADDRESS_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")
 
 
-class Planned(NamedTuple):
+class PlannedChange(NamedTuple):
     """A proposal: the changes for the core, and the roster that goes with them."""
 
     changes: list[Change]
@@ -34,9 +34,9 @@ def plan(
     argument: Any,
     membership: Membership,
     roster: Roster,
-    listed: Mapping[NodeId, Member] = MappingProxyType({}),
+    listed: Mapping[NodeId, RosterMember] = MappingProxyType({}),
     keys_of: Callable[[str], Sequence[str]] = lambda _: (),
-) -> Planned:
+) -> PlannedChange:
     """`argument`: the list of maps of ipc.ADMIN's "change". `listed`: the leader's configuration, which it
     publishes. `keys_of`: the public keys that the leader's file has for a name.
 
@@ -60,24 +60,24 @@ def plan(
                     f"the leader's configuration has node {node} as {listed[node].name!r} at {where}: add it as that,"
                     " under another id, or correct the configuration"
                 )
-            roster = with_member(readmitting(roster, (*member.keys, *keys_of(member.name))), node, member)
+            roster = with_member(with_keys_unretired(roster, (*member.keys, *keys_of(member.name))), node, member)
             changes.append(Change(ChangeKind.LEARNER, node))
         else:
             changes.append(_change_of(fields, membership, roster))
     nodes = [change.node for change in changes]
     if len(set(nodes)) < len(nodes):
         raise BadRequest(f"the changes name a member twice: ids {nodes}")
-    return Planned(changes, roster)
+    return PlannedChange(changes, roster)
 
 
 def is_in_effect(argument: Any, membership: Membership, roster: Roster) -> bool:
     """Whether everything that `argument` asks for is so; not, if it is malformed."""
     if not isinstance(argument, list) or not all(isinstance(fields, dict) for fields in argument):
         return False
-    return all(_is_so(fields, membership, roster) for fields in argument)
+    return all(_is_applied(fields, membership, roster) for fields in argument)
 
 
-def gives_an_id_again(argument: Any, roster: Roster) -> bool:
+def reuses_node_id(argument: Any, roster: Roster) -> bool:
     """Whether `argument` asks to add a node under an id that some node has, or had."""
     if not isinstance(argument, list) or not all(isinstance(fields, dict) for fields in argument):
         return False
@@ -85,7 +85,7 @@ def gives_an_id_again(argument: Any, roster: Roster) -> bool:
     return any(type(node) is int and node < roster.next_id for node in ids)
 
 
-def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> tuple[NodeId, Member]:
+def _new_member(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> tuple[NodeId, RosterMember]:
     node = fields.get("id", max((roster.next_id, *(known + 1 for known in roster.members))))
     if set(fields) - {"change", "id", "public_key"} != set(_ADDRESS_FIELDS):
         taken = f"{', '.join(_ADDRESS_FIELDS)}, and perhaps an id and a public_key"
@@ -138,7 +138,7 @@ def _change_of(fields: Mapping[str, Any], membership: Membership, roster: Roster
     return Change(kind, node)
 
 
-def _is_so(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> bool:
+def _is_applied(fields: Mapping[str, Any], membership: Membership, roster: Roster) -> bool:
     node = fields.get("id")
     match fields.get("change"):
         case "promote":

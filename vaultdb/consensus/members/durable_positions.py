@@ -32,7 +32,7 @@ _BEYOND_ALL_TERMS = 1 << 62
 _NO_INSTANCE = 0
 
 
-class Position(NamedTuple):
+class DurablePosition(NamedTuple):
     instance_id: int
     term: int
     index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
@@ -43,7 +43,7 @@ class PositionTable:
 
     def __init__(self, notes: bytes = b"") -> None:
         """`notes`: the result of `notes()` in an earlier process; those of another version are ignored."""
-        self._rows: dict[int, Position] = {}
+        self._rows: dict[int, DurablePosition] = {}
         try:
             match unpack(notes) if notes else None:
                 case [version, list(rows)] if version == _VERSION and all(map(_is_row, rows)):
@@ -55,30 +55,32 @@ class PositionTable:
         self.is_urgent = False
         """`notes` should be written at once."""
 
-    def note(self, log_id: int, instance_id: int, term: int, index: int) -> None:
+    def record(self, log_id: int, instance_id: int, term: int, index: int) -> None:
         """The process `instance_id` asserted that the log `log_id` is durable up to (term, index)."""
-        known = self._rows.get(log_id)
-        if (known is None and len(self._rows) < _ROWS_MAX) or (known is not None and (term, index) > known[1:]):
-            self._rows[log_id] = Position(instance_id, term, index)
+        position = self._rows.get(log_id)
+        if (position is None and len(self._rows) < _ROWS_MAX) or (
+            position is not None and (term, index) > position[1:]
+        ):
+            self._rows[log_id] = DurablePosition(instance_id, term, index)
             self.is_changed = True
 
-    def condemn(self, log_id: int) -> None:
+    def mark_old_copy(self, log_id: int) -> None:
         """That log is an old copy, whatever becomes of it."""
-        self.note(log_id, _NO_INSTANCE, _BEYOND_ALL_TERMS, 0)
+        self.record(log_id, _NO_INSTANCE, _BEYOND_ALL_TERMS, 0)
         self.is_urgent = self.is_urgent or self.is_changed
 
     def is_ahead_of(self, sender: Sender) -> bool:
         """Whether an earlier process of the sender's log asserted more than the sender started from."""
-        known = self._rows.get(sender.log_id)
-        if known is None or known.instance_id == sender.instance_id:
+        position = self._rows.get(sender.log_id)
+        if position is None or position.instance_id == sender.instance_id:
             return False
-        return (sender.start_term, sender.start_index) < (known.term, known.index)
+        return (sender.start_term, sender.start_index) < (position.term, position.index)
 
     def merge(self, rows: Iterable[Iterable[int]]) -> None:
         for log_id, instance_id, term, index in rows:
-            self.note(log_id, instance_id, term, index)
+            self.record(log_id, instance_id, term, index)
 
-    def keep(self, log_ids: Collection[int]) -> None:
+    def retain(self, log_ids: Collection[int]) -> None:
         """Forget all but these."""
         for log_id in self._rows.keys() - log_ids:
             del self._rows[log_id]

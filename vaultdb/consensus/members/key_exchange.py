@@ -1,7 +1,8 @@
 """The members tell each other their public keys, so that the membership has those which they use, and no file needs to.
 
 A node says which key it uses, and which one its file has for its next start. The leader takes both into the membership
-(upkeep.py): then the node can start with the new key, and once it has, the old one is retired, everywhere at one index.
+(reconciler.py): then the node can start with the new key, and once it has, the old one is retired, everywhere at one
+index.
 
 It also says which keys the members have. A node whose log lags behind may not know that of the leader, which it must
 let in to get on.
@@ -11,17 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from vaultdb.clock import NS_PER_S
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.peers.format import PublicKeys
 from vaultdb.consensus.peers.keys import PeerKeys, is_key
 from vaultdb.consensus.peers.roster import UNFORMED, Roster
-from vaultdb.logs import logger
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.logs import logger
 from vaultdb.versions import PEERS_WITH_KEYS
 
-_LOOK_NS = NS_PER_S
-_OWN_MAX = 2
+_RELOAD_INTERVAL_NS = NS_PER_S
+_KEYS_PER_NODE_MAX = 2
 
 
 class KeyExchange:
@@ -34,68 +35,68 @@ class KeyExchange:
         self._index = 0
         self._roster = UNFORMED
         """The roster that was committed at that index."""
-        self._look_at_ns = 0
-        self._own = () if keys is None else keys.own
-        self._stated: dict[NodeId, tuple[int, Sequence[str]]] = {}
+        self._next_reload_ns = 0
+        self._local_keys = () if keys is None else keys.local_keys
+        self._announced: dict[NodeId, tuple[int, Sequence[str]]] = {}
         """The keys that each member last named as its own, with the index of the membership at that time."""
 
     @property
-    def stated(self) -> dict[NodeId, Sequence[str]]:
+    def announced(self) -> dict[NodeId, Sequence[str]]:
         """The keys of each member that has named them since the membership is as it is. What was said before may be
         out of date: a node that was cut off since would retire a key that is yet to be used.
         """
         if self._keys is None:
             return {}
-        return {node: keys for node, (index, keys) in self._stated.items() if index >= self._index} | {
-            self._id: self._own
+        return {node: keys for node, (index, keys) in self._announced.items() if index >= self._index} | {
+            self._id: self._local_keys
         }
 
-    def listed(self, name: str) -> Sequence[str]:
+    def keys_in_file(self, name: str) -> Sequence[str]:
         """The public keys that this node's file has for `name`."""
-        return () if self._keys is None else self._keys.filed(name)
+        return () if self._keys is None else self._keys.keys_in_file(name)
 
-    def membership_changed(self, index: int, roster: Roster, decided: Roster | None) -> None:
-        """`decided`: as Admission.membership_changed has it."""
+    def membership_changed(self, index: int, roster: Roster, committed_roster: Roster | None) -> None:
+        """`committed_roster`: as Admission.membership_changed has it."""
         if self._keys is None:
             return
-        self._keys.membership_changed(index, roster, *([] if decided is None else [decided]))
-        if decided is not None:
+        self._keys.membership_changed(index, roster, *([] if committed_roster is None else [committed_roster]))
+        if committed_roster is not None:
             return
         member, before = roster.members.get(self._id), self._roster.members.get(self._id)
         self._index, self._roster = index, roster
-        new = self._own[1:]
+        new = self._local_keys[1:]
         if new and member is not None and {*new} <= {*member.keys} and (before is None or before.keys != member.keys):
             logger("consensus").info("the new key of this node counts: restart it to use that", key=new[0])
-        self._tell_all()
+        self._broadcast()
 
-    def turn(self, now_ns: int) -> None:
+    def update(self, now_ns: int) -> None:
         """Look whether this node is to have another key."""
-        if self._keys is None or now_ns < self._look_at_ns:
+        if self._keys is None or now_ns < self._next_reload_ns:
             return
-        self._look_at_ns = now_ns + _LOOK_NS
-        self._keys.look()
-        if self._own != self._keys.own:
-            self._own = self._keys.own
-            self._tell_all()
+        self._next_reload_ns = now_ns + _RELOAD_INTERVAL_NS
+        self._keys.reload()
+        if self._local_keys != self._keys.local_keys:
+            self._local_keys = self._keys.local_keys
+            self._broadcast()
 
-    def _tell_all(self) -> None:
+    def _broadcast(self) -> None:
         for peer in self._peers.connected:
-            self.tell(peer)
+            self.send_to(peer)
 
-    def tell(self, peer: NodeId) -> None:
+    def send_to(self, peer: NodeId) -> None:
         """First on every connection, and whenever something of it has changed."""
         if self._keys is not None and self._roster.versions.peers >= PEERS_WITH_KEYS:
             others = {node: member.keys for node, member in self._roster.members.items() if node != self._id}
-            rows = [(node, key) for node, keys in {**others, self._id: self._own}.items() for key in keys]
+            rows = [(node, key) for node, keys in {**others, self._id: self._local_keys}.items() for key in keys]
             self._peers.send(peer, PublicKeys(self._index, rows))
 
-    def heard(self, src: NodeId, told: PublicKeys, *, is_member: bool) -> None:
+    def on_public_keys(self, src: NodeId, message: PublicKeys, *, is_member: bool) -> None:
         """`is_member`: in good standing. Only then it is believed which keys are its own."""
-        if self._keys is None or not all(is_key(key) for _, key in told.keys):
+        if self._keys is None or not all(is_key(key) for _, key in message.keys):
             return
         keys: dict[NodeId, list[str]] = {}
-        for node, key in told.keys:
+        for node, key in message.keys:
             keys.setdefault(node, []).append(key)
         if is_member and src in keys:
-            self._stated[src] = told.index, keys[src][:_OWN_MAX]
-        self._keys.told(told.index, keys)
+            self._announced[src] = message.index, keys[src][:_KEYS_PER_NODE_MAX]
+        self._keys.on_member_keys(message.index, keys)

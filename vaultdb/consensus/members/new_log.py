@@ -7,7 +7,7 @@ from pathlib import Path
 
 from vaultdb import limits
 from vaultdb.config import NodeAddress
-from vaultdb.consensus.log.wal import WriteAheadLog, draw_log_id
+from vaultdb.consensus.log.wal import WriteAheadLog, random_log_id
 from vaultdb.consensus.peers.roster import Roster, member_of, render
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NOBODY, NodeId
@@ -27,7 +27,7 @@ def create_log(
     index: int,
     in_use: Versions = FIRST,
     *,
-    draw: Callable[[], int] = draw_log_id,
+    new_log_id: Callable[[], int] = random_log_id,
 ) -> None:
     """Make the log of `node` in `directory`, which must hold none: durable, and without an entry.
 
@@ -37,7 +37,7 @@ def create_log(
     members = {address.id: member_of(address) for address in sorted(voters, key=lambda address: address.id)}
     roster = Roster(cluster_id, max(members) + 1, members, (), in_use)
     membership = Membership(tuple(members), context=render(roster))
-    log = WriteAheadLog(directory, cluster, node, membership, draw=draw)
+    log = WriteAheadLog(directory, cluster, node, membership, new_log_id=new_log_id)
     try:
         _begin(log, Snapshot(index, BASE_TERM, membership))
     finally:

@@ -12,14 +12,14 @@ from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 
 from vaultdb import __version__, versions
-from vaultdb.consensus.peers.format import Sender, Spoken
+from vaultdb.consensus.peers.format import Sender, VersionAnnouncement
 from vaultdb.consensus.peers.roster import Roster
 from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NodeId
 from vaultdb.versions import FIRST, Versions
 
 
-class Speaker(NamedTuple):
+class PeerProgram(NamedTuple):
     """One process of a node, and its program."""
 
     instance_id: int
@@ -28,46 +28,46 @@ class Speaker(NamedTuple):
     newest: Versions = FIRST
 
 
-class Speakers:
+class PeerVersions:
     """Owns the statements of all nodes' processes about their programs."""
 
     def __init__(self, me: Sender) -> None:
-        self._all = {me.src: Speaker(me.instance_id, __version__, versions.NEWEST)}
+        self._all = {me.src: PeerProgram(me.instance_id, __version__, versions.NEWEST)}
 
-    def heard(self, sender: Sender) -> Speaker:
+    def program_of(self, sender: Sender) -> PeerProgram:
         """The process that speaks. Statements of its predecessors do not count."""
-        known = self._all.get(sender.src)
-        if known is None or known.instance_id != sender.instance_id:
-            known = self._all[sender.src] = Speaker(sender.instance_id)
-        return known
+        program = self._all.get(sender.src)
+        if program is None or program.instance_id != sender.instance_id:
+            program = self._all[sender.src] = PeerProgram(sender.instance_id)
+        return program
 
-    def said(self, sender: Sender, spoken: Spoken) -> None:
-        understood = versions.understood({name: newest for name, newest, _ in spoken.formats})
-        self._all[sender.src] = Speaker(sender.instance_id, spoken.release, understood)
+    def on_announcement(self, sender: Sender, announcement: VersionAnnouncement) -> None:
+        understood = versions.understood({name: newest for name, newest, _ in announcement.formats})
+        self._all[sender.src] = PeerProgram(sender.instance_id, announcement.release, understood)
 
-    def of(self, node: NodeId) -> Speaker | None:
+    def get(self, node: NodeId) -> PeerProgram | None:
         """None: it was not heard."""
         return self._all.get(node)
 
-    def keep(self, nodes: Iterable[NodeId]) -> None:
+    def retain(self, nodes: Iterable[NodeId]) -> None:
         """Forget all others."""
         self._all = {node: self._all[node] for node in nodes if node in self._all}
 
 
-def introduction(in_use: Versions) -> Spoken:
+def version_announcement(in_use: Versions) -> VersionAnnouncement:
     """The versions that this program understands, as it tells others. `in_use`: as far as this node knows."""
-    newer = versions.named(in_use)
-    return Spoken(
+    newer = versions.to_dict(in_use)
+    return VersionAnnouncement(
         __version__, [(name, newest, newer.get(name, 0)) for name, newest in versions.NEWEST._asdict().items()]
     )
 
 
-def check_introduction(spoken: Spoken) -> None:
+def check_announcement(announcement: VersionAnnouncement) -> None:
     """Raises WrongRelease when the sender's cluster, which is this node's too, uses what this program does not know."""
-    versions.in_use({name: in_use for name, _, in_use in spoken.formats if in_use})
+    versions.in_use({name: in_use for name, _, in_use in announcement.formats if in_use})
 
 
-class Outlook(NamedTuple):
+class UpgradeStatus(NamedTuple):
     """The versions in use and the obstacles to newer ones, as one node sees them."""
 
     in_use: Versions
@@ -80,28 +80,28 @@ class Outlook(NamedTuple):
         return self._asdict() | {"in_use": self.in_use._asdict(), "newest": self.newest._asdict()}
 
 
-def outlook(
-    in_use: Versions, membership: Membership, roster: Roster, speakers: Speakers, reached: Collection[NodeId]
-) -> Outlook:
+def upgrade_status(
+    in_use: Versions, membership: Membership, roster: Roster, peer_versions: PeerVersions, reached: Collection[NodeId]
+) -> UpgradeStatus:
     """`reached`: those to whom there is a connection, and this node."""
-    heard = {node: speaker for node in membership.nodes if node in reached and (speaker := speakers.of(node))}
-    newest = versions.newest_of([in_use, *(speaker.newest for speaker in heard.values())])
+    programs = {node: program for node in membership.nodes if node in reached and (program := peer_versions.get(node))}
+    newest = versions.newest_of([in_use, *(program.newest for program in programs.values())])
     obstacles, members = [], []
     for node in membership.nodes:
-        speaker, member = heard.get(node), roster.members.get(node)
+        program, member = programs.get(node), roster.members.get(node)
         name = member.name if member else f"node {node}"
         members.append(
             {
                 "id": node,
                 "name": member.name if member else None,
-                "release": speaker.release or None if speaker else None,
-                "newest": speaker.newest._asdict() if speaker else None,
+                "release": program.release or None if program else None,
+                "newest": program.newest._asdict() if program else None,
             }
         )
         if newest == in_use:
             continue
-        if speaker is None:
+        if program is None:
             obstacles.append(f"{name} is not heard")
-        elif lacking := versions.lacking(speaker.newest, newest):
+        elif lacking := versions.describe_unsupported(program.newest, newest):
             obstacles.append(f"{name} runs a release that does not know {lacking}")
-    return Outlook(in_use, newest, obstacles, members)
+    return UpgradeStatus(in_use, newest, obstacles, members)

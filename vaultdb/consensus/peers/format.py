@@ -18,7 +18,8 @@ An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`, or o
         Every member's log holds all up to `index`: nobody will ask for it again.
     [ADMIN, request, operation, argument, again]
         A follower passes a request of its api about the members to the leader. `request` is unique per sending process.
-        `again`: it was sent before, perhaps to another leader, and may be done already. A leader refuses an operation
+        `is_retry`: it was sent before, perhaps to another leader, and may be done already. A leader refuses an
+        operation
         that it does not know. With the operation "report" the follower itself tells how fit it is to lead, and expects
         no answer (consensus/fitness.py).
     [ADMIN_ANSWER, request, ok, document or [code, sentence]]
@@ -31,7 +32,7 @@ An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`, or o
         Whether the sender's disk has space left; told on every connection and at every change.
     [OFFER, src, dst, term, index, index_term, membership, snapshot, manifest]
         A leader's InstallSnapshot, which never travels alone, and what it stands for: a state on the sender's disk,
-        described by its manifest (vaultdb/checkpoint.py), to be fetched under the name `snapshot`.
+        described by its manifest (vaultdb/runtime/checkpoint.py), to be fetched under the name `snapshot`.
     [FETCH, snapshot, file, offset, length]
         On a bulk connection (consensus/snapshots/format.py): send me this piece.
     [HELLO, host, port]
@@ -115,7 +116,7 @@ class Admin(NamedTuple):
     request: int
     operation: str
     argument: Any
-    again: bool
+    is_retry: bool
 
 
 class AdminAnswer(NamedTuple):
@@ -128,7 +129,7 @@ class Notice(NamedTuple):
     instance_id: int
     index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
     reason: int
-    sentence: str
+    message: str
 
 
 class DurablePositions(NamedTuple):
@@ -136,7 +137,7 @@ class DurablePositions(NamedTuple):
     rows: Rows
 
 
-class Space(NamedTuple):
+class SpaceReport(NamedTuple):
     has_space: bool
 
 
@@ -167,7 +168,7 @@ class Hello(NamedTuple):
     port: int
 
 
-class Spoken(NamedTuple):
+class VersionAnnouncement(NamedTuple):
     release: str
     formats: Rows
 
@@ -177,7 +178,7 @@ class PublicKeys(NamedTuple):
     keys: Rows
 
 
-Item = (
+PeerItem = (
     Message
     | Forward
     | ForwardAnswer
@@ -186,26 +187,26 @@ Item = (
     | AdminAnswer
     | Notice
     | DurablePositions
-    | Space
+    | SpaceReport
     | Hello
-    | Spoken
+    | VersionAnnouncement
     | PublicKeys
     | Offer
     | Fetch
 )
 
-FOR_EVERY_PROGRAM = frozenset({Notice, Spoken})
+VERSION_INDEPENDENT = frozenset({Notice, VersionAnnouncement})
 """These items are sent in frames of their own."""
 
 
-class Frame(NamedTuple):
+class PeerFrame(NamedTuple):
     sender: Sender
     dst: NodeId
-    items: list[Item]
+    items: list[PeerItem]
 
 
 _FIELD_TYPES = [tuple(get_origin(hint) or hint for hint in get_type_hints(kind).values()) for kind in KINDS]
-_OTHERS: dict[int, tuple[type[Item], tuple[type, ...]]] = {
+_OTHERS: dict[int, tuple[type[PeerItem], tuple[type, ...]]] = {
     FORWARD: (Forward, (int, list)),
     FORWARD_ANSWER: (ForwardAnswer, (int, list)),
     FLOOR: (Floor, (int, int)),
@@ -214,8 +215,8 @@ _OTHERS: dict[int, tuple[type[Item], tuple[type, ...]]] = {
     NOTICE: (Notice, (int, int, int, str)),
     DURABLE_POSITIONS: (DurablePositions, (int, list)),
     HELLO: (Hello, (str, int)),
-    SPACE: (Space, (bool,)),
-    VERSIONS: (Spoken, (str, list)),
+    SPACE: (SpaceReport, (bool,)),
+    VERSIONS: (VersionAnnouncement, (str, list)),
     PUBLIC_KEYS: (PublicKeys, (int, list)),
     OFFER: (Offer, (int, int, int, int, int, bytes, str, dict)),
     FETCH: (Fetch, (str, int, int, int)),
@@ -233,18 +234,18 @@ _ENVELOPE_TYPES = (int, str, str, int, int, int, int, int, int, list)
 _OFFERED_FILE_BYTES = 150
 _ENTRY_TYPES = (int, int, int, bytes)
 
-_NUMBERS: dict[type[Item], int] = {kind: number for number, kind in enumerate(KINDS)}
+_NUMBERS: dict[type[PeerItem], int] = {kind: number for number, kind in enumerate(KINDS)}
 _NUMBERS |= {kind: number for number, (kind, _) in _OTHERS.items()}
 
 
-def encode(sender: Sender, dst: NodeId, items: list[Item]) -> bytes:
-    *who, version = sender
-    if type(items[0]) in FOR_EVERY_PROGRAM:
+def encode(sender: Sender, dst: NodeId, items: list[PeerItem]) -> bytes:
+    *identity, version = sender
+    if type(items[0]) in VERSION_INDEPENDENT:
         version = versions.FIRST.peers
-    return pack([version, *who, dst, [(_NUMBERS[type(item)], *item) for item in items]])
+    return pack([version, *identity, dst, [(_NUMBERS[type(item)], *item) for item in items]])
 
 
-def payload_bytes(item: Item) -> int:
+def payload_bytes(item: PeerItem) -> int:
     """About the size of an item: its payloads."""
     if isinstance(item, Append):
         return sum(len(entry.payload) for entry in item.entries)
@@ -255,19 +256,19 @@ def payload_bytes(item: Item) -> int:
     return 0
 
 
-def decode(frame: bytes) -> Frame:
+def decode(frame: bytes) -> PeerFrame:
     """Raises BadRequest when anything does not fit."""
     envelope = unpack(frame)
     if not _fits(envelope, _ENVELOPE_TYPES) or not versions.FIRST.peers <= envelope[0] <= versions.NEWEST.peers:
         raise BadRequest("not a peer envelope of a version known here")
-    return Frame(Sender._make([*envelope[1:8], envelope[0]]), envelope[8], [_item(item) for item in envelope[9]])
+    return PeerFrame(Sender._make([*envelope[1:8], envelope[0]]), envelope[8], [_item(item) for item in envelope[9]])
 
 
 def _fits(value: Any, types: tuple[type, ...]) -> bool:
     return isinstance(value, list) and tuple(map(type, value)) == types
 
 
-def _item(item: Any) -> Item:
+def _item(item: Any) -> PeerItem:
     if not isinstance(item, list) or not item or type(item[0]) is not int:
         raise BadRequest("a peer item is not an array that begins with its kind")
     kind, fields = item[0], item[1:]

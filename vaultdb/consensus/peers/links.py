@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from vaultdb.clock import NS_PER_MS
-from vaultdb.consensus.conditions import Condition
+from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.raft.messages import NodeId
-from vaultdb.wire.sockets import Packets
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.wire.sockets import PacketCounts
 
 KEPT_S = 30
 LOSSY_PERCENT = 10
@@ -24,27 +24,27 @@ _LOST_MIN = 5
 _CLEAN_SENT_MIN = 10
 """A link is clean if it lost none of at least so many packets within KEPT_S: the least that two idle nodes send."""
 BAD_PERCENT = 3.0
-_WELL_PERCENT = 1.0
+_RECOVERED_PERCENT = 1.0
 _BAD_S = 5
 """The loss is that of the last _BAD_S, or of the longer time in which _LOST_MIN packets were lost. Fewer say little:
 single ones also get lost where one of the two machines is busy.
 """
-_WELL_PART = 0.7
+_RECOVERED_FRACTION = 0.7
 """Of the round trip from which on a link is slow."""
 
 
-class Link:
+class LinkStats:
     """One connection, looked at once a second."""
 
     def __init__(self) -> None:
-        self.samples: deque[Packets] = deque([Packets(0, 0)], maxlen=KEPT_S + 1)
+        self.samples: deque[PacketCounts] = deque([PacketCounts(0, 0)], maxlen=KEPT_S + 1)
         self.lost_percent = 0.0
         self.bad_since_ns: int | None = None
 
-    def observe(self, found: Packets, slow_ms: float, now_ns: int) -> None:
+    def observe(self, found: PacketCounts, slow_ms: float, now_ns: int) -> None:
         if found.sent < self.samples[-1].sent:  # another connection, whose counters begin anew
             self.samples.clear()
-            self.samples.append(Packets(0, 0))
+            self.samples.append(PacketCounts(0, 0))
         self.samples.append(found)
         first, earlier = self.samples[0], list(self.samples)[:-_BAD_S]
         enough = next((one for one in reversed(earlier) if found.resent - one.resent >= _LOST_MIN), None)
@@ -54,7 +54,7 @@ class Link:
             self.bad_since_ns = self.bad_since_ns or now_ns
         elif self.bad_since_ns is not None:
             slowest_ms = max(one.round_trip_us for one in self.samples) / 1000
-            if _percent(first, found) <= _WELL_PERCENT and slowest_ms <= _WELL_PART * slow_ms:
+            if _percent(first, found) <= _RECOVERED_PERCENT and slowest_ms <= _RECOVERED_FRACTION * slow_ms:
                 self.bad_since_ns = None
 
     def within(self, seconds: int) -> tuple[int, int]:
@@ -74,7 +74,7 @@ class Link:
         return sent >= _CLEAN_SENT_MIN and not resent
 
 
-class Links:
+class LinkMonitor:
     """Looks at all links once a second."""
 
     def __init__(self, node: str, peers: Peers, slow_ms: float) -> None:
@@ -82,17 +82,17 @@ class Links:
         self._node = node
         self._peers = peers
         self._slow_ms = slow_ms
-        self._links: dict[NodeId, Link] = {}
+        self._links: dict[NodeId, LinkStats] = {}
         """Those that are connected, if the system tells of them."""
-        self._loss = Condition("links lose packets", "links lose no more packets")
+        self._loss_condition = LoggedCondition("links lose packets", "links lose no more packets")
 
-    def look(self, now_ns: int) -> None:
+    def update(self, now_ns: int) -> None:
         found = {peer: packets for peer in self._peers.connected if (packets := self._peers.packets(peer)) is not None}
-        self._links = {peer: self._links.get(peer) or Link() for peer in found}
+        self._links = {peer: self._links.get(peer) or LinkStats() for peer in found}
         for peer, link in self._links.items():
             link.observe(found[peer], self._slow_ms, now_ns)
         lossy = self.lossy
-        self._loss.tell(bool(lossy), now_ns, sentence=self.sentence, peers=sorted(lossy))
+        self._loss_condition.report(bool(lossy), now_ns, sentence=self.description, peers=sorted(lossy))
 
     @property
     def lossy(self) -> set[NodeId]:
@@ -103,12 +103,12 @@ class Links:
         return {peer for peer, link in self._links.items() if link.is_clean}
 
     @property
-    def sentence(self) -> str:
+    def description(self) -> str:
         """The words in which every part of VaultDB names lossy links."""
         losses = [self._links[peer].loss_percent for peer in self.lossy]
         return f"the links of {self._node} lose {sum(losses) // max(1, len(losses))} % of their packets"
 
-    def figures(self, peer: NodeId, now_ns: int) -> dict[str, Any]:
+    def stats(self, peer: NodeId, now_ns: int) -> dict[str, Any]:
         """For /status; null without a connection."""
         link = self._links.get(peer)
         if link is None:
@@ -120,5 +120,5 @@ class Links:
         }
 
 
-def _percent(before: Packets, after: Packets) -> float:
+def _percent(before: PacketCounts, after: PacketCounts) -> float:
     return 100 * (after.resent - before.resent) / max(1, after.sent - before.sent)

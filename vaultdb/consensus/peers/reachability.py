@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from vaultdb.clock import NS_PER_S
-from vaultdb.consensus.conditions import Condition
+from vaultdb.consensus.conditions import LoggedCondition
 from vaultdb.consensus.interfaces import Peers
-from vaultdb.consensus.peers.addresses import Address, AddressBook, Addresses
+from vaultdb.consensus.peers.addresses import AddressBook, PeerAddress, PeerAddresses
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime.clock import NS_PER_S
 
 _INTERVAL_NS = NS_PER_S
 UNREACHABLE_MS = 3_000
@@ -18,36 +18,38 @@ class Reachability:
         self._addresses = addresses
         self._peers = peers
         self._next_ns = 0
-        self._absence = Condition(
-            "a member cannot be reached", "a member is not missed any more", patience_ms=UNREACHABLE_MS
+        self._unreachable_condition = LoggedCondition(
+            "a member cannot be reached", "a member is not missed any more", grace_ms=UNREACHABLE_MS
         )
-        self._fault = Condition("an address is wrong", "an address is not wrong any more")
+        self._wrong_address_condition = LoggedCondition("an address is wrong", "an address is not wrong any more")
         self.faults: list[str] = []
         """Sentences about wrong addresses in configuration files."""
 
     @property
-    def _disputed(self) -> dict[NodeId, Addresses]:
+    def _ambiguous(self) -> dict[NodeId, PeerAddresses]:
         """The members with several addresses, and at which of these they are reached."""
-        return {node: self._peers.reached_at(node) for node in self._addresses.disputed}
+        return {node: self._peers.reached_at(node) for node in self._addresses.ambiguous}
 
     @property
-    def published(self) -> dict[NodeId, Address | None]:
+    def published(self) -> dict[NodeId, PeerAddress | None]:
         """The address that the roster should have of each of these members; None: that is not known."""
-        return {node: self._addresses.published(node, reached) for node, reached in self._disputed.items()}
+        return {node: self._addresses.published(node, reached) for node, reached in self._ambiguous.items()}
 
-    def turn(self, now_ns: int) -> None:
+    def update(self, now_ns: int) -> None:
         if now_ns < self._next_ns:
             return
         self._next_ns = now_ns + _INTERVAL_NS
         members = self._addresses.members
         for node, addresses in members.items():
             is_absent = node not in self._peers.connected
-            self._absence.tell(is_absent, now_ns, node, peer=node, addresses=[*map(str, addresses)])
-        self._absence.keep({*members}, now_ns)
-        disputed = self._disputed
-        faults = self._addresses.faults(disputed)
-        for node, sentence in faults.items():
-            self._fault.tell(True, now_ns, node, peer=node, sentence=sentence)
+            self._unreachable_condition.report(is_absent, now_ns, node, peer=node, addresses=[*map(str, addresses)])
+        self._unreachable_condition.retain({*members}, now_ns)
+        ambiguous = self._ambiguous
+        faults = self._addresses.faults(ambiguous)
+        for node, message in faults.items():
+            self._wrong_address_condition.report(True, now_ns, node, peer=node, sentence=message)
         # While a member is away, or is being looked for, nobody knows better.
-        self._fault.keep({*faults, *(node for node, reached in disputed.items() if not reached)}, now_ns)
+        self._wrong_address_condition.retain(
+            {*faults, *(node for node, reached in ambiguous.items() if not reached)}, now_ns
+        )
         self.faults = [*faults.values()]

@@ -39,7 +39,7 @@ RETIRED_MAX = 256
 """Older ones are forgotten: their ids are not members', so they are no members either way."""
 
 
-class Member(NamedTuple):
+class RosterMember(NamedTuple):
     """Where a node listens, and the log that it is known by."""
 
     name: str
@@ -58,7 +58,7 @@ class Member(NamedTuple):
 class Roster(NamedTuple):
     cluster_id: str
     next_id: NodeId
-    members: Mapping[NodeId, Member]
+    members: Mapping[NodeId, RosterMember]
     retired: tuple[str, ...]
     """Ids of logs, and beginnings of public keys."""
     versions: Versions = FIRST
@@ -75,8 +75,8 @@ def log_id_text(log_id: int) -> str:
     return f"{log_id:016x}"
 
 
-def member_of(address: NodeAddress) -> Member:
-    return Member(address.name, address.host, address.http_port, address.peer_port, address.native_port)
+def member_of(address: NodeAddress) -> RosterMember:
+    return RosterMember(address.name, address.host, address.http_port, address.peer_port, address.native_port)
 
 
 # The context string.
@@ -88,7 +88,7 @@ def render(roster: Roster) -> str:
         return ""
     fields = roster._asdict() | {
         "members": {str(node): _fields_of(member) for node, member in roster.members.items()},
-        "versions": versions.named(roster.versions),
+        "versions": versions.to_dict(roster.versions),
     }
     if not fields["versions"]:
         del fields["versions"]
@@ -122,7 +122,7 @@ def versions_of(context: str) -> Versions:
         raise CorruptData(f"the context of a membership in the log is no roster: {error!r}") from error
 
 
-def _fields_of(member: Member) -> dict[str, Any]:
+def _fields_of(member: RosterMember) -> dict[str, Any]:
     """As the roster's string has them."""
     fields = member._asdict()
     fields["incarnation"] = fields.pop("log_id")
@@ -131,10 +131,10 @@ def _fields_of(member: Member) -> dict[str, Any]:
     return fields
 
 
-def _member(fields: Any) -> Member:
+def _member(fields: Any) -> RosterMember:
     address = {name: value for name, value in fields.items() if name not in ("incarnation", "keys")}
     keys = fields.get("keys", [])
-    member = Member(**address, log_id=fields.get("incarnation", ""), keys=tuple(keys))
+    member = RosterMember(**address, log_id=fields.get("incarnation", ""), keys=tuple(keys))
     if (type(keys), *map(type, member)) != (list, *_MEMBER_TYPES) or not all(type(key) is str for key in keys):
         raise ValueError(f"{fields!r} is no member")
     return member
@@ -143,7 +143,7 @@ def _member(fields: Any) -> Member:
 # Changes. Each returns another roster.
 
 
-def with_member(roster: Roster, node: NodeId, member: Member) -> Roster:
+def with_member(roster: Roster, node: NodeId, member: RosterMember) -> Roster:
     """`member` replaces the earlier details of `node`."""
     members = {**roster.members, node: member}
     return roster._replace(members=_ordered(members), next_id=max(roster.next_id, node + 1))
@@ -169,7 +169,7 @@ def with_keys(roster: Roster, node: NodeId, keys: Iterable[str]) -> Roster:
     return _without_keys(with_member(roster, node, member._replace(keys=new)), member.keys)
 
 
-def readmitting(roster: Roster, keys: Iterable[str]) -> Roster:
+def with_keys_unretired(roster: Roster, keys: Iterable[str]) -> Roster:
     """Somebody who may has said that these count again."""
     names = {key[:_KEY_CHARACTERS] for key in keys}
     return roster._replace(retired=tuple(name for name in roster.retired if name not in names))
@@ -186,7 +186,7 @@ def _without_keys(roster: Roster, keys: Iterable[str]) -> Roster:
     return roster._replace(retired=(*roster.retired, *gone)[-RETIRED_MAX:])
 
 
-def bound(roster: Roster, node: NodeId, log_id: str) -> Roster:
+def with_log_id(roster: Roster, node: NodeId, log_id: str) -> Roster:
     """The member `node`, which had none, is known by `log_id` from now on; a retired one binds nothing."""
     member = roster.members.get(node)
     if member is None or member.log_id or log_id in roster.retired:
@@ -204,34 +204,34 @@ def pruned(roster: Roster, membership: Membership) -> Roster:
 def reconciled(
     roster: Roster,
     membership: Membership,
-    own_config: Iterable[NodeAddress],
-    heard: Mapping[NodeId, str],
+    configured: Iterable[NodeAddress],
+    log_ids: Mapping[NodeId, str],
     new_cluster_id: str,
     new_versions: Versions = FIRST,
-    disputed: Mapping[NodeId, tuple[str, int] | None] = MappingProxyType({}),
+    ambiguous: Mapping[NodeId, tuple[str, int] | None] = MappingProxyType({}),
     keys: Mapping[NodeId, Iterable[str]] = MappingProxyType({}),
 ) -> Roster:
     """The roster as a leader should have it: every member with the details of the leader's own configuration, and with
-    the id of its log once it was heard. `own_config` may leave members out; they stay as they are.
-    `new_cluster_id` and `new_versions` are for a cluster that has none. `disputed`: members of which different hosts or
-    ports are told, with those at which the leader has found them; None: it has not yet, and they stay as they are.
-    `keys`: the public ones of each member, as it says itself.
+    the id of its log once it was heard. `configured` may leave members out; they stay as they are. `new_cluster_id` and
+    `new_versions` are for a cluster that has none. `ambiguous`: members of which different hosts or ports are told,
+    with those at which the leader has found them; None: it has not yet, and they stay as they are. `keys`: the public
+    ones of each member, as it says itself.
     """
-    listed = {address.id: member_of(address) for address in own_config}
+    listed = {address.id: member_of(address) for address in configured}
     if not roster.cluster_id:
         next_id = max((0, *membership.nodes, *listed)) + 1
         roster = roster._replace(cluster_id=new_cluster_id, next_id=next_id, versions=new_versions)
     roster = pruned(roster, membership)
     for node in membership.nodes:
-        known, own = roster.members.get(node), listed.get(node)
-        if node in disputed:
-            told, place = own or known, disputed[node]
-            own = told._replace(host=place[0], peer_port=place[1]) if told and place else None
-        if own is not None and (known is None or known._replace(log_id="", keys=()) != own):
-            own = own._replace(log_id=known.log_id, keys=known.keys) if known else own
-            roster = with_member(roster, node, own)
-        if node in heard:
-            roster = bound(roster, node, heard[node])
+        known, wanted = roster.members.get(node), listed.get(node)
+        if node in ambiguous:
+            details, place = wanted or known, ambiguous[node]
+            wanted = details._replace(host=place[0], peer_port=place[1]) if details and place else None
+        if wanted is not None and (known is None or known._replace(log_id="", keys=()) != wanted):
+            wanted = wanted._replace(log_id=known.log_id, keys=known.keys) if known else wanted
+            roster = with_member(roster, node, wanted)
+        if node in log_ids:
+            roster = with_log_id(roster, node, log_ids[node])
         if node in keys and roster.versions.peers >= PEERS_WITH_KEYS:
             roster = with_keys(roster, node, keys[node])
     return roster
@@ -293,7 +293,7 @@ def members_document(
     }
 
 
-def _is_caught_up(member: Member, progress: Progress | None, match_index: int, caught_up_from: int) -> bool:
+def _is_caught_up(member: RosterMember, progress: Progress | None, match_index: int, caught_up_from: int) -> bool:
     """`progress`: None for the leader itself."""
     replicates = progress is None or progress.state is ProgressState.REPLICATE
     return replicates and match_index >= caught_up_from and member.log_id != ""
@@ -306,5 +306,5 @@ def role_of(node: NodeId, membership: Membership) -> str:
     return "joining" if membership.is_joint and node not in membership.outgoing else "voter"
 
 
-def _ordered(members: Mapping[NodeId, Member]) -> dict[NodeId, Member]:
+def _ordered(members: Mapping[NodeId, RosterMember]) -> dict[NodeId, RosterMember]:
     return dict(sorted(members.items()))

@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.messages import NodeId
-from vaultdb.wire.codec import items_in
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.wire.codec import array_length
 
 WAIT_NS_MAX = 12 * NS_PER_MS
 _WAIT_NS_MIN = NS_PER_MS
@@ -31,7 +31,7 @@ _ENOUGH_BYTES = 64 * limits.KIB
 """A larger entry saves little."""
 
 
-class Group(NamedTuple):
+class ProposalGroup(NamedTuple):
     """Proposals that wait, or that are in one entry."""
 
     origins: set[NodeId]
@@ -40,22 +40,22 @@ class Group(NamedTuple):
     """They are large enough, or one is `queued`: its client is answered as soon as the entry is made."""
 
 
-def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> Group:
+def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> ProposalGroup:
     """From the origin of each proposal, whether it is `queued`, and its payload."""
     origins, commands, size_bytes, has_queued = set(), 0, 0, False
     for origin, queued, payload in proposals:
         origins.add(origin)
-        commands += items_in(payload)
+        commands += array_length(payload)
         size_bytes += len(payload)
         has_queued = has_queued or queued
-    return Group(origins, commands, has_queued or size_bytes >= _ENOUGH_BYTES)
+    return ProposalGroup(origins, commands, has_queued or size_bytes >= _ENOUGH_BYTES)
 
 
 class GroupCommit:
     def __init__(self) -> None:
         self._entry_ns = 0
         """The usual duration of a turn in which the leader makes an entry."""
-        self._uncommitted: deque[tuple[int, Group]] = deque(maxlen=16)
+        self._uncommitted: deque[tuple[int, ProposalGroup]] = deque(maxlen=16)
         """The latest entries, with their indexes."""
         self._expected = 0
         """The number of origins to wait for."""
@@ -70,7 +70,7 @@ class GroupCommit:
             self.wakes_at_ns = None
             return False
         group, wait_ns = group_of(proposals), min(_WAIT_FACTOR * self._entry_ns, WAIT_NS_MAX)
-        origins = self._origins_under_way(group, commit_index)
+        origins = self._active_origins(group, commit_index)
         if origins >= self._expected or now_ns >= self._expected_until_ns:
             self._expected, self._expected_until_ns = origins, now_ns + 2 * wait_ns
         if self.wakes_at_ns is None:
@@ -84,7 +84,7 @@ class GroupCommit:
     def proposed(self, proposals: Sequence[tuple[NodeId, bool, bytes]], index: int) -> None:
         self._uncommitted.append((index, group_of(proposals)))
 
-    def took(self, turn_ns: int) -> None:
+    def record_duration(self, turn_ns: int) -> None:
         """The duration of a turn in which an entry was made, including its sync if that is not left to a thread."""
         self._entry_ns += (min(max(turn_ns, 0), WAIT_NS_MAX) - self._entry_ns) // _SMOOTHING
 
@@ -92,7 +92,7 @@ class GroupCommit:
         self._uncommitted.clear()
         self._expected, self.wakes_at_ns = 0, None
 
-    def _origins_under_way(self, waiting: Group, commit_index: int) -> int:
+    def _active_origins(self, waiting: ProposalGroup, commit_index: int) -> int:
         """Their number, or 0 if too little is under way."""
         while self._uncommitted and self._uncommitted[0][0] <= commit_index:
             self._uncommitted.popleft()

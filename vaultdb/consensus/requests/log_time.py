@@ -21,9 +21,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from vaultdb.clock import NS_PER_MS
 from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.raft.state import LogReader
+from vaultdb.runtime.clock import NS_PER_MS
 
 MARK_INTERVAL_MS = 10_000
 """The most that a change of leader adds to a ttl, beside the way of an entry, where the successor has just started and
@@ -35,14 +35,14 @@ _INTEGER_BYTES = {0xCC: 1, 0xCD: 2, 0xCE: 4, 0xCF: 8}
 _SMALL_INTEGER_MAX = 0x7F
 
 
-class Stamped(NamedTuple):
+class StampedEntry(NamedTuple):
     """A COMMAND entry of the log."""
 
     index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
     stamp_ms: int
 
 
-NOTHING = Stamped(0, 0)
+NO_ENTRY = StampedEntry(0, 0)
 
 
 class LogTime:
@@ -53,14 +53,14 @@ class LogTime:
     they do not move the base: whole milliseconds are cut off from every stamp, and the clock would go slow.
     """
 
-    def __init__(self, newest: Stamped = NOTHING) -> None:
+    def __init__(self, newest: StampedEntry = NO_ENTRY) -> None:
         """`newest`: that of the log at the start of the process."""
         self._newest = newest
         self._newest_ns = 0
         self._base: tuple[int, int] | None = None
         """(log time, when it was that at the latest)."""
-        self._undated_ms: int | None = newest.stamp_ms or None
-        """Heard of since the last `turn`."""
+        self._pending_ms: int | None = newest.stamp_ms or None
+        """Heard of since the last `update`."""
         self._mark_index = 0
         """The last entry that was made because it was due."""
         self._applied_index = 0
@@ -72,30 +72,30 @@ class LogTime:
         """Storage tells of the state at `applied_index`: its log time, and that of the next expiry (0: none)."""
         self._applied_index = applied_index
         self._next_due_ms = next_due_ms
-        self._undated_ms = max(self._undated_ms or 0, clock_ms)
+        self._pending_ms = max(self._pending_ms or 0, clock_ms)
 
-    def turn(self, now_ns: int, wall_ms: int) -> None:
+    def update(self, now_ns: int, wall_ms: int) -> None:
         """It is `now_ns`, later than whatever was reported. Where there never was a stamp, log time begins."""
-        heard_ms, self._undated_ms = self._undated_ms, None
-        if heard_ms is None:
+        pending_ms, self._pending_ms = self._pending_ms, None
+        if pending_ms is None:
             return
-        if self._base is None or heard_ms > max(self._newest.stamp_ms, self._base[0]):
-            self._begin(heard_ms or wall_ms, now_ns)
+        if self._base is None or pending_ms > max(self._newest.stamp_ms, self._base[0]):
+            self._begin(pending_ms or wall_ms, now_ns)
 
-    def appended(self, entries: Sequence[Entry], leads: int, now_ns: int) -> None:
-        """These are in the log now, in place of what was there from the first of them on. `leads`: the term that this
-        node leads, 0 if none: its own entries it has stamped itself.
+    def appended(self, entries: Sequence[Entry], leader_term: int, now_ns: int) -> None:
+        """These are in the log now, in place of what was there from the first of them on. `leader_term`: the term that
+        this node leads, 0 if none: its own entries it has stamped itself.
         """
         if not entries:
             return
         before = entries[0].index - 1
         self._mark_index = min(self._mark_index, before)
-        self._newest = Stamped(min(self._newest.index, before), self._newest.stamp_ms)
+        self._newest = StampedEntry(min(self._newest.index, before), self._newest.stamp_ms)
         for entry in reversed(entries):
             if entry.kind == EntryKind.COMMAND and (stamp_ms := stamp_of(entry.payload)):
-                if entry.term != leads:
+                if entry.term != leader_term:
                     self._begin(stamp_ms, now_ns)
-                self._newest, self._newest_ns = Stamped(entry.index, stamp_ms), now_ns
+                self._newest, self._newest_ns = StampedEntry(entry.index, stamp_ms), now_ns
                 return
 
     def marked(self, index: int) -> None:
@@ -135,13 +135,13 @@ class LogTime:
         self._newest_ns = now_ns
 
 
-def newest_command(log: LogReader, base_index: int, last_index: int) -> Stamped:
+def newest_command(log: LogReader, base_index: int, last_index: int) -> StampedEntry:
     """The newest COMMAND entry of a durable log (base_index, last_index], if it is not far from the end."""
     for index in range(last_index, max(base_index, last_index - _LOOK_BACK_ENTRIES), -1):
         entry = log.entries(index, index, 1)[0]
         if entry.kind == EntryKind.COMMAND:
-            return Stamped(index, stamp_of(entry.payload))
-    return NOTHING
+            return StampedEntry(index, stamp_of(entry.payload))
+    return NO_ENTRY
 
 
 def stamp_of(payload: bytes) -> int:

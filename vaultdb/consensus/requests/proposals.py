@@ -15,10 +15,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from vaultdb import limits
-from vaultdb.clock import NS_PER_MS
 from vaultdb.errors import Busy
+from vaultdb.runtime.clock import NS_PER_MS
 
-Key = tuple[int, int]
+ProposalKey = tuple[int, int]
 """(the api's instance_id, batch)."""
 
 PARKED = 0
@@ -26,8 +26,8 @@ PARKED = 0
 
 
 @dataclass(slots=True)
-class Proposal:
-    key: Key
+class PendingProposal:
+    key: ProposalKey
     payload: bytes
     queued: bool
     deadline_ns: int
@@ -36,17 +36,17 @@ class Proposal:
     """Refused if no leader has taken it by then."""
     term: int = PARKED
     is_counted: bool = False
-    """Its time in the queue is (stages.py)."""
+    """Its time in the queue is (write_latency.py)."""
 
 
-class Proposals:
+class ProposalTable:
     """Owns the table. Its size is bounded by the api's own limits and, while parked, by `parked_bytes_max`."""
 
     def __init__(self, wait_ms: int, parked_bytes_max: int = limits.PARKED_BYTES_MAX) -> None:
         self._wait_ns = wait_ms * NS_PER_MS
         self._parked_bytes_max = parked_bytes_max
-        self._all: dict[Key, Proposal] = {}
-        self._parked: dict[Key, Proposal] = {}
+        self._all: dict[ProposalKey, PendingProposal] = {}
+        self._parked: dict[ProposalKey, PendingProposal] = {}
         self._parked_bytes = 0
         self.resent_total = 0
 
@@ -57,17 +57,17 @@ class Proposals:
     def parked_bytes(self) -> int:
         return self._parked_bytes
 
-    def add(self, key: Key, payload: bytes, *, queued: bool, deadline_ns: int, now_ns: int) -> None:
+    def add(self, key: ProposalKey, payload: bytes, *, queued: bool, deadline_ns: int, now_ns: int) -> None:
         """Park a new proposal. Raises Busy when the parking space is full."""
         if self._parked_bytes + len(payload) > self._parked_bytes_max:
             raise Busy(f"{self._parked_bytes} bytes wait for a leader; the limit is {self._parked_bytes_max}")
-        proposal = Proposal(key, payload, queued, deadline_ns, min(deadline_ns, now_ns + self._wait_ns))
+        proposal = PendingProposal(key, payload, queued, deadline_ns, min(deadline_ns, now_ns + self._wait_ns))
         self._all[key] = proposal
         self._park(proposal)
 
-    def parked(self, bytes_max: int) -> list[Proposal]:
+    def parked(self, bytes_max: int) -> list[PendingProposal]:
         """The oldest parked proposals, at least one if there is one, up to `bytes_max`. They stay parked."""
-        batch: list[Proposal] = []
+        batch: list[PendingProposal] = []
         size = 0
         for proposal in self._parked.values():
             size += len(proposal.payload)
@@ -76,14 +76,14 @@ class Proposals:
             batch.append(proposal)
         return batch
 
-    def sent(self, proposals: Iterable[Proposal], term: int) -> None:
+    def sent(self, proposals: Iterable[PendingProposal], term: int) -> None:
         """The leader of `term` was given these: from now on only the log, or that leader's refusal, decides."""
         for proposal in proposals:
             if self._parked.pop(proposal.key, None) is not None:
                 self._parked_bytes -= len(proposal.payload)
             proposal.term = term
 
-    def refused(self, key: Key, term: int) -> bool:
+    def refused(self, key: ProposalKey, term: int) -> bool:
         """The leader of `term` did not take it: parked again. False: it is settled, or was sent in another term."""
         proposal = self._all.get(key)
         if proposal is None or proposal.term != term:
@@ -91,7 +91,7 @@ class Proposals:
         self._park(proposal)
         return True
 
-    def remove(self, key: Key) -> Proposal | None:
+    def remove(self, key: ProposalKey) -> PendingProposal | None:
         """Take a proposal out: it is committed, or was refused for good."""
         proposal = self._all.pop(key, None)
         if proposal is not None and self._parked.pop(key, None) is not None:
@@ -113,16 +113,16 @@ class Proposals:
         for proposal in [p for p in self._all.values() if PARKED < p.term <= term]:
             self.remove(proposal.key)
 
-    def expire(self, now_ns: int) -> list[Proposal]:
+    def expire(self, now_ns: int) -> list[PendingProposal]:
         """Take out and return those that no leader took in time: nothing happened. Sent ones past their deadline
         leave silently.
         """
-        over = [p for p in self._all.values() if now_ns >= (p.deadline_ns if p.term else p.parked_until_ns)]
-        for proposal in over:
+        expired = [p for p in self._all.values() if now_ns >= (p.deadline_ns if p.term else p.parked_until_ns)]
+        for proposal in expired:
             self.remove(proposal.key)
-        return [proposal for proposal in over if proposal.term == PARKED]
+        return [proposal for proposal in expired if proposal.term == PARKED]
 
-    def _park(self, proposal: Proposal) -> None:
+    def _park(self, proposal: PendingProposal) -> None:
         proposal.term = PARKED
         self._parked[proposal.key] = proposal
         self._parked_bytes += len(proposal.payload)

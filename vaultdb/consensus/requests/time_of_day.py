@@ -14,7 +14,7 @@ TOLERANCE_MS = 10
 
 class TimeOfDay:
     def __init__(self) -> None:
-        self._told: tuple[int, int] | None = None
+        self._last_written: tuple[int, int] | None = None
         """(term, behind_ms) of this node's last entry that said it."""
 
     def behind_ms(self, in_use: Versions, term: int, stamp_ms: int, wall_ms: int) -> int | None:
@@ -22,11 +22,15 @@ class TimeOfDay:
         if in_use.commands < COMMANDS_WITH_TIME:
             return None
         behind_ms = wall_ms - stamp_ms
-        if self._told is not None and self._told[0] == term and abs(behind_ms - self._told[1]) <= TOLERANCE_MS:
+        if (
+            self._last_written is not None
+            and self._last_written[0] == term
+            and abs(behind_ms - self._last_written[1]) <= TOLERANCE_MS
+        ):
             return None
         return behind_ms
 
-    def told(self, term: int, behind_ms: int | None) -> None:
+    def record(self, term: int, behind_ms: int | None) -> None:
         """An entry that says so is in the log."""
         if behind_ms is not None:
-            self._told = term, behind_ms
+            self._last_written = term, behind_ms

@@ -12,24 +12,24 @@ from typing import NamedTuple, Self
 from crc32c import crc32c
 
 from vaultdb import limits
-from vaultdb.checkpoint import Manifest
-from vaultdb.clock import NS_PER_S, monotonic_ns
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.format import Fetch, Sender, encode
-from vaultdb.consensus.snapshots.format import Gone, Piece, bulk_route, decode_answer
+from vaultdb.consensus.snapshots.format import Piece, SnapshotGone, bulk_route, decode_answer
 from vaultdb.errors import BadRequest
 from vaultdb.raft.messages import NodeId
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.wire import sockets
-from vaultdb.wire.sockets import Curve
+from vaultdb.wire.sockets import CurveKeys
 
 _POLL_MS = 500
-_ASK_AGAIN_NS = 10 * NS_PER_S
+_RETRY_AFTER_NS = 10 * NS_PER_S
 """Answers can get lost without the connection breaking."""
 SILENCE_NS = 60 * NS_PER_S
 """After this long without a piece there is no sender any more."""
 
 
-class Stopped(Exception):
+class FetchStopped(Exception):
     """The loop has no use for the snapshot any more."""
 
 
@@ -37,22 +37,22 @@ class BulkFailed(Exception):
     """It cannot be fetched; the sentence says why."""
 
 
-class Source(NamedTuple):
+class SnapshotSource(NamedTuple):
     """The snapshot to fetch, the peer that has it, and how this node introduces itself there."""
 
     peer: NodeId
-    address: Address
+    address: PeerAddress
     """A numeric one."""
     me: Sender
     snapshot: str
     manifest: Manifest
-    curve: Curve | None = None
+    curve: CurveKeys | None = None
 
 
 class BulkConnection:
     """One thread makes, uses and closes it."""
 
-    def __init__(self, context: sockets.Context, source: Source, stop_fd: int) -> None:
+    def __init__(self, context: sockets.Context, source: SnapshotSource, stop_fd: int) -> None:
         """Once `stop_fd` is readable, every call that waits raises Stopped."""
         self._source = source
         self._stop_fd = stop_fd
@@ -62,7 +62,7 @@ class BulkConnection:
             context, source.address.endpoint, route, monitor_events=sockets.CONNECTED, curve=source.curve
         )
         self._monitor = self._dealer.get_monitor_socket(sockets.CONNECTED)
-        self._waiter = sockets.Waiter(two_way=[self._dealer], receiving=[self._monitor], descriptors=[stop_fd])
+        self._waiter = sockets.SocketPoller(two_way=[self._dealer], receiving=[self._monitor], descriptors=[stop_fd])
 
     def __enter__(self) -> Self:
         return self
@@ -76,11 +76,11 @@ class BulkConnection:
         """The bytes [start, end) of a file, in order. Raises Stopped, or BulkFailed when the sender is silent for too
         long, has not got it any more, or sends what is no piece.
         """
-        position = asked = start
-        heard_ns = asked_ns = monotonic_ns()
+        position = requested = start
+        received_ns = requested_ns = monotonic_ns()
         while position < end:
             ahead = position + limits.SNAPSHOT_WINDOW_PIECES * limits.SNAPSHOT_PIECE_BYTES
-            asked = self._ask(file, asked, min(end, ahead), end)
+            requested = self._request(file, requested, min(end, ahead), end)
             is_new = self._wait()
             for frames in sockets.drain(self._dealer, limits.SNAPSHOT_WINDOW_PIECES):
                 piece = self._decode(frames)
@@ -89,22 +89,22 @@ class BulkConnection:
                 if not 0 < len(piece.data) <= end - position or crc32c(piece.data) != piece.crc:
                     raise BulkFailed(f"a piece of {self._source.manifest.files[file].name} came damaged")
                 position += len(piece.data)
-                heard_ns = asked_ns = monotonic_ns()
+                received_ns = requested_ns = monotonic_ns()
                 yield piece
             now_ns = monotonic_ns()
-            if now_ns - heard_ns > SILENCE_NS:
+            if now_ns - received_ns > SILENCE_NS:
                 raise BulkFailed(f"node {self._source.peer} has sent nothing for {SILENCE_NS // NS_PER_S} s")
-            if is_new or now_ns - asked_ns > _ASK_AGAIN_NS:
-                asked, asked_ns = position, now_ns
+            if is_new or now_ns - requested_ns > _RETRY_AFTER_NS:
+                requested, requested_ns = position, now_ns
 
-    def _ask(self, file: int, asked: int, ahead: int, end: int) -> int:
-        """Ask from `asked` on, whole pieces while they begin below `ahead`; returns how far that went."""
-        while asked < ahead and self._was_connected:
-            fetch = Fetch(self._source.snapshot, file, asked, min(limits.SNAPSHOT_PIECE_BYTES, end - asked))
+    def _request(self, file: int, requested: int, ahead: int, end: int) -> int:
+        """Ask from `requested` on, whole pieces while they begin below `ahead`; returns how far that went."""
+        while requested < ahead and self._was_connected:
+            fetch = Fetch(self._source.snapshot, file, requested, min(limits.SNAPSHOT_PIECE_BYTES, end - requested))
             if not sockets.try_send(self._dealer, encode(self._source.me, self._source.peer, [fetch])):
                 break  # there is no connection now
-            asked += fetch.length
-        return asked
+            requested += fetch.length
+        return requested
 
     def _wait(self) -> bool:
         """Wait until something comes, or for a while. Returns whether the connection is a new one: then all requests on
@@ -112,7 +112,7 @@ class BulkConnection:
         """
         ready = self._waiter.wait(_POLL_MS)
         if self._stop_fd in ready:
-            raise Stopped
+            raise FetchStopped
         is_new = self._monitor in ready and sockets.drain_monitor(self._monitor)
         self._was_connected |= is_new
         return is_new
@@ -125,6 +125,6 @@ class BulkConnection:
             raise BulkFailed(str(error)) from error
         if answer.snapshot != self._source.snapshot:
             return None
-        if isinstance(answer, Gone):
+        if isinstance(answer, SnapshotGone):
             raise BulkFailed(f"node {self._source.peer} has not got it any more")
         return answer

@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from vaultdb import limits
-from vaultdb.checkpoint import File
 from vaultdb.consensus.mailbox import Mailbox
-from vaultdb.consensus.snapshots.bulk import BulkConnection, BulkFailed, Source, Stopped
-from vaultdb.consensus.snapshots.store import ReceivedStates
-from vaultdb.disks import free_bytes, write_all
-from vaultdb.failpoints import reach
+from vaultdb.consensus.snapshots.bulk import BulkConnection, BulkFailed, FetchStopped, SnapshotSource
+from vaultdb.consensus.snapshots.store import ReceivedSnapshots
+from vaultdb.runtime.checkpoint import ManifestFile
+from vaultdb.runtime.disks import free_bytes, write_all
+from vaultdb.runtime.failpoints import reach
 from vaultdb.wire import sockets
 
 _TRIES = 2
@@ -30,29 +30,29 @@ _SYNC_BYTES = 8 * limits.MIB
 _JOIN_TIMEOUT_S = 2.0
 
 
-class Outcome(NamedTuple):
+class FetchResult(NamedTuple):
     """The end of a Fetcher, which has ended when this is there."""
 
     snapshot: str
     failure: str | None = None
-    is_void: bool = False
+    is_unusable: bool = False
     """This node's disk has no space for it, or did not take it. After a failed sync the next one succeeds without
     having written anything, so the files that have come cannot be trusted.
     """
     was_stopped: bool = False
 
 
-class Fetcher:
-    """Made, asked and stopped by the loop; `outcomes` gets its Outcome."""
+class SnapshotFetcher:
+    """Made, asked and stopped by the loop; `results` gets its Outcome."""
 
     def __init__(
         self,
         context: sockets.Context,
-        source: Source,
+        source: SnapshotSource,
         path: Path,
-        states: ReceivedStates,
+        states: ReceivedSnapshots,
         reserve_bytes: int,
-        outcomes: Mailbox[Outcome],
+        results: Mailbox[FetchResult],
     ) -> None:
         """Begins at once. `path`: where the partial state is, with what came before. `reserve_bytes` of the disk are
         left alone.
@@ -64,7 +64,7 @@ class Fetcher:
         self._path = path
         self._states = states
         self._reserve_bytes = reserve_bytes
-        self._outcomes = outcomes
+        self._results = results
         self._stopping = threading.Event()
         self._stop_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._worker = threading.Thread(target=self._run, name="snapshot-fetcher", daemon=True)
@@ -85,17 +85,17 @@ class Fetcher:
         snapshot = self.source.snapshot
         try:
             self._fetch()
-            outcome = Outcome(snapshot)
-        except Stopped:
-            outcome = Outcome(snapshot, "it was stopped", was_stopped=True)
+            result = FetchResult(snapshot)
+        except FetchStopped:
+            result = FetchResult(snapshot, "it was stopped", was_stopped=True)
         except BulkFailed as error:
-            outcome = Outcome(snapshot, str(error))
+            result = FetchResult(snapshot, str(error))
         except OSError as error:
-            self._states.spoil(snapshot)  # at once: neither another snapshot nor the next process may use what came
-            outcome = Outcome(snapshot, f"it cannot be written: {error.strerror}", is_void=True)
+            self._states.discard(snapshot)  # at once: neither another snapshot nor the next process may use what came
+            result = FetchResult(snapshot, f"it cannot be written: {error.strerror}", is_unusable=True)
         except Exception as error:  # noqa: BLE001 - the loop must hear of whatever ends this thread
-            outcome = Outcome(snapshot, repr(error))
-        self._outcomes.put(outcome)
+            result = FetchResult(snapshot, repr(error))
+        self._results.put(result)
 
     def _fetch(self) -> None:
         source, path = self.source, self._path
@@ -120,7 +120,7 @@ class Fetcher:
         if free - missing_bytes < self._reserve_bytes:
             raise OSError(errno.ENOSPC, f"{missing_bytes >> 20} MiB are to come, {free >> 20} MiB are free")
 
-    def _fetch_file(self, bulk: BulkConnection, number: int, file: File, path: Path) -> None:
+    def _fetch_file(self, bulk: BulkConnection, number: int, file: ManifestFile, path: Path) -> None:
         """Returns with the whole file on the disk, durably."""
         before = self.bytes_done
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -155,4 +155,4 @@ class Fetcher:
 
     def _check_stop(self) -> None:
         if self._stopping.is_set():
-            raise Stopped
+            raise FetchStopped

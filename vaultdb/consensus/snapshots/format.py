@@ -37,7 +37,7 @@ class Piece(NamedTuple):
     data: bytes
 
 
-class Gone(NamedTuple):
+class SnapshotGone(NamedTuple):
     snapshot: str
 
 
@@ -64,7 +64,7 @@ def gone(snapshot: str) -> bytes:
     return pack([VERSION, GONE, snapshot])
 
 
-def decode_answer(frames: list[bytes]) -> Piece | Gone:
+def decode_answer(frames: list[bytes]) -> Piece | SnapshotGone:
     """Raises BadRequest when it fits no format."""
     header = unpack(frames[0]) if frames else None
     match header, frames[1:]:
@@ -73,6 +73,6 @@ def decode_answer(frames: list[bytes]) -> Piece | Gone:
         ):
             return Piece(snapshot, file, offset, crc, data)
         case [[version, kind, str(snapshot)], []] if version == VERSION and kind == GONE:
-            return Gone(snapshot)
+            return SnapshotGone(snapshot)
         case _:
             raise BadRequest("not an answer on a bulk connection of a version known here")

@@ -14,15 +14,15 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
-from vaultdb.clock import NS_PER_S, monotonic_ns
 from vaultdb.consensus.mailbox import Mailbox
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _BURST_NS = NS_PER_S // 20
 """The reader may catch up on so much time in which it read less than the limit."""
 _JOIN_TIMEOUT_S = 5.0
 
 
-class Wanted(NamedTuple):
+class PieceRequest(NamedTuple):
     """A piece of a file of a snapshot, for the bulk connection `route`."""
 
     route: bytes
@@ -33,8 +33,8 @@ class Wanted(NamedTuple):
     length: int
 
 
-class Read(NamedTuple):
-    wanted: Wanted
+class PieceResult(NamedTuple):
+    request: PieceRequest
     data: bytes
     crc: int
     failure: str = ""
@@ -42,34 +42,34 @@ class Read(NamedTuple):
 
 
 class PieceReader:
-    """`ask` and `close` are for the loop; pieces come back by `done`. A piece is skipped if `is_wanted` denies it when
-    its turn comes.
+    """`submit` and `close` are for the loop; pieces come back by `done`. A piece is skipped if `is_wanted` denies it
+    when its turn comes.
     """
 
-    def __init__(self, bytes_per_s: int, is_wanted: Callable[[Wanted], bool], done: Mailbox[Read]) -> None:
+    def __init__(self, bytes_per_s: int, is_wanted: Callable[[PieceRequest], bool], done: Mailbox[PieceResult]) -> None:
         self._ns_per_byte = NS_PER_S / bytes_per_s
         self._is_wanted = is_wanted
         self._done = done
-        self._asked: SimpleQueue[Wanted | None] = SimpleQueue()
+        self._requests: SimpleQueue[PieceRequest | None] = SimpleQueue()
         self._stopping = threading.Event()
         self._free_at_ns = 0
         self._worker = threading.Thread(target=self._run, name="snapshot-reader", daemon=True)
         self._worker.start()
 
-    def ask(self, wanted: Wanted) -> None:
+    def submit(self, request: PieceRequest) -> None:
         """The caller bounds how much is under way."""
-        self._asked.put(wanted)
+        self._requests.put(request)
 
     def close(self) -> None:
         self._stopping.set()
-        self._asked.put(None)
+        self._requests.put(None)
         self._worker.join(_JOIN_TIMEOUT_S)
 
     def _run(self) -> None:
-        while (wanted := self._asked.get()) is not None and not self._stopping.is_set():
-            if self._is_wanted(wanted):
-                self._wait_for_limit(wanted.length)
-                self._done.put(_read(wanted))
+        while (request := self._requests.get()) is not None and not self._stopping.is_set():
+            if self._is_wanted(request):
+                self._wait_for_limit(request.length)
+                self._done.put(_read(request))
 
     def _wait_for_limit(self, length: int) -> None:
         now_ns = monotonic_ns()
@@ -79,15 +79,15 @@ class PieceReader:
         self._free_at_ns += int(length * self._ns_per_byte)
 
 
-def _read(wanted: Wanted) -> Read:
+def _read(request: PieceRequest) -> PieceResult:
     try:
-        fd = os.open(wanted.path, os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(request.path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            data = os.pread(fd, wanted.length, wanted.offset)
+            data = os.pread(fd, request.length, request.offset)
         finally:
             os.close(fd)
     except OSError as error:
-        return Read(wanted, b"", 0, f"{wanted.path} cannot be read: {error.strerror}")
-    if len(data) != wanted.length:
-        return Read(wanted, b"", 0, f"{wanted.path} is shorter than its manifest says")
-    return Read(wanted, data, crc32c(data))
+        return PieceResult(request, b"", 0, f"{request.path} cannot be read: {error.strerror}")
+    if len(data) != request.length:
+        return PieceResult(request, b"", 0, f"{request.path} is shorter than its manifest says")
+    return PieceResult(request, data, crc32c(data))

@@ -11,38 +11,38 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from vaultdb import checkpoint
-from vaultdb.clock import wall_ms
 from vaultdb.consensus.mailbox import Mailbox
-from vaultdb.consensus.peers.addresses import Address
+from vaultdb.consensus.peers.addresses import PeerAddress
 from vaultdb.consensus.peers.format import Offer, Sender
 from vaultdb.consensus.peers.keys import PeerKeys
-from vaultdb.consensus.peers.names import PeerNames
-from vaultdb.consensus.snapshots.bulk import Source
-from vaultdb.consensus.snapshots.fetcher import Fetcher, Outcome
+from vaultdb.consensus.peers.resolver import PeerResolver
+from vaultdb.consensus.snapshots.bulk import SnapshotSource
+from vaultdb.consensus.snapshots.fetcher import FetchResult, SnapshotFetcher
 from vaultdb.consensus.snapshots.format import is_snapshot_name
-from vaultdb.consensus.snapshots.store import ReceivedStates
+from vaultdb.consensus.snapshots.store import ReceivedSnapshots
 from vaultdb.errors import CorruptData
-from vaultdb.failpoints import reach
-from vaultdb.logs import logger
 from vaultdb.raft.messages import InstallSnapshot
+from vaultdb.runtime import checkpoint
+from vaultdb.runtime.clock import wall_ms
+from vaultdb.runtime.failpoints import reach
+from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 from vaultdb.wire.sockets import Context
 
 
-class Reports(Protocol):
+class ReceiverListener(Protocol):
     """The driver, which hears that a state is here."""
 
     def snapshot_received(self, sender: Sender, message: InstallSnapshot) -> None: ...
 
 
-class _Offered(NamedTuple):
+class _CurrentOffer(NamedTuple):
     """The newest offer, and since when its snapshot is being fetched."""
 
     sender: Sender
     message: InstallSnapshot
-    source: Source
+    source: SnapshotSource
     since_ms: int
 
 
@@ -56,7 +56,7 @@ class SnapshotReceiver:
         context: Context,
         reserve_bytes: int,
         send: Callable[[bytes], bool],
-        names: PeerNames,
+        resolver: PeerResolver,
         keys: PeerKeys | None = None,
     ) -> None:
         """`send` passes a message to storage without blocking; False: it is not there. `keys`: None where nodes have
@@ -67,12 +67,12 @@ class SnapshotReceiver:
         self._context = context
         self._reserve_bytes = reserve_bytes
         self._send = send
-        self._names = names
-        self._states = ReceivedStates(directory)
-        self._offered: _Offered | None = None
-        self._fetcher: Fetcher | None = None
+        self._resolver = resolver
+        self._states = ReceivedSnapshots(directory)
+        self._offered: _CurrentOffer | None = None
+        self._fetcher: SnapshotFetcher | None = None
         self._last_index = 0
-        self._outcomes: Mailbox[Outcome] = Mailbox()
+        self._results: Mailbox[FetchResult] = Mailbox()
         self._logger = logger("consensus")
         self.failure: str | None = None
         """Why the last fetching did not succeed; None while one is under way, or if it did."""
@@ -80,12 +80,12 @@ class SnapshotReceiver:
 
     @property
     def fd(self) -> int:
-        """Readable when `hear` has something to do."""
-        return self._outcomes.fd
+        """Readable when `collect_results` has something to do."""
+        return self._results.fd
 
-    def reports_to(self, reports: Reports) -> None:
+    def set_listener(self, listener: ReceiverListener) -> None:
         """To be called once, first."""
-        self._reports = reports
+        self._listener = listener
 
     def close(self) -> None:
         """End the thread; what has come stays, and the same snapshot goes on from there."""
@@ -96,7 +96,7 @@ class SnapshotReceiver:
 
     # Requests of the driver.
 
-    def take(self, offer: Offer, sender: Sender, address: Address, me: Sender) -> None:
+    def on_offer(self, offer: Offer, sender: Sender, address: PeerAddress, me: Sender) -> None:
         """Fetch the offered state from `address`. Malformed offers are ignored."""
         try:
             manifest = checkpoint.parse(offer.manifest)
@@ -106,20 +106,20 @@ class SnapshotReceiver:
         if (manifest.cluster, manifest.index) != (self._cluster, offer.index) or not is_snapshot_name(offer.snapshot):
             self._logger.error("a snapshot was offered that is not what it should be", peer=sender.src)
             return
-        places = self._names.addresses(address.host)
-        if not places:
+        resolved = self._resolver.addresses(address.host)
+        if not resolved:
             return  # it will be offered again
-        curve = None if self._keys is None else next(iter(self._keys.towards(sender.src)), None)
-        source = Source(sender.src, address._replace(host=places[0]), me, offer.snapshot, manifest, curve)
-        known = self._offered is not None and self._offered.source.snapshot == offer.snapshot
-        since_ms = self._offered.since_ms if self._offered is not None and known else wall_ms()
-        self._offered = _Offered(sender, offer.message, source, since_ms)
+        curve = None if self._keys is None else next(iter(self._keys.curves_for(sender.src)), None)
+        source = SnapshotSource(sender.src, address._replace(host=resolved[0]), me, offer.snapshot, manifest, curve)
+        is_same = self._offered is not None and self._offered.source.snapshot == offer.snapshot
+        since_ms = self._offered.since_ms if self._offered is not None and is_same else wall_ms()
+        self._offered = _CurrentOffer(sender, offer.message, source, since_ms)
         if offer.snapshot in self._states.sealed:
-            self._reports.snapshot_received(sender, offer.message)
+            self._listener.snapshot_received(sender, offer.message)
         elif self._fetcher is None:
             self._begin()
         elif self._fetcher.source.snapshot != offer.snapshot:
-            self._fetcher.stop()  # `hear` begins the new one
+            self._fetcher.stop()  # `collect_results` begins the new one
 
     def install(self, first: int, last: int) -> bool:
         """Give storage the newest complete state of an index in [first, last]. False: there is none. Storage that is
@@ -134,7 +134,7 @@ class SnapshotReceiver:
         reach("snapshot.install.sent")
         return True
 
-    def keep(self, above: int, last_index: int) -> None:
+    def prune(self, above: int, last_index: int) -> None:
         """Storage has applied `above`: older states are deleted, or not fetched any more. The log ends at `last_index`:
         once another state is offered, newer ones are of no use either.
         """
@@ -143,33 +143,33 @@ class SnapshotReceiver:
         if fetcher is not None and self._offered is not None and fetcher.source.manifest.index <= above:
             self._offered = None
             fetcher.stop()
-        self._states.keep(above, but=None if fetcher is None else fetcher.source.snapshot)
+        self._states.prune(above, fetching=None if fetcher is None else fetcher.source.snapshot)
 
     # The end of a transfer.
 
-    def hear(self) -> None:
+    def collect_results(self) -> None:
         """The thread has ended."""
-        for outcome in self._outcomes.take():
+        for result in self._results.take():
             assert self._fetcher is not None
             self._fetcher.close()
             self._fetcher = None
             offered = self._offered
-            if outcome.failure is None:
-                self._states.completed(outcome.snapshot)
+            if result.failure is None:
+                self._states.completed(result.snapshot)
             if offered is None:
                 continue
             if offered.source.snapshot in self._states.sealed:
-                if offered.source.snapshot == outcome.snapshot:
+                if offered.source.snapshot == result.snapshot:
                     self._complete(offered)
-            elif offered.source.snapshot != outcome.snapshot or outcome.failure is None or outcome.was_stopped:
+            elif offered.source.snapshot != result.snapshot or result.failure is None or result.was_stopped:
                 self._begin()
             else:
-                self._failed(outcome, outcome.failure)
+                self._failed(result, result.failure)
 
-    def _complete(self, offered: _Offered) -> None:
+    def _complete(self, offered: _CurrentOffer) -> None:
         self.received_total += 1
         self._logger.info("a snapshot is complete", snapshot=offered.source.snapshot, index=offered.message.index)
-        self._reports.snapshot_received(offered.sender, offered.message)
+        self._listener.snapshot_received(offered.sender, offered.message)
 
     def _begin(self) -> None:
         assert self._offered is not None
@@ -185,18 +185,20 @@ class SnapshotReceiver:
         try:
             path = self._states.begin(source.snapshot, source.manifest, last_index=self._last_index)
         except OSError as error:
-            self._failed(Outcome(source.snapshot, is_void=True), f"it cannot be written: {error.strerror}")
+            self._failed(FetchResult(source.snapshot, is_unusable=True), f"it cannot be written: {error.strerror}")
         else:
-            self._fetcher = Fetcher(self._context, source, path, self._states, self._reserve_bytes, self._outcomes)
+            self._fetcher = SnapshotFetcher(
+                self._context, source, path, self._states, self._reserve_bytes, self._results
+            )
 
-    def _failed(self, outcome: Outcome, failure: str) -> None:
+    def _failed(self, result: FetchResult, failure: str) -> None:
         """The sender hears nothing any more, and will offer one again."""
         self._offered = None
         self.failures_total += 1
         self.failure = failure
-        self._logger.error("a snapshot could not be fetched", snapshot=outcome.snapshot, reason=failure)
-        if outcome.is_void:
-            self._states.drop_partial(outcome.snapshot)  # the log may need the space
+        self._logger.error("a snapshot could not be fetched", snapshot=result.snapshot, reason=failure)
+        if result.is_unusable:
+            self._states.drop_partial(result.snapshot)  # the log may need the space
 
     # Status.
 

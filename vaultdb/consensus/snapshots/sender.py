@@ -20,41 +20,42 @@ from itertools import accumulate, count
 from pathlib import Path
 from typing import Any, Protocol
 
-from vaultdb import checkpoint, limits
-from vaultdb.checkpoint import Manifest
-from vaultdb.clock import NS_PER_S, monotonic_ns, wall_ms
+from vaultdb import limits
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.mailbox import Mailbox
 from vaultdb.consensus.peers.format import Fetch, Offer, Sender
-from vaultdb.consensus.snapshots.examination import Examination
 from vaultdb.consensus.snapshots.format import CHECKPOINT_PREFIX, bulk_route, gone, piece_header, snapshot_name
-from vaultdb.consensus.snapshots.reader import PieceReader, Read, Wanted
+from vaultdb.consensus.snapshots.reader import PieceReader, PieceRequest, PieceResult
 from vaultdb.consensus.snapshots.store import clean, dispose
+from vaultdb.consensus.snapshots.verifier import CheckpointVerifier
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.errors import CorruptData
-from vaultdb.failpoints import reach
-from vaultdb.logs import logger
 from vaultdb.raft.messages import InstallSnapshot, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
+from vaultdb.runtime import checkpoint
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
+from vaultdb.runtime.failpoints import reach
+from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
 IDLE_NS = 60 * NS_PER_S
 """A peer that has not asked for a piece for so long is not fetching any more."""
-_TEND_INTERVAL_NS = NS_PER_S
+_CLEANUP_INTERVAL_NS = NS_PER_S
 _BACKOFF_NS = 5 * NS_PER_S
 """After storage could not make a checkpoint; and at first, doubled each time, after a peer did not fetch one."""
 _BACKOFF_MAX_NS = 300 * NS_PER_S
 KEEP_NS = 2 * _BACKOFF_MAX_NS
 """How long a checkpoint waits for a peer that did not fetch it: until it is asked for again."""
-MAKING_NS = 600 * NS_PER_S
+CHECKPOINT_TIMEOUT_NS = 600 * NS_PER_S
 """Flushing and hashing 100 GiB at 200 MiB/s takes less. An answer that takes longer was lost on the way."""
 
 
-class Reports(Protocol):
-    """The driver, which hears what becomes of `make` and `carry`."""
+class SenderListener(Protocol):
+    """The driver, which hears what becomes of `prepare` and `send`."""
 
     def snapshot_made(self, peer: NodeId, index: int) -> None: ...
 
@@ -72,7 +73,7 @@ class _Receiver:
     """A peer that a checkpoint was made for."""
 
     since_ms: int
-    heard_ns: int
+    last_request_ns: int
     done_bytes: int = 0
     has_begun: bool = False
     has_whole_file: bool = False
@@ -80,7 +81,7 @@ class _Receiver:
 
 
 @dataclass(slots=True)
-class _Making:
+class _PendingCheckpoint:
     """The checkpoint that storage is working on. Its index will be at least `above`."""
 
     name: str
@@ -101,7 +102,7 @@ class _Checkpoint:
     receivers: dict[NodeId, _Receiver] = field(default_factory=dict)
     kept_until_ns: int = 0
     """A leader keeps it until then without receivers."""
-    examination: Examination | None = None
+    verifier: CheckpointVerifier | None = None
     """A file was fetched to its end, and then nothing more: was it refused because this disk has damaged it?"""
 
 
@@ -135,18 +136,18 @@ class SnapshotSender:
         self._log = log
         self._storage = storage
         self._peers = peers
-        self._send = send
+        self._send_to_storage = send
         self._instance_id = instance_id
         self._now = now
         self._tickets = count(1)
-        self._making: _Making | None = None
+        self._pending: _PendingCheckpoint | None = None
         self._checkpoints: dict[str, _Checkpoint] = {}
         self._not_before_ns = 0
         self._backoffs: dict[NodeId, _Backoff] = {}
-        self._next_tend_ns = 0
-        self._under_way: set[Wanted] = set()
-        self._read: Mailbox[Read] = Mailbox()
-        self._reader = PieceReader(bytes_per_s, lambda wanted: wanted in self._under_way, self._read)
+        self._next_cleanup_ns = 0
+        self._in_flight: set[PieceRequest] = set()
+        self._read: Mailbox[PieceResult] = Mailbox()
+        self._reader = PieceReader(bytes_per_s, lambda request: request in self._in_flight, self._read)
         self._logger = logger("consensus")
         self.checkpoints_total = self.offers_total = self.pieces_total = self.bytes_total = self.failures_total = 0
         clean(directory, CHECKPOINT_PREFIX)
@@ -162,21 +163,23 @@ class SnapshotSender:
 
     # Requests of the driver.
 
-    def make(self, peer: NodeId) -> bool:
+    def prepare(self, peer: NodeId) -> bool:
         backoff = self._backoffs.get(peer)
         if backoff is not None and self._now() < backoff.until_ns:
             return False
         self._forget(peer)
         usable = self._usable()
         if usable is not None:
-            self._made_for(usable, peer)
-        elif self._making is not None:
-            self._making.peers.add(peer)
-        elif self._storage.next_index is None or self._now() < self._not_before_ns or not self._order(peer):
+            self._assign(usable, peer)
+        elif self._pending is not None:
+            self._pending.peers.add(peer)
+        elif (
+            self._storage.next_index is None or self._now() < self._not_before_ns or not self._request_checkpoint(peer)
+        ):
             return False
         return True
 
-    def carry(self, message: InstallSnapshot) -> bool:
+    def send(self, message: InstallSnapshot) -> bool:
         for found in self._checkpoints.values():
             if found.manifest.index == message.index and message.dst in found.receivers:
                 if message.dst not in self._peers.connected:
@@ -197,8 +200,8 @@ class SnapshotSender:
     def needed_index(self) -> int | None:
         """Peers that are being brought a state will need the log above this."""
         indexes = [found.manifest.index for found in self._checkpoints.values() if found.receivers]
-        if self._making is not None:
-            indexes.append(self._making.above)
+        if self._pending is not None:
+            indexes.append(self._pending.above)
         return min(indexes, default=None)
 
     # Checkpoints.
@@ -206,41 +209,41 @@ class SnapshotSender:
     def _usable(self) -> _Checkpoint | None:
         """The newest, if the log follows it."""
         newest = max(self._checkpoints.values(), key=lambda found: found.manifest.index, default=None)
-        if newest is None or newest.examination is not None or newest.manifest.index < self._log.base_index:
+        if newest is None or newest.verifier is not None or newest.manifest.index < self._log.base_index:
             return None
         return newest
 
-    def _order(self, peer: NodeId) -> bool:
+    def _request_checkpoint(self, peer: NodeId) -> bool:
         ticket = next(self._tickets)
         name = snapshot_name(self._instance_id, ticket)
-        if not self._send(pack([ipc.CHECKPOINT, self._instance_id, ticket, CHECKPOINT_PREFIX + name])):
+        if not self._send_to_storage(pack([ipc.CHECKPOINT, self._instance_id, ticket, CHECKPOINT_PREFIX + name])):
             return False
-        self._making = _Making(name, ticket, self._storage.applied_index, {peer}, self._now())
+        self._pending = _PendingCheckpoint(name, ticket, self._storage.applied_index, {peer}, self._now())
         self._logger.info("making a snapshot", snapshot=name, peer=peer)
         return True
 
-    def checkpoint_is(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """CHECKPOINT_IS of wire/ipc.py; `name` is a sentence unless it was made."""
-        making = self._making
-        if instance_id != self._instance_id or making is None or making.batch != batch:
+    def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
+        """CHECKPOINT_REPLY of wire/ipc.py; `name` is a sentence unless it was made."""
+        pending = self._pending
+        if instance_id != self._instance_id or pending is None or pending.batch != batch:
             if made and name.startswith(CHECKPOINT_PREFIX):
                 dispose(self._directory / name)
             return
-        self._making = None
+        self._pending = None
         try:
             if not made:
                 raise CorruptData(name)
-            found = self._opened(making.name, index)
+            found = self._open_checkpoint(pending.name, index)
         except (CorruptData, OSError) as error:
-            self._cannot_make(making, str(error))
+            self._checkpoint_failed(pending, str(error))
             return
         reach("snapshot.made")
         self.checkpoints_total += 1
         self._checkpoints[found.name] = found
-        for peer in sorted(making.peers):
-            self._made_for(found, peer)
+        for peer in sorted(pending.peers):
+            self._assign(found, peer)
 
-    def _opened(self, name: str, index: int) -> _Checkpoint:
+    def _open_checkpoint(self, name: str, index: int) -> _Checkpoint:
         path = self._directory / (CHECKPOINT_PREFIX + name)
         manifest = checkpoint.load(path)
         if manifest.index != index:
@@ -248,68 +251,70 @@ class SnapshotSender:
         *starts, _ = accumulate((file.bytes for file in manifest.files), initial=0)
         return _Checkpoint(name, path, manifest, starts)
 
-    def _cannot_make(self, making: _Making, why: str) -> None:
+    def _checkpoint_failed(self, pending: _PendingCheckpoint, why: str) -> None:
         """The answer may have been lost: then it is there, and nobody's. Or it comes yet."""
-        dispose(self._directory / (CHECKPOINT_PREFIX + making.name))
+        dispose(self._directory / (CHECKPOINT_PREFIX + pending.name))
         self.failures_total += 1
-        self._logger.error("no snapshot could be made", snapshot=making.name, reason=why)
-        self._making = None
+        self._logger.error("no snapshot could be made", snapshot=pending.name, reason=why)
+        self._pending = None
         self._not_before_ns = self._now() + _BACKOFF_NS
-        for peer in sorted(making.peers):
-            self._reports.snapshot_failed(peer)
+        for peer in sorted(pending.peers):
+            self._listener.snapshot_failed(peer)
 
     def storage_subscribed(self) -> None:
-        if self._making is not None:
-            self._cannot_make(self._making, "the connection to storage was made anew")
+        if self._pending is not None:
+            self._checkpoint_failed(self._pending, "the connection to storage was made anew")
 
-    def _made_for(self, found: _Checkpoint, peer: NodeId) -> None:
+    def _assign(self, found: _Checkpoint, peer: NodeId) -> None:
         found.receivers[peer] = _Receiver(wall_ms(), self._now())
-        self._reports.snapshot_made(peer, found.manifest.index)
+        self._listener.snapshot_made(peer, found.manifest.index)
 
     def _forget(self, peer: NodeId) -> None:
         """It needs another one, or the same one again."""
-        if self._making is not None:
-            self._making.peers.discard(peer)
+        if self._pending is not None:
+            self._pending.peers.discard(peer)
         for found in self._checkpoints.values():
             found.receivers.pop(peer, None)
 
-    def reports_to(self, reports: Reports) -> None:
+    def set_listener(self, listener: SenderListener) -> None:
         """To be called once, first."""
-        self._reports = reports
+        self._listener = listener
 
-    def tend(self, now_ns: int) -> None:
+    def clean_up(self, now_ns: int) -> None:
         """Once a second: drop the peers that have their state, or do not ask any more, and the checkpoints that no peer
         needs. Raises CorruptData when storage's files are damaged.
         """
-        if now_ns < self._next_tend_ns:
+        if now_ns < self._next_cleanup_ns:
             return
-        self._next_tend_ns = now_ns + _TEND_INTERVAL_NS
+        self._next_cleanup_ns = now_ns + _CLEANUP_INTERVAL_NS
         if self._raft.role is not Role.LEADER:
             self._backoffs.clear()
-        if self._making is not None and now_ns - self._making.since_ns > MAKING_NS:
-            self._cannot_make(self._making, f"storage has not answered for {MAKING_NS // NS_PER_S} s")
+        if self._pending is not None and now_ns - self._pending.since_ns > CHECKPOINT_TIMEOUT_NS:
+            self._checkpoint_failed(
+                self._pending, f"storage has not answered for {CHECKPOINT_TIMEOUT_NS // NS_PER_S} s"
+            )
         for found in list(self._checkpoints.values()):
             for peer, receiver in list(found.receivers.items()):
-                self._tend_receiver(found, peer, receiver, now_ns)
+                self._check_receiver(found, peer, receiver, now_ns)
             is_wanted = found.receivers or self._is_kept(found, now_ns)
-            if not is_wanted and (found.examination is None or found.examination.is_over()):
+            if not is_wanted and (found.verifier is None or found.verifier.is_done()):
                 self._drop(found)
 
     def _is_kept(self, found: _Checkpoint, now_ns: int) -> bool:
         """Whether it is kept for a peer that will ask again."""
         return bool(self._backoffs) and now_ns < found.kept_until_ns and self._usable() is found
 
-    def _tend_receiver(self, found: _Checkpoint, peer: NodeId, receiver: _Receiver, now_ns: int) -> None:
+    def _check_receiver(self, found: _Checkpoint, peer: NodeId, receiver: _Receiver, now_ns: int) -> None:
         leads = self._raft.role is Role.LEADER
         progress = self._raft.progress.get(peer)
         if leads and (progress is None or progress.match_index >= found.manifest.index):
             del found.receivers[peer]
             self._backoffs.pop(peer, None)
-        elif now_ns - receiver.heard_ns > IDLE_NS:
+        elif now_ns - receiver.last_request_ns > IDLE_NS:
             del found.receivers[peer]
             found.kept_until_ns = now_ns + KEEP_NS
-            if receiver.has_whole_file and found.examination is None:
-                found.examination = Examination(found.path, found.manifest)
+            if receiver.has_whole_file and found.verifier is None:
+                found.verifier = CheckpointVerifier(found.path, found.manifest)
             self.failures_total += 1
             self._logger.warning("a snapshot is not fetched any more", peer=peer, snapshot=found.name)
             self._give_up(peer)
@@ -319,7 +324,7 @@ class SnapshotSender:
         before = self._backoffs.get(peer)
         length_ns = _BACKOFF_NS if before is None else min(2 * before.length_ns, _BACKOFF_MAX_NS)
         self._backoffs[peer] = _Backoff(length_ns, self._now() + length_ns)
-        self._reports.snapshot_failed(peer)
+        self._listener.snapshot_failed(peer)
 
     def _drop(self, found: _Checkpoint) -> None:
         del self._checkpoints[found.name]
@@ -339,34 +344,36 @@ class SnapshotSender:
         if not fits or fetch.offset + fetch.length > file.bytes:
             return
         receiver = found.receivers.setdefault(sender.src, _Receiver(wall_ms(), 0))
-        receiver.heard_ns = self._now()
+        receiver.last_request_ns = self._now()
         receiver.done_bytes = found.starts[fetch.file] + fetch.offset
         receiver.has_whole_file = fetch.offset + fetch.length == file.bytes
         if not receiver.has_begun:
             receiver.has_begun = True
             # It has given up what it was fetching: over a slow link the rest of that would hold this one up for long.
-            self._under_way = {other for other in self._under_way if other.route != route}
-        wanted = Wanted(route, found.name, found.path / file.name, fetch.file, fetch.offset, fetch.length)
-        if wanted not in self._under_way and len(self._under_way) < limits.SNAPSHOT_PIECES_MAX:
-            self._under_way.add(wanted)
-            self._reader.ask(wanted)
+            self._in_flight = {other for other in self._in_flight if other.route != route}
+        request = PieceRequest(route, found.name, found.path / file.name, fetch.file, fetch.offset, fetch.length)
+        if request not in self._in_flight and len(self._in_flight) < limits.SNAPSHOT_PIECES_MAX:
+            self._in_flight.add(request)
+            self._reader.submit(request)
 
     def send_pieces(self) -> None:
         """Send what the reader has read."""
-        for wanted, data, crc, failure in self._read.take():
-            self._under_way.discard(wanted)
+        for request, data, crc, failure in self._read.take():
+            self._in_flight.discard(request)
             if failure:
-                self._unreadable(wanted, failure)
-            elif self._peers.reply(wanted.route, piece_header(wanted.snapshot, wanted.file, wanted.offset, crc), data):
+                self._unreadable(request, failure)
+            elif self._peers.reply(
+                request.route, piece_header(request.snapshot, request.file, request.offset, crc), data
+            ):
                 self.pieces_total += 1
                 self.bytes_total += len(data)
 
-    def _unreadable(self, wanted: Wanted, failure: str) -> None:
-        self._peers.reply(wanted.route, gone(wanted.snapshot))
-        found = self._checkpoints.get(wanted.snapshot)
+    def _unreadable(self, request: PieceRequest, failure: str) -> None:
+        self._peers.reply(request.route, gone(request.snapshot))
+        found = self._checkpoints.get(request.snapshot)
         if found is not None:
             self.failures_total += 1
-            self._logger.error("a snapshot cannot be read", snapshot=wanted.snapshot, reason=failure)
+            self._logger.error("a snapshot cannot be read", snapshot=request.snapshot, reason=failure)
             self._drop(found)
             for peer in found.receivers:
                 self._give_up(peer)

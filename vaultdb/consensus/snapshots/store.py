@@ -16,11 +16,11 @@ import shutil
 import threading
 from pathlib import Path
 
-from vaultdb.checkpoint import MANIFEST_NAME, Manifest, load
 from vaultdb.consensus.snapshots.format import CHECKPOINT_PREFIX, is_snapshot_name
-from vaultdb.disks import sync_directory
 from vaultdb.errors import CorruptData, IoFailed
-from vaultdb.failpoints import reach
+from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest, load
+from vaultdb.runtime.disks import sync_directory
+from vaultdb.runtime.failpoints import reach
 
 _PARTIAL = ".partial"
 _GONE = ".gone"
@@ -62,8 +62,8 @@ def free_disk_space(received: Path, checkpoints: Path) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-class ReceivedStates:
-    """Owns the directory. `complete` and `spoil` are for the fetching thread, all else is for the loop."""
+class ReceivedSnapshots:
+    """Owns the directory. `complete` and `discard` are for the fetching thread, all else is for the loop."""
 
     def __init__(self, directory: Path) -> None:
         """Raises IoFailed."""
@@ -74,14 +74,14 @@ class ReceivedStates:
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             for path in directory.iterdir():
-                self._find(path)
+                self._load(path)
             # A predecessor may have been killed between making or renaming something here and the sync after it.
             sync_directory(directory)
             sync_directory(directory.parent)
         except OSError as error:
             raise IoFailed(f"{directory} cannot be read: {error.strerror}") from error
 
-    def _find(self, path: Path) -> None:
+    def _load(self, path: Path) -> None:
         if path.name.endswith(_GONE):
             _delete(path)
             return
@@ -108,12 +108,12 @@ class ReceivedStates:
         path.mkdir(mode=0o700, exist_ok=True)
         (path / MANIFEST_NAME).write_text(json.dumps(manifest.document()), encoding="utf-8")
         for other in self._partial.keys() - {name}:
-            self._hand_over(self.partial(other), path, manifest)
+            self._reuse_files(self.partial(other), path, manifest)
             dispose(self.partial(other))
         self._partial = {name: manifest.index}
         return path
 
-    def _hand_over(self, old: Path, new: Path, manifest: Manifest) -> None:
+    def _reuse_files(self, old: Path, new: Path, manifest: Manifest) -> None:
         """The same sender's files are often the same: they get checked like any other."""
         for file in manifest.files:
             source, target = old / file.name, new / file.name
@@ -138,14 +138,14 @@ class ReceivedStates:
         """`complete` is done."""
         self.sealed[name] = self._partial.pop(name)
 
-    def spoil(self, name: str) -> None:
+    def discard(self, name: str) -> None:
         """Delete its files: they cannot be trusted, or are in the way."""
         dispose(self.partial(name))
         dispose(self._directory / name)  # where it is if `complete` failed at its end
 
     def drop_partial(self, name: str) -> None:
         if self._partial.pop(name, None) is not None:
-            self.spoil(name)
+            self.discard(name)
 
     def _drop(self, name: str) -> None:
         del self.sealed[name]
@@ -159,9 +159,9 @@ class ReceivedStates:
         index, name = max(fitting)
         return name, index
 
-    def keep(self, above: int, *, but: str | None) -> None:
-        """Only states above this index can be needed. `but` is being fetched."""
+    def prune(self, above: int, *, fetching: str | None) -> None:
+        """Only states above this index can be needed. `fetching` is being fetched."""
         for name in [name for name, index in self.sealed.items() if index <= above]:
             self._drop(name)
-        for name in [name for name, index in self._partial.items() if index <= above and name != but]:
+        for name in [name for name, index in self._partial.items() if index <= above and name != fetching]:
             self.drop_partial(name)

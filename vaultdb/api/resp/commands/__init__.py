@@ -2,58 +2,60 @@
 
 from __future__ import annotations
 
+from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.commands import (
     connection,
     expiry,
     hashes,
     keys,
-    messages,
-    ranges,
-    scripts,
+    keyspace,
+    pubsub,
+    scripting,
     server,
     strings,
     transactions,
 )
-from vaultdb.api.resp.commands.catalogue import catalogue
-from vaultdb.api.resp.own import reading, watching, writing
-from vaultdb.api.resp.own.once import wrappers
-from vaultdb.api.resp.replies import Refusal, wrong_number
-from vaultdb.api.resp.table import Command
+from vaultdb.api.resp.commands.introspection import introspection_command
+from vaultdb.api.resp.native import reads, watches, writes
+from vaultdb.api.resp.native.exactly_once import exactly_once_commands
+from vaultdb.api.resp.replies import CommandError, wrong_arity
 
 _FAMILIES = (
-    strings, hashes, keys, expiry, ranges, transactions, scripts, messages, connection, server, reading,
-    writing, watching,
+    strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, reads,
+    writes, watches,
 )  # fmt: skip
-COMMANDS: dict[bytes, Command] = {
+COMMANDS: dict[bytes, RedisCommand] = {
     command.name.upper().encode(): command for family in _FAMILIES for command in family.COMMANDS
 }
-COMMANDS[b"COMMAND"] = catalogue(COMMANDS)
+COMMANDS[b"COMMAND"] = introspection_command(COMMANDS)
 
 _SHOWN_BYTES = 128
-_OF_HTTP = (b"POST", b"HOST:")
+_HTTP_WORDS = (b"POST", b"HOST:")
 
 
-class NotRedis(Exception):
+class HttpOnRedisPort(Exception):
     """HTTP, which a web page may have sent: its lines must not be taken for commands."""
 
 
-def command_of(request: list[bytes]) -> Command:
-    """Raises Refusal, in the words of Redis, for an unknown name or a wrong number of arguments; NotRedis for HTTP."""
+def lookup_command(request: list[bytes]) -> RedisCommand:
+    """Raises Refusal, in the words of Redis, for an unknown name or a wrong number of arguments; HttpOnRedisPort for
+    HTTP.
+    """
     command = COMMANDS.get(request[0]) or COMMANDS.get(request[0].upper())
     if command is None:
-        if request[0].upper() in _OF_HTTP or _is_http(request):
-            raise NotRedis
+        if request[0].upper() in _HTTP_WORDS or _is_http(request):
+            raise HttpOnRedisPort
         shown = ""
         for argument in request[1:]:
             if len(shown) >= _SHOWN_BYTES:
                 break
             shown += f"'{_text(argument[: _SHOWN_BYTES - len(shown)])}' "
         name = _text(request[0][:_SHOWN_BYTES])
-        raise Refusal(f"ERR unknown command '{name}', with args beginning with: {shown}")
-    if not command.takes(len(request)):
+        raise CommandError(f"ERR unknown command '{name}', with args beginning with: {shown}")
+    if not command.accepts(len(request)):
         if _is_http(request):
-            raise NotRedis
-        raise wrong_number(command.name)
+            raise HttpOnRedisPort
+        raise wrong_arity(command.name)
     return command
 
 
@@ -67,4 +69,4 @@ def _text(name: bytes) -> str:
     return name.partition(b"\0")[0].decode(errors="replace")
 
 
-COMMANDS |= {command.name.upper().encode(): command for command in wrappers(command_of)}
+COMMANDS |= {command.name.upper().encode(): command for command in exactly_once_commands(lookup_command)}

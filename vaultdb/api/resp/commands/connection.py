@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 
 from vaultdb.api.resp import login
-from vaultdb.api.resp.arguments import Arguments, integer
-from vaultdb.api.resp.replies import OK, SYNTAX, Refusal, Reply, simple, wrong_number
-from vaultdb.api.resp.session import ENDLESS, REDIS_VERSION, Session, database_of
-from vaultdb.api.resp.table import Parts, command, ok
-from vaultdb.clock import NS_PER_S, monotonic_ns
+from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.command import Subcommands, command, reply_ok
+from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string, wrong_arity
+from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession, parse_database
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
-_PONG, _RESET = simple("PONG"), simple("RESET")
+_PONG, _RESET = simple_string("PONG"), simple_string("RESET")
 _PROTOCOLS = (2, 3)
 _NO_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user."
@@ -19,44 +19,46 @@ _NO_PASSWORD = (
 )
 
 
-def _ping(session: Session, arguments: Arguments) -> Reply:
+def _ping(session: RedisSession, arguments: Arguments) -> Reply:
     if len(arguments) > 1:
-        raise wrong_number("ping")
+        raise wrong_arity("ping")
     if session.protocol == 2 and session.subscriber.count:
         return [b"pong", *(arguments or [b""])]
     return arguments[0] if arguments else _PONG
 
 
-def _select(session: Session, arguments: Arguments) -> Reply:
-    session.database = database_of(arguments[0])
+def _select(session: RedisSession, arguments: Arguments) -> Reply:
+    session.database = parse_database(arguments[0])
     return OK
 
 
-def _hello(session: Session, arguments: Arguments) -> Reply:
+def _hello(session: RedisSession, arguments: Arguments) -> Reply:
     protocol, name = session.protocol, session.name
     if arguments:
-        protocol = integer(arguments[0], "ERR Protocol version is not an integer or out of range")
+        protocol = parse_integer(arguments[0], "ERR Protocol version is not an integer or out of range")
         if protocol not in _PROTOCOLS:
-            raise Refusal("NOPROTO unsupported protocol version")
+            raise CommandError("NOPROTO unsupported protocol version")
     rest = iter(arguments[1:])
     for word in rest:
         option, first = word.upper(), next(rest, None)
         if option == b"AUTH" and first is not None and (second := next(rest, None)) is not None:
-            _show(session, second, first)
+            _authenticate(session, second, first)
         elif option == b"SETNAME" and first is not None:
-            name = _name(first)
+            name = _checked_name(first)
         else:
-            raise Refusal(f"ERR Syntax error in HELLO option '{word.decode(errors='replace')}'")
-    if session.login is not None and session.login.visitor is None:
-        raise Refusal("NOAUTH HELLO must be called with AUTH <user> <token> before the connection has shown a token")
+            raise CommandError(f"ERR Syntax error in HELLO option '{word.decode(errors='replace')}'")
+    if session.login is not None and session.login.principal is None:
+        raise CommandError(
+            "NOAUTH HELLO must be called with AUTH <user> <token> before the connection has shown a token"
+        )
     if protocol < session.protocol:
-        session.watchings.end_all()
+        session.watches.end_all()
     session.protocol, session.name = protocol, name
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
         b"proto": protocol,
-        b"id": session.number,
+        b"id": session.client_id,
         b"mode": b"standalone",
         b"role": b"master",
         b"modules": [],
@@ -64,52 +66,52 @@ def _hello(session: Session, arguments: Arguments) -> Reply:
     }
 
 
-def _auth(session: Session, arguments: Arguments) -> Reply:
+def _auth(session: RedisSession, arguments: Arguments) -> Reply:
     if len(arguments) > 2:
-        raise Refusal(SYNTAX)
+        raise CommandError(SYNTAX)
     if len(arguments) == 1 and session.login is None:
-        raise Refusal(_NO_PASSWORD)
-    _show(session, arguments[-1], arguments[0] if len(arguments) > 1 else b"default")
+        raise CommandError(_NO_PASSWORD)
+    _authenticate(session, arguments[-1], arguments[0] if len(arguments) > 1 else b"default")
     return OK
 
 
-def _show(session: Session, password: bytes, name: bytes) -> None:
+def _authenticate(session: RedisSession, password: bytes, name: bytes) -> None:
     """A token. Without tokens as a Redis without passwords: its one user may say any."""
     if session.login is not None:
-        session.login.show(password, name)
+        session.login.authenticate(password, name)
     elif name != b"default":
-        raise Refusal(login.WRONG)
+        raise CommandError(login.WRONG_PASSWORD)
 
 
-def _name(text: bytes) -> bytes:
+def _checked_name(text: bytes) -> bytes:
     if any(not 33 <= byte <= 126 for byte in text):
-        raise Refusal("ERR Client names cannot contain spaces, newlines or special characters.")
+        raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
     return text
 
 
-def _set_name(session: Session, arguments: Arguments) -> Reply:
-    session.name = _name(arguments[0])
+def _set_name(session: RedisSession, arguments: Arguments) -> Reply:
+    session.name = _checked_name(arguments[0])
     return OK
 
 
-def _reset(session: Session, _: Arguments) -> Reply:
+def _reset(session: RedisSession, _: Arguments) -> Reply:
     session.reset()
     return _RESET
 
 
-def _quit(session: Session, _: Arguments) -> Reply:
-    session.is_over = True
+def _quit(session: RedisSession, _: Arguments) -> Reply:
+    session.has_quit = True
     return OK
 
 
-def _described(session: Session) -> bytes:
+def _client_info(session: RedisSession) -> bytes:
     """As a line of CLIENT LIST."""
     subscriber, queue = session.subscriber, session.queue
     fields = {
-        "id": session.number,
+        "id": session.client_id,
         "addr": session.address,
         "name": session.name.decode(),
-        "age": (monotonic_ns() - session.begun_ns) // NS_PER_S,
+        "age": (monotonic_ns() - session.started_ns) // NS_PER_S,
         "flags": "P" if subscriber.count else "N" if queue is None else "x",
         "db": session.database,
         "sub": len(subscriber.channels),
@@ -121,34 +123,34 @@ def _described(session: Session) -> bytes:
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
 
 
-def _list(session: Session, arguments: Arguments) -> Reply:
+def _client_list(session: RedisSession, arguments: Arguments) -> Reply:
     """With tokens, clients see the connections of their own token only."""
     if arguments:
-        raise Refusal("ERR CLIENT LIST has no options here: it lists all connections to this node")
+        raise CommandError("ERR CLIENT LIST has no options here: it lists all connections to this node")
     sessions = session.server.sessions()
-    return b"".join(_described(one) for one in sessions if session.login is None or one.user == session.user)
+    return b"".join(_client_info(one) for one in sessions if session.login is None or one.user == session.user)
 
 
-def _reply(session: Session, arguments: Arguments) -> Reply:
+def _client_reply(session: RedisSession, arguments: Arguments) -> Reply:
     chosen = arguments[0].upper()
     if chosen not in (b"ON", b"OFF", b"SKIP"):
-        raise Refusal(SYNTAX)
-    session.silence = {b"ON": 0, b"OFF": ENDLESS, b"SKIP": 2}[chosen]
+        raise CommandError(SYNTAX)
+    session.replies_to_suppress = {b"ON": 0, b"OFF": SUPPRESS_ALL, b"SKIP": 2}[chosen]
     return OK
 
 
-_CLIENT = Parts(
+_CLIENT = Subcommands(
     "client",
     {
         "ID": lambda session, _: session.number,
         "GETNAME": lambda session, _: session.name or None,
         "SETNAME connection-name": _set_name,
-        "SETINFO (LIB-NAME libname | LIB-VER libver)": ok,
-        "INFO": lambda session, _: _described(session),
-        "LIST ...": _list,
-        "REPLY (ON | OFF | SKIP)": _reply,
-        "NO-EVICT (ON | OFF)": ok,
-        "NO-TOUCH (ON | OFF)": ok,
+        "SETINFO (LIB-NAME libname | LIB-VER libver)": reply_ok,
+        "INFO": lambda session, _: _client_info(session),
+        "LIST ...": _client_list,
+        "REPLY (ON | OFF | SKIP)": _client_reply,
+        "NO-EVICT (ON | OFF)": reply_ok,
+        "NO-TOUCH (ON | OFF)": reply_ok,
     },
 )
 

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from functools import partial
 
 from vaultdb import limits
-from vaultdb.api.resp.arguments import Arguments, integer
-from vaultdb.api.resp.commands.strings import float_of, sum_of
-from vaultdb.api.resp.patterns import Pattern
-from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, Refusal, Reply, wrong_number
-from vaultdb.api.resp.table import Act, command
-from vaultdb.api.resp.views import View
+from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.command import KeyHandler, command
+from vaultdb.api.resp.commands.strings import add_floats, parse_float
+from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, CommandError, Reply, wrong_arity
+from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.kv import commands
-from vaultdb.kv.hashes import Fields, Hash, decoded
+from vaultdb.kv.hashes import Fields, RedisHash, decode_hash
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _COUNT_DEFAULT = 10
@@ -24,105 +24,105 @@ def type_of(value: bytes | None) -> bytes:
     """As TYPE names it."""
     if value is None:
         return b"none"
-    return b"string" if decoded(value) is None else b"hash"
+    return b"string" if decode_hash(value) is None else b"hash"
 
 
-def _hash(view: View, key: bytes) -> Hash:
+def _hash(buffer: TxnBuffer, key: bytes) -> RedisHash:
     """The hash, which is empty if the key is missing. Raises Refusal."""
-    found = view.hash(key)
+    found = buffer.hash(key)
     if found is None:
-        raise Refusal(WRONG_TYPE)
+        raise CommandError(WRONG_TYPE)
     return found
 
 
-def _fields(view: View, key: bytes) -> Fields:
+def _fields(buffer: TxnBuffer, key: bytes) -> Fields:
     """The fields, which later commands on the view change in place. Raises Refusal."""
-    return _hash(view, key).fields
+    return _hash(buffer, key).fields
 
 
-def _store(view: View, key: bytes, changes: Fields) -> None:
+def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> None:
     """Set fields. Raises Refusal."""
-    found = _hash(view, key)
+    found = _hash(buffer, key)
     if not found.update(changes):
-        raise Refusal(f"ERR the fields of this hash would have over {limits.VALUE_BYTES_MAX} bytes together")
-    view.put_hash(key, found)
+        raise CommandError(f"ERR the fields of this hash would have over {limits.VALUE_BYTES_MAX} bytes together")
+    buffer.put_hash(key, found)
 
 
-def _set(view: View, arguments: Arguments, name: str = "hset") -> int:
+def _hset(buffer: TxnBuffer, arguments: Arguments, name: str = "hset") -> int:
     key, *pairs = arguments
     if len(pairs) % 2:
-        raise wrong_number(name)
-    fields = _fields(view, key)
+        raise wrong_arity(name)
+    fields = _fields(buffer, key)
     count = len(fields)
-    _store(view, key, dict(zip(pairs[::2], pairs[1::2], strict=True)))
+    _store_fields(buffer, key, dict(zip(pairs[::2], pairs[1::2], strict=True)))
     return len(fields) - count
 
 
-def _set_with_old_answer(view: View, arguments: Arguments) -> Reply:
-    _set(view, arguments, "hmset")
+def _hmset(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    _hset(buffer, arguments, "hmset")
     return OK
 
 
-def _set_if_missing(view: View, arguments: Arguments) -> Reply:
-    return 0 if arguments[1] in _fields(view, arguments[0]) else _set(view, arguments)
+def _hsetnx(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    return 0 if arguments[1] in _fields(buffer, arguments[0]) else _hset(buffer, arguments)
 
 
-def _delete(view: View, arguments: Arguments) -> Reply:
-    found = _hash(view, arguments[0])
+def _hdel(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    found = _hash(buffer, arguments[0])
     count = found.remove(arguments[1:])
     if count:
-        view.put_hash(arguments[0], found)
+        buffer.put_hash(arguments[0], found)
     return count
 
 
-def _reading(answer: Callable[[Fields, Arguments], Reply]) -> Act:
+def _reader(make_reply: Callable[[Fields, Arguments], Reply]) -> KeyHandler:
     """A command that answers from the fields and the arguments behind the key."""
-    return lambda view, arguments: answer(_fields(view, arguments[0]), arguments[1:])
+    return lambda buffer, arguments: make_reply(_fields(buffer, arguments[0]), arguments[1:])
 
 
-def _add(view: View, arguments: Arguments) -> Reply:
-    key, name, delta = arguments[0], arguments[1], integer(arguments[2])
-    fields = _fields(view, key)
-    total = integer(fields.get(name, b"0"), _NOT_AN_INTEGER) + delta
+def _hincrby(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    key, name, delta = arguments[0], arguments[1], parse_integer(arguments[2])
+    fields = _fields(buffer, key)
+    total = parse_integer(fields.get(name, b"0"), _NOT_AN_INTEGER) + delta
     if not commands.INTEGER_MIN <= total <= commands.INTEGER_MAX:
-        raise Refusal(OVERFLOW)
-    _store(view, key, {name: b"%d" % total})
+        raise CommandError(OVERFLOW)
+    _store_fields(buffer, key, {name: b"%d" % total})
     return total
 
 
-def _add_float(view: View, arguments: Arguments) -> Reply:
-    key, name, delta = arguments[0], arguments[1], float_of(arguments[2])
-    fields = _fields(view, key)
-    total = sum_of(float_of(fields.get(name, b"0"), "ERR hash value is not a float"), delta)
-    _store(view, key, {name: total})
+def _hincrbyfloat(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    key, name, delta = arguments[0], arguments[1], parse_float(arguments[2])
+    fields = _fields(buffer, key)
+    total = add_floats(parse_float(fields.get(name, b"0"), "ERR hash value is not a float"), delta)
+    _store_fields(buffer, key, {name: total})
     return total
 
 
-def scan_options(words: Arguments) -> tuple[Pattern, int, bytes]:
+def scan_options(words: Arguments) -> tuple[GlobPattern, int, bytes]:
     """MATCH, COUNT and TYPE of SCAN and HSCAN. Raises Refusal."""
-    pattern, count, kind = Pattern(b"*"), _COUNT_DEFAULT, b""
+    pattern, count, kind = GlobPattern(b"*"), _COUNT_DEFAULT, b""
     if len(words) % 2:
-        raise Refusal(SYNTAX)
+        raise CommandError(SYNTAX)
     for name, value in zip(words[::2], words[1::2], strict=True):
         match name.upper():
             case b"MATCH":
-                pattern = Pattern(value)
-            case b"COUNT" if (count := integer(value)) > 0:
+                pattern = GlobPattern(value)
+            case b"COUNT" if (count := parse_integer(value)) > 0:
                 pass
             case b"TYPE":
                 kind = value.lower()
             case _:
-                raise Refusal(SYNTAX)
+                raise CommandError(SYNTAX)
     return pattern, count, kind
 
 
-def _scan(view: View, arguments: Arguments) -> Reply:
+def _hscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     """All in one answer: a hash is never large."""
-    integer(arguments[1], "ERR invalid cursor")
+    parse_integer(arguments[1], "ERR invalid cursor")
     pattern, _, kind = scan_options(arguments[2:])
     if kind:
-        raise Refusal(SYNTAX)
-    found = _fields(view, arguments[0]).items()
+        raise CommandError(SYNTAX)
+    found = _fields(buffer, arguments[0]).items()
     return [b"0", [part for pair in found if pattern.matches(pair[0]) for part in pair]]
 
 
@@ -130,23 +130,23 @@ _command = partial(command, group="hash")
 
 
 COMMANDS = (
-    _command("hset key (field value)+", "Set fields", act=_set, writes=True),
-    _command("hmset key (field value)+", "Set fields", act=_set_with_old_answer, writes=True),
-    _command("hsetnx key field value", "Set a field that is missing", act=_set_if_missing, writes=True),
-    _command("hget key field", "The value of a field", act=_reading(lambda fields, names: fields.get(names[0]))),
+    _command("hset key (field value)+", "Set fields", act=_hset, writes=True),
+    _command("hmset key (field value)+", "Set fields", act=_hmset, writes=True),
+    _command("hsetnx key field value", "Set a field that is missing", act=_hsetnx, writes=True),
+    _command("hget key field", "The value of a field", act=_reader(lambda fields, names: fields.get(names[0]))),
     _command("hmget key field+", "The values of fields",
-        act=_reading(lambda fields, names: [fields.get(name) for name in names])),
-    _command("hgetall key", "All fields and their values", act=_reading(lambda fields, _: dict(fields))),
-    _command("hdel key field+", "Delete fields", act=_delete, writes=True),
-    _command("hlen key", "How many fields there are", act=_reading(lambda fields, _: len(fields))),
+        act=_reader(lambda fields, names: [fields.get(name) for name in names])),
+    _command("hgetall key", "All fields and their values", act=_reader(lambda fields, _: dict(fields))),
+    _command("hdel key field+", "Delete fields", act=_hdel, writes=True),
+    _command("hlen key", "How many fields there are", act=_reader(lambda fields, _: len(fields))),
     _command("hstrlen key field", "The length of a field's value",
-        act=_reading(lambda fields, names: len(fields.get(names[0], b"")))),
+        act=_reader(lambda fields, names: len(fields.get(names[0], b"")))),
     _command("hexists key field", "Whether there is a field",
-        act=_reading(lambda fields, names: int(names[0] in fields))),
-    _command("hkeys key", "The names of the fields", act=_reading(lambda fields, _: list(fields))),
-    _command("hvals key", "The values of the fields", act=_reading(lambda fields, _: list(fields.values()))),
-    _command("hincrby key field increment", "Add to a number in a field", act=_add, writes=True),
+        act=_reader(lambda fields, names: int(names[0] in fields))),
+    _command("hkeys key", "The names of the fields", act=_reader(lambda fields, _: list(fields))),
+    _command("hvals key", "The values of the fields", act=_reader(lambda fields, _: list(fields.values()))),
+    _command("hincrby key field increment", "Add to a number in a field", act=_hincrby, writes=True),
     _command("hincrbyfloat key field increment", "Add to a number with a fraction in a field",
-        act=_add_float, writes=True),
-    _command("hscan key cursor [MATCH pattern] [COUNT count]", "Fields that match a pattern", act=_scan),
+        act=_hincrbyfloat, writes=True),
+    _command("hscan key cursor [MATCH pattern] [COUNT count]", "Fields that match a pattern", act=_hscan),
 )  # fmt: skip

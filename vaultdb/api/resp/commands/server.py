@@ -9,26 +9,26 @@ from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 
-from vaultdb.api.node.node import Node
-from vaultdb.api.requests.levels import STALE
-from vaultdb.api.requests.range_requests import ScanPlan
-from vaultdb.api.resp.arguments import Arguments, integer
-from vaultdb.api.resp.replies import OK, Refusal, Reply
-from vaultdb.api.resp.session import DATABASES, REDIS_VERSION, Session
-from vaultdb.api.resp.table import Command, Parts, Tell, command, ok
-from vaultdb.clock import NS_PER_S, monotonic_ns, wall_ns
+from vaultdb.api.http.endpoints.scans import ScanSpec
+from vaultdb.api.model.levels import STALE
+from vaultdb.api.model.node import Node
+from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.command import RedisCommand, SessionHandler, Subcommands, command, reply_ok
+from vaultdb.api.resp.replies import OK, CommandError, Reply
+from vaultdb.api.resp.session import DATABASES, REDIS_VERSION, RedisSession
 from vaultdb.errors import Forbidden, VaultError
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ns
 
-_COUNTING_SHARE = 20
+_COUNT_PAUSE_FACTOR = 20
 """The next count of all keys begins after so many times the duration of the last one."""
-_COUNT_WITHIN_S = 0.1
-_EVENTS, _EVENTS_BEFORE = "g$xKE", "g$KE"
+_COUNT_WAIT_S = 0.1
+_EVENTS, _EVENTS_WITHOUT_EXPIRED = "g$xKE", "g$KE"
 """The classes of notifications that there are, as Redis names them: set, del and expired, by key and by event. There is
 no expired where the cluster has not switched on that events say why keys went.
 """
 
 
-class KeyCount:
+class CachedKeyCount:
     """The number of keys for INFO. Some clients ask for INFO whenever they connect, so nobody waits long for it, and
     counting never keeps storage busy.
     """
@@ -43,29 +43,29 @@ class KeyCount:
         if self._task is None and monotonic_ns() >= self._due_ns:
             self._task = asyncio.ensure_future(self._count(node))
         if self._task is not None:
-            await asyncio.wait((self._task,), timeout=_COUNT_WITHIN_S)
+            await asyncio.wait((self._task,), timeout=_COUNT_WAIT_S)
         return self._keys
 
     async def _count(self, node: Node) -> None:
-        begun_ns = monotonic_ns()
+        started_ns = monotonic_ns()
         try:
-            page, _ = await node.scans.count(ScanPlan(level=STALE))
+            page, _ = await node.scans.count(ScanSpec(level=STALE))
             self._keys = page.keys
         except VaultError:
             self._keys = None
         finally:
             now_ns = monotonic_ns()
-            self._due_ns = now_ns + _COUNTING_SHARE * (now_ns - begun_ns)
+            self._due_ns = now_ns + _COUNT_PAUSE_FACTOR * (now_ns - started_ns)
             self._task = None
 
 
-_key_count = KeyCount()
+_key_count = CachedKeyCount()
 
 
-def _sections(session: Session) -> dict[str, dict[str, object]]:
+def _sections(session: RedisSession) -> dict[str, dict[str, object]]:
     server = session.server
     identity = server.identity
-    channels, patterns = server.messages.subscriptions()
+    channels, patterns = server.broker.subscriptions()
     memory_bytes = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * resource.getpagesize()
     return {
         "Server": {
@@ -84,7 +84,7 @@ def _sections(session: Session) -> dict[str, dict[str, object]]:
         "Memory": {"used_memory": memory_bytes, "used_memory_human": f"{memory_bytes / 2**20:.2f}M", "maxmemory": 0},
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {
-            "uptime_in_seconds": (monotonic_ns() - server.begun_ns) // NS_PER_S,
+            "uptime_in_seconds": (monotonic_ns() - server.started_ns) // NS_PER_S,
             "total_connections_received": server.accepted,
             "total_commands_processed": server.commands_total,
             "pubsub_channels": len(channels),
@@ -95,19 +95,19 @@ def _sections(session: Session) -> dict[str, dict[str, object]]:
     }
 
 
-async def _info(node: Node, session: Session, arguments: Arguments) -> Reply:
+async def _info(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     sections = _sections(session)
     if _is_wanted("Keyspace", arguments) and _may_read_all(session):
         keys = await _key_count.get(node)
         sections["Keyspace"] = {"db0": f"keys={keys},expires=0,avg_ttl=0"} if keys else {}
-    return _shown(sections, arguments)
+    return _format_info(sections, arguments)
 
 
-def _may_read_all(session: Session) -> bool:
-    visitor = None if session.login is None else session.login.visitor
+def _may_read_all(session: RedisSession) -> bool:
+    principal = None if session.login is None else session.login.principal
     try:
-        if visitor is not None:
-            visitor.rights.check_range(b"", b"")
+        if principal is not None:
+            principal.rights.check_range(b"", b"")
     except Forbidden:
         return False
     return True
@@ -118,7 +118,7 @@ def _is_wanted(title: str, arguments: Arguments) -> bool:
     return not named or bool(named & {title, "All", "Default", "Everything"})
 
 
-def _shown(sections: dict[str, dict[str, object]], arguments: Arguments) -> bytes:
+def _format_info(sections: dict[str, dict[str, object]], arguments: Arguments) -> bytes:
     return "\r\n".join(
         f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
         for title, fields in sections.items()
@@ -129,21 +129,21 @@ def _shown(sections: dict[str, dict[str, object]], arguments: Arguments) -> byte
 # Settings.
 
 
-def _settings(session: Session) -> dict[str, str]:
+def _settings(session: RedisSession) -> dict[str, str]:
     return {
         "appendfsync": "always",
         "appendonly": "yes",
         "databases": str(len(DATABASES)),
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
-        "notify-keyspace-events": _EVENTS if session.server.has_authors else _EVENTS_BEFORE,
+        "notify-keyspace-events": _EVENTS if session.server.has_authors else _EVENTS_WITHOUT_EXPIRED,
         "port": str(session.server.identity.port),
         "save": "",
         "timeout": "0",
     }
 
 
-def _config_get(session: Session, arguments: Arguments) -> Reply:
+def _config_get(session: RedisSession, arguments: Arguments) -> Reply:
     patterns = [argument.decode(errors="replace").lower() for argument in arguments]
     return {
         name.encode(): value.encode()
@@ -152,62 +152,62 @@ def _config_get(session: Session, arguments: Arguments) -> Reply:
     }
 
 
-def _config_set(session: Session, arguments: Arguments) -> Reply:
+def _config_set(session: RedisSession, arguments: Arguments) -> Reply:
     """Nothing can be changed, but programs may ask for what is so anyway."""
-    known = _settings(session)
+    settings = _settings(session)
     for name, value in zip(arguments[::2], arguments[1::2], strict=False):
         setting, text = name.decode(errors="replace").lower(), value.decode(errors="replace")
-        if len(arguments) % 2 or setting not in known:
-            raise Refusal(f"ERR Unknown option or number of arguments for CONFIG SET - '{setting}'")
-        is_so = text == known[setting]
+        if len(arguments) % 2 or setting not in settings:
+            raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{setting}'")
+        is_unchanged = text == settings[setting]
         if setting == "notify-keyspace-events":
-            is_so = set(text) <= {*known[setting], "A"}
-        if not is_so:
-            why = f"it is always {known[setting] or 'empty'} here"
-            raise Refusal(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}")
+            is_unchanged = set(text) <= {*settings[setting], "A"}
+        if not is_unchanged:
+            why = f"it is always {settings[setting] or 'empty'} here"
+            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}")
     return OK
 
 
 # Others.
 
 
-def _time(_: Session, __: Arguments) -> Reply:
+def _time(_: RedisSession, __: Arguments) -> Reply:
     seconds, microseconds = divmod(wall_ns() // 1_000, 1_000_000)
     return [b"%d" % seconds, b"%d" % microseconds]
 
 
-def _wait(session: Session, arguments: Arguments) -> Reply:
+def _wait(session: RedisSession, arguments: Arguments) -> Reply:
     """Others than the leader that have every write acknowledged so far: no write is acknowledged earlier."""
-    integer(arguments[0])
-    if integer(arguments[1], "ERR timeout is not an integer or out of range") < 0:
-        raise Refusal("ERR timeout is negative")
+    parse_integer(arguments[0])
+    if parse_integer(arguments[1], "ERR timeout is not an integer or out of range") < 0:
+        raise CommandError("ERR timeout is negative")
     return session.server.identity.members // 2
 
 
-def _always(reply: Reply) -> Tell:
+def _always(reply: Reply) -> SessionHandler:
     return lambda _, __: reply
 
 
 _command = partial(command, group="server")
 
 
-def _group(name: str, summary: str, ways: Mapping[str, Tell]) -> Command:
-    parts = Parts(name, ways)
+def _group(name: str, summary: str, ways: Mapping[str, SessionHandler]) -> RedisCommand:
+    parts = Subcommands(name, ways)
     return command(name, summary, group="server", parts=parts, tell=parts)
 
 
 COMMANDS = (
     command("info [section+]", "What this server is",
-        group="server", tell=lambda session, names: _shown(_sections(session), names), ask=_info),
+        group="server", tell=lambda session, names: _format_info(_sections(session), names), ask=_info),
     _group("config", "Settings that clients look for",
-        {"GET parameter+": _config_get, "SET (parameter value)+": _config_set, "RESETSTAT": ok}),
+        {"GET parameter+": _config_get, "SET (parameter value)+": _config_set, "RESETSTAT": reply_ok}),
     _command("time", "The clock of this node", tell=_time),
     _command("wait numreplicas timeout", "How many other nodes have each write", tell=_wait),
     _command("role", "Each node serves everything", tell=_always([b"master", 0, []])),
-    _command("readonly", "Nothing: every node reads", tell=ok),
-    _command("readwrite", "Nothing: every node writes", tell=ok),
+    _command("readonly", "Nothing: every node reads", tell=reply_ok),
+    _command("readwrite", "Nothing: every node writes", tell=reply_ok),
     _group("slowlog", "Nothing: see the metrics of the node",
-        {"GET [count]": _always([]), "LEN": _always(0), "RESET": ok}),
+        {"GET [count]": _always([]), "LEN": _always(0), "RESET": reply_ok}),
     _group("latency", "Nothing: see the metrics of the node",
         {"LATEST": _always([]), "HISTORY event": _always([]), "RESET [event+]": _always(0)}),
     _group("module", "There are no modules", {"LIST": _always([])}),

@@ -3,43 +3,43 @@
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.api.node.node import PART_KEYS_MAX, Node, read
-from vaultdb.api.requests.levels import LINEARIZABLE
+from vaultdb.api.model.levels import LINEARIZABLE
+from vaultdb.api.model.node import PART_KEYS_MAX, Node, read
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.replies import NO_ARRAY, OK, Refusal, Reply
-from vaultdb.api.resp.session import Session
-from vaultdb.api.resp.table import command
-from vaultdb.api.resp.views import state_of
+from vaultdb.api.resp.command import command
+from vaultdb.api.resp.replies import NULL_ARRAY, OK, CommandError, Reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.api.resp.txn.buffer import state_of
 from vaultdb.kv import commands
 
 
-def _multi(session: Session, _: Arguments) -> Reply:
+def _multi(session: RedisSession, _: Arguments) -> Reply:
     if session.queue is not None:
-        raise Refusal("ERR MULTI calls can not be nested")
+        raise CommandError("ERR MULTI calls can not be nested")
     session.queue = []
     return OK
 
 
-def _discard(session: Session, _: Arguments) -> Reply:
+def _discard(session: RedisSession, _: Arguments) -> Reply:
     if session.queue is None:
-        raise Refusal("ERR DISCARD without MULTI")
+        raise CommandError("ERR DISCARD without MULTI")
     session.end_transaction()
     return OK
 
 
-def _unwatch(session: Session, _: Arguments) -> Reply:
+def _unwatch(session: RedisSession, _: Arguments) -> Reply:
     session.watched.clear()
     return OK
 
 
-async def _watch(node: Node, session: Session, arguments: Arguments) -> Reply:
+async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     if session.queue is not None:
-        raise Refusal("ERR WATCH inside MULTI is not allowed")
+        raise CommandError("ERR WATCH inside MULTI is not allowed")
     keys = [key for key in dict.fromkeys(arguments) if key not in session.watched]
     for key in keys:
         commands.check_key(key)
     if len(session.watched) + len(keys) > limits.COMMAND_OPERATIONS_MAX:
-        raise Refusal(f"ERR at most {limits.COMMAND_OPERATIONS_MAX} keys can be watched")
+        raise CommandError(f"ERR at most {limits.COMMAND_OPERATIONS_MAX} keys can be watched")
     while keys:
         found = (await read(node, keys[:PART_KEYS_MAX], LINEARIZABLE)).found
         session.watched.update(zip(keys, map(state_of, found), strict=False))
@@ -47,20 +47,20 @@ async def _watch(node: Node, session: Session, arguments: Arguments) -> Reply:
     return OK
 
 
-async def _execute(node: Node, session: Session, _: Arguments) -> Reply:
+async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
     if session.queue is None:
-        raise Refusal("ERR EXEC without MULTI")
-    calls, watched, is_faulty = session.queue, dict(session.watched), session.is_queue_faulty
+        raise CommandError("ERR EXEC without MULTI")
+    calls, watched, is_faulty = session.queue, dict(session.watched), session.has_queue_error
     session.end_transaction()
     if is_faulty:
-        raise Refusal("EXECABORT Transaction discarded because of previous errors.")
-    replies = await session.server.transactions.carry_out(node, session, calls, watched)
-    return NO_ARRAY if replies is None else replies
+        raise CommandError("EXECABORT Transaction discarded because of previous errors.")
+    replies = await session.server.transactions.execute(node, session, calls, watched)
+    return NULL_ARRAY if replies is None else replies
 
 
 COMMANDS = (
     command("multi", "Begin a transaction", group="transactions", tell=_multi, ends_queue=True),
-    command("exec", "Carry out the transaction", group="transactions", writes=True, ask=_execute, ends_queue=True),
+    command("exec", "Carry out the transaction", group="transactions", writes=True, ask=_exec, ends_queue=True),
     command("discard", "Forget the transaction",
         group="transactions", tell=_discard, ends_queue=True, stands_alone=True),
     command("unwatch", "Forget the watched keys", group="transactions", tell=_unwatch, stands_alone=True),

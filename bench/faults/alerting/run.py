@@ -1,0 +1,179 @@
+"""Lets one situation after the other begin and end, and notes who says what about it, and when."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from bench.faults.alerting.cluster import MonitoredCluster
+from bench.faults.alerting.observers import ALL, WEBHOOK, Observation, Observers
+from bench.faults.alerting.scenarios import FILLING_NODE, FULL_IN_S, SCENARIOS, Expectation, Scenario
+from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms, wall_ms
+
+REPORTED_WITHIN_S = 10.0
+QUIET_S = 45.0
+_GRACE_S = 60.0
+"""For how long something is waited for that is late already."""
+_POLL_MS = 200
+_BEFORE_FILLING = ("upgrade", "quiet")
+"""As long as these last, no disk fills."""
+_TABLE_HEADER = "| situation | words | named after | another node led after | end told after |\n|---|---|---|---|---|"
+
+
+@dataclass
+class ScenarioResult:
+    what: str
+    message: str = ""
+    reported_s: dict[str, float] = field(default_factory=dict)
+    moved_s: float | None = None
+    """After what time another node led."""
+    ended_s: dict[str, float] = field(default_factory=dict)
+    missed: list[str] = field(default_factory=list)
+    """Sentences that were missing or too late."""
+    false_alarms: list[str] = field(default_factory=list)
+    """Sentences that were false alarms."""
+
+    @property
+    def violations(self) -> list[str]:
+        return [*self.missed, *self.false_alarms]
+
+    def __str__(self) -> str:
+        named, ended = (
+            ", ".join(f"{observer} {s:.0f} s" for observer, s in of.items()) for of in (self.reported_s, self.ended_s)
+        )
+        moved = "" if self.moved_s is None else f"{self.moved_s:.0f} s"
+        return f"| {self.what} | {self.message} | {named} | {moved} | {ended} |"
+
+
+class ScenarioRunner:
+    def __init__(self, cluster: MonitoredCluster, within_s: float = REPORTED_WITHIN_S) -> None:
+        """`within_s`: how soon everybody must say what is wrong."""
+        self._cluster = cluster
+        self._within_s = within_s
+        self._observers = Observers(cluster)
+        self.always_allowed: list[str] = []
+        """Words that are true all the time."""
+
+    def run(self, name: str) -> ScenarioResult:
+        scenario, row = SCENARIOS[name], ScenarioResult(SCENARIOS[name].what)
+        expectations: list[Expectation] = []
+        alerts_before, event_before = len(self._cluster.receiver.alerts), self._events()[-1]["number"]
+        self._observers.messages.clear()
+        for expectation in scenario.run(self._cluster):
+            self._check_expectation(expectation, row, is_first=not expectations)
+            expectations.append(expectation)
+        if expectations and (last := expectations[-1]).pattern:
+            ended_ns = monotonic_ns()
+            observations = self._observers.wait(last.pattern, last.observers, self._other(last), _GRACE_S, is_gone=True)
+            row.ended_s = _seconds(observations, ended_ns)
+            row.missed += [
+                f"{observer} does not tell the end" for observer in last.observers if observer not in observations
+            ]
+        self._settle()
+        alerts = self._cluster.receiver.alerts[alerts_before:]
+        messages = [alert.message for alert in alerts if alert.event == "begun"]
+        messages += [one["text"] for one in self._events() if one["number"] > event_before and one["kind"] == "finding"]
+        if any(not expectation.pattern for expectation in expectations):
+            messages += self._observers.messages
+        row.false_alarms += self._false_alarms(scenario, expectations, messages)
+        expected = [expectation.pattern for expectation in expectations if expectation.pattern]
+        subjects = [
+            alert.subject for alert in alerts if alert.event == "begun" and _matches_any(alert.message, expected)
+        ]
+        row.false_alarms += [
+            f"the webhook is told more than once: {one}" for one in {*subjects} if subjects.count(one) > 1
+        ]
+        return row
+
+    def _check_expectation(self, expectation: Expectation, row: ScenarioResult, *, is_first: bool) -> None:
+        begun_ns, begun_ms = expectation.since_ns or monotonic_ns(), wall_ms()
+        if not expectation.pattern:
+            self._observers.wait("$^", ALL, expectation.node, expectation.within_s or 0)
+            return
+        by = [observer for observer in expectation.observers if is_first or observer != WEBHOOK]  # which is told once
+        within_s = expectation.within_s or self._within_s
+        observations = self._observers.wait(expectation.pattern, by, self._other(expectation), within_s + _GRACE_S)
+        row.message = min(
+            (one.message for one in observations.values()), key=len, default=row.message
+        )  # without a command
+        row.reported_s = row.reported_s or _seconds(observations, begun_ns)
+        row.missed += [f"{observer} does not tell it" for observer in by if observer not in observations]
+        row.missed += [
+            f"{observer} tells it after {s:.0f} s"
+            for observer, s in _seconds(observations, begun_ns).items()
+            if s > within_s
+        ]
+        if expectation.moves_leader:
+            row.moved_s = self._moved_s(f"node{expectation.node}", begun_ms)
+            if row.moved_s is None or row.moved_s > within_s:
+                row.missed.append("no other node leads" if row.moved_s is None else "another node leads late")
+
+    def _moved_s(self, before: str, begun_ms: int) -> float | None:
+        deadline_ns = deadline_after_ms(1000 * _GRACE_S)
+        while ms_until(deadline_ns) > 0:
+            for event in self._events():
+                if event["kind"] == "leader" and event["at_ms"] > begun_ms and event["node"] != before:
+                    return float(event["at_ms"] - begun_ms) / 1000
+            sleep_ms(_POLL_MS)
+        return None
+
+    def _false_alarms(
+        self, scenario: Scenario, expectations: Iterable[Expectation], messages: Iterable[str]
+    ) -> list[str]:
+        """Returns what was said and is wrong."""
+        right = [
+            *self.always_allowed,
+            *scenario.allowed,
+            *(expectation.pattern for expectation in expectations if expectation.pattern),
+        ]
+        logs = [
+            line
+            for node in range(self._cluster.nodes)
+            for line in (self._cluster.directory / f"node{node}.err").read_text("utf-8", "replace").splitlines()
+        ]
+        wrong = [one for one in messages if not _matches_any(one, right)]
+        wrong += [one for one in (*self._observers.messages, *logs) if _matches_any(one, scenario.forbidden)]
+        return [f"somebody says: {one}" for one in dict.fromkeys(wrong)]
+
+    def _settle(self) -> None:
+        """Waits until nobody has anything to say, so that the next situation is told apart."""
+        deadline_ns = deadline_after_ms(1000 * _GRACE_S)
+        while ms_until(deadline_ns) > 0:
+            messages = [one["sentence"] for one in self._cluster.monitor_state()["findings"]]
+            if not [
+                one
+                for one in (*messages, *self._cluster.receiver.current())
+                if not _matches_any(one, self.always_allowed)
+            ]:
+                return
+            sleep_ms(_POLL_MS)
+
+    def _events(self) -> list[dict[str, Any]]:
+        return list(self._cluster.monitor_state()["events"])
+
+    def _other(self, expectation: Expectation) -> int:
+        return (expectation.node + 1) % self._cluster.nodes
+
+
+def _matches_any(message: str, patterns: Collection[str]) -> bool:
+    return any(re.search(one, message) for one in patterns)
+
+
+def _seconds(observations: dict[str, Observation], since_ns: int) -> dict[str, float]:
+    return {observer: (one.at_ns - since_ns) / NS_PER_S for observer, one in observations.items()}
+
+
+def run(names: Collection[str], within_s: float = REPORTED_WITHIN_S, quiet_s: float = QUIET_S) -> list[ScenarioResult]:
+    """Returns a row for each situation, in this order. An upgrade must be the first."""
+    with MonitoredCluster(quiet_s=quiet_s, is_released="upgrade" in names) as cluster:
+        runner, rows = ScenarioRunner(cluster, within_s), []
+        print(_TABLE_HEADER, flush=True)
+        for name in names:
+            if "filling-disk" in names and name not in _BEFORE_FILLING and not cluster.filling_since_ns:
+                cluster.fill(FILLING_NODE, FULL_IN_S)
+                runner.always_allowed.append(f"The disk of node{FILLING_NODE} will be full in")
+            rows.append(runner.run(name))
+            print(rows[-1], *(f"WRONG: {one}" for one in rows[-1].violations), sep="\n", flush=True)
+    return rows

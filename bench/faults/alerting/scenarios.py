@@ -1,0 +1,238 @@
+"""The troubles of a night, each with the words in which the operator must be told.
+
+    @situation("a clock is 30 s off")
+    def clock(site: Site) -> Iterator[Telling]:
+        ...                             begin it
+        yield Telling(3, "The clock of node3 is 30s ahead of")
+        ...                             end it
+
+The run goes on after `yield` once everybody says these words, or the time for that is over.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Collection, Iterator
+from typing import NamedTuple
+
+from bench.faults.alerting.cluster import MonitoredCluster
+from bench.faults.alerting.observers import ALL, MONITOR, WEBHOOK
+from bench.harness.cluster import ROOT
+from bench.harness.strace import SyscallFault
+from vaultdb.cluster.provisioning.authority import CertificateAuthority
+from vaultdb.health.rules.members import STARTS_MAX
+from vaultdb.limits import KIB
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
+
+FILLING_NODE = 4
+"""The node whose disk is filling during the whole night. It is hardly restarted, since a node remembers only since its
+start how its disk has filled.
+"""
+FULL_IN_S = 3.3 * 3600
+_RESTARTED_S = 240
+"""When the rolling restart is over at the latest, after which the node has to watch its disk anew."""
+_NO_LEADER = ("There is no leader", "There is no quorum", "No node ")
+_STARTED_S = 20
+"""How soon everybody must say what only the start of a node brings to light."""
+_DOWN_S = 5
+"""It is right to say that a node is down if that lasts so long."""
+_KILL_EVERY_MS = 20_000
+_KILLS = 6
+
+
+class Expectation(NamedTuple):
+    node: int
+    """The node that is concerned."""
+    pattern: str
+    """A regular expression; empty: nobody may say anything for `within_s`."""
+    observers: Collection[str] = ALL
+    within_s: float | None = None
+    """When everybody must have said it; None: as soon as always."""
+    since_ns: int | None = None
+    """Since when it is so, by the monotonic clock; None: since now."""
+    moves_leader: bool = False
+    """Another node must lead soon."""
+
+
+class Scenario(NamedTuple):
+    what: str
+    run: Callable[[MonitoredCluster], Iterator[Expectation]]
+    allowed: Collection[str]
+    """Words that may be said too, since they are true."""
+    forbidden: Collection[str]
+    """Words that nobody may say, nor write into a log."""
+
+
+SCENARIOS: dict[str, Scenario] = {}
+
+
+def scenario(
+    what: str, *, allowed: Collection[str] = (), forbidden: Collection[str] = ()
+) -> Callable[
+    [Callable[[MonitoredCluster], Iterator[Expectation]]], Callable[[MonitoredCluster], Iterator[Expectation]]
+]:
+    def register(
+        run: Callable[[MonitoredCluster], Iterator[Expectation]],
+    ) -> Callable[[MonitoredCluster], Iterator[Expectation]]:
+        SCENARIOS[run.__name__.replace("_", "-")] = Scenario(what, run, allowed, (*forbidden, *_NO_LEADER))
+        return run
+
+    return register
+
+
+def _slow_disk(cluster: MonitoredCluster, delay_ms: int, pattern: str) -> Iterator[Expectation]:
+    leader = cluster.leader()
+    pids = cluster.pids(leader)
+    with contextlib.ExitStack() as injections:
+        for name in ("consensus", "storage"):
+            fault = SyscallFault(pids[name], "fsync,fdatasync", f"delay_enter={1000 * delay_ms}")
+            injections.enter_context(fault)
+        yield Expectation(leader, f"[Tt]he disk of node{leader} takes {pattern} ms a sync", moves_leader=True)
+
+
+@scenario("an upgrade")
+def upgrade(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    """The site was founded with the released version."""
+    for node in range(cluster.nodes):
+        yield from _restarted(cluster, node, lambda node: cluster.install(node, ROOT))
+
+
+@scenario("nothing")
+def quiet(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    yield Expectation(0, "", within_s=cluster.quiet_s)
+
+
+@scenario("a rolling restart")
+def rolling_restart(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    for node in range(cluster.nodes):
+        yield from _restarted(cluster, node, lambda _node: None)
+
+
+def _restarted(cluster: MonitoredCluster, node: int, change: Callable[[int], None]) -> Iterator[Expectation]:
+    """`change` is made while the node does not run."""
+    begun_ns = monotonic_ns()
+    cluster.terminate(node)
+    change(node)
+    cluster.run(node)
+    cluster.wait_until_healthy(node)
+    if monotonic_ns() - begun_ns > _DOWN_S * NS_PER_S:  # on a busy machine
+        yield Expectation(node, f"node{node} is down", observers=())
+
+
+@scenario("the leader's disk takes 300 ms a sync")
+def slow_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    yield from _slow_disk(cluster, 300, r"3\d\d")
+
+
+@scenario("the leader's disk takes 1 s a sync")
+def very_slow_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    yield from _slow_disk(cluster, 1_000, r"1,?\d\d\d")
+
+
+@scenario("20 % of the packets of the leader's host are lost", allowed=("does not serve",))
+def lost_packets(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    leader = cluster.leader()
+    links = [
+        link for other in range(cluster.nodes + 1) if other != leader for link in ((leader, other), (other, leader))
+    ]
+    cluster.network.cut(*links, percent=20)
+    yield Expectation(leader, rf"The link from node({leader} to node\d|\d to node{leader}) loses", moves_leader=True)
+    cluster.network.heal(*links, percent=20)
+
+
+@scenario("the token of the monitor is revoked")
+def no_token(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    cluster.revoke_token()
+    place = f"The monitor has no valid token.*{cluster.monitor_token}"
+    yield Expectation(0, place, observers=(MONITOR, WEBHOOK))
+    cluster.give_token()
+
+
+@scenario("a node is frozen", forbidden=("another key",))
+def frozen_node(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    node = _follower(cluster)
+    pids = cluster.pause(node)
+    yield Expectation(node, f"node{node} does not answer")
+    cluster.resume(pids)
+
+
+@scenario("a node is killed every 20 s", allowed=("node. is down", "node. does not answer, although"))
+def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    node = _follower(cluster)
+    for _ in range(_KILLS):
+        cluster.kill(node)
+        cluster.restart(node)
+        starts = cluster.status(node)["starts"]
+        if starts and starts["last_hour"] > STARTS_MAX:  # after a quiet hour, one more start is no finding
+            yield Expectation(node, rf"node{node} was started \d+ times in the last hour; last end: SIGKILL")
+        sleep_ms(_KILL_EVERY_MS)
+    cluster.restart_service(node)
+
+
+@scenario(
+    "a log is damaged while another node is down",
+    allowed=(
+        "node. is down",
+        "Only 3 of 5 voters are up",
+        "node. has lost data and is being rebuilt",
+        "was (re)?started",
+    ),
+)
+def damaged_log(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    """The node may be rebuilt by itself, and is as soon as the other one is back."""
+    node = _follower(cluster)
+    asked = (node + 1) % cluster.nodes
+    other = next(other for other in range(cluster.nodes) if other not in (node, asked, cluster.leader(), FILLING_NODE))
+    cluster.stop_service(other)
+    cluster.stop_service(node)
+    for path in (cluster.data_of(node) / "log").iterdir():
+        path.write_bytes(b"damaged" * KIB)
+    cluster.run(node, "--config", str(cluster.config_of(node)), "--id", str(node), "--set", "cluster.auto_rebuild=true")
+    pattern = f"node{node} has lost data and is not rebuilt by itself.*: node{other} must be up"
+    yield Expectation(node, pattern, within_s=_STARTED_S)
+    cluster.run(other)
+    cluster.wait_until_healthy(node)
+
+
+@scenario("a certificate ends in 5 days")
+def certificate_ends(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    yield from _certificate(cluster, 5.01, "ends in 5 days")
+
+
+@scenario("a certificate has ended")
+def certificate_ended(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    yield from _certificate(cluster, -0.01, "has ended")
+
+
+def _certificate(cluster: MonitoredCluster, days: float, pattern: str) -> Iterator[Expectation]:
+    node = _follower(cluster)
+    files = [cluster.keys / f"node{node}.{kind}" for kind in ("crt", "key")]
+    before = [file.read_bytes() for file in files]
+    authority = CertificateAuthority.read(cluster.keys / "ca.crt")
+    authority.issue(files[0], files[1], f"node{node}", [cluster.host_of(node)], days=days)
+    yield Expectation(node, f"The certificate of node{node} {pattern}")
+    for file, content in zip(files, before, strict=True):
+        file.write_bytes(content)
+
+
+@scenario("a clock is 30 s ahead")
+def clock(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    node = _follower(cluster)
+    cluster.clocks[node].set_ahead(30)
+    yield Expectation(node, rf"The clock of node{node} is (29|30|31)s ahead of")
+    cluster.clocks[node].set_ahead(0)
+
+
+@scenario("a disk will be full in three hours")
+def filling_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
+    """It has been filling since the run began: a forecast goes no further than 20 times as far as the node has watched
+    its disk (vaultdb/api/status/host.py).
+    """
+    pattern = f"The disk of node{FILLING_NODE} will be full in about 3 hours"
+    yield Expectation(FILLING_NODE, pattern, within_s=FULL_IN_S / 20 + _RESTARTED_S, since_ns=cluster.filling_since_ns)
+    cluster.stop_filling()
+
+
+def _follower(cluster: MonitoredCluster) -> int:
+    leader = cluster.leader()
+    return next(node for node in range(cluster.nodes) if node not in (leader, FILLING_NODE))

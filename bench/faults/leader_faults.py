@@ -1,0 +1,224 @@
+"""Measures what clients see when something happens to the leader: the longest time in which no write succeeds.
+
+    python -m bench.faults.leader_faults [--faults kill pause ...] [--rounds 9] [--store etcd] [--rate 100] [--reads
+    100]
+
+Five nodes on separate hosts (network namespaces) take writes at a fixed rate, in turn. Each round injects one fault
+into the leader, holds it for at least HOLD_MS, ends it, and waits until all nodes follow one leader again. The gap is
+measured from the fault until a second after its end, so that it includes the return of the old leader.
+
+    kill        kill -9 of all its processes; it is started again after the gap
+    consensus   kill -9 of its consensus process alone, which its supervisor starts again (VaultDB only)
+    pause       SIGSTOP, then SIGCONT
+    blackhole   all packets from and to its host are lost, those of clients too
+    deaf        it receives no packet of the other nodes; they receive its packets
+    mute        they receive none of its packets; it receives theirs
+    stall       its disk completes no sync
+
+With --reads, linearizable reads run beside the writes, and each must show the last write that was acknowledged when it
+started. The exit status is 0 only if every acknowledged write is there at the end, no request was given up after 10 s,
+no read was stale, and all nodes have the same state. It needs root, iproute2 and nftables; `stall` needs strace.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+
+from bench.harness import network, results, strace
+from bench.harness.cluster import kill_now
+from bench.harness.etcd import EtcdCluster
+from bench.harness.etcd import missing_requirement as why_no_etcd
+from bench.harness.hosts import HostCluster
+from bench.harness.isolation import SKIPPED
+from bench.harness.network import Network
+from bench.harness.results import CampaignResult
+from bench.harness.strace import SyscallFault
+from bench.load.failover import SteadyReader, SteadyWriter, longest_gap_ms, slowest_ms
+from bench.load.steady import lost_writes, running
+from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+
+NODES = 5
+HOLD_MS = 5_000
+"""Longer than an election takes, and longer than a leader continues without hearing from a majority."""
+SETTLE_MS = 1_000
+_GIVE_UP_MS = 60_000
+_POLL_MS = 10
+SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
+"""Quick restarts, since only this test kills the same process again and again."""
+
+AnyCluster = HostCluster | EtcdCluster
+
+
+@contextlib.contextmanager
+def kill(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    cluster.kill(leader)
+    try:
+        yield
+    finally:
+        cluster.restart(leader)
+
+
+@contextlib.contextmanager
+def consensus(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    kill_now(cluster.pids(leader), "consensus")
+    yield
+
+
+@contextlib.contextmanager
+def pause(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    pids = cluster.pause(leader)
+    try:
+        yield
+    finally:
+        cluster.resume(pids)
+
+
+def _cut(cluster: AnyCluster, links: Sequence[tuple[int, int]]) -> Iterator[None]:
+    try:
+        cluster.network.cut(*links)
+        yield
+    finally:
+        cluster.network.heal()
+
+
+@contextlib.contextmanager
+def blackhole(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    others = [host for host in range(NODES + 1) if host != leader]
+    yield from _cut(cluster, [link for other in others for link in ((other, leader), (leader, other))])
+
+
+@contextlib.contextmanager
+def deaf(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    yield from _cut(cluster, [(node, leader) for node in range(NODES) if node != leader])
+
+
+@contextlib.contextmanager
+def mute(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    yield from _cut(cluster, [(leader, node) for node in range(NODES) if node != leader])
+
+
+@contextlib.contextmanager
+def stall(cluster: AnyCluster, leader: int) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        for name, pid in cluster.pids(leader).items():
+            if name in ("consensus", "storage", "etcd"):
+                stack.enter_context(SyscallFault(pid, "fsync,fdatasync", f"delay_enter={_GIVE_UP_MS * 1000}"))
+        yield
+
+
+FAULTS: dict[str, Callable[[AnyCluster, int], contextlib.AbstractContextManager[None]]] = {
+    one.__name__: one for one in (kill, consensus, pause, blackhole, deaf, mute, stall)
+}
+
+
+class FaultRounds:
+    """Injects faults one after another while the loads run."""
+
+    def __init__(self, cluster: AnyCluster, writer: SteadyWriter, reader: SteadyReader | None) -> None:
+        self._cluster = cluster
+        self.loads = [writer, *([reader] if reader else [])]
+        self.gaps_ms: dict[str, list[float]] = defaultdict(list)
+        self.slowest_ms: dict[str, list[float]] = defaultdict(list)
+        self.violations: list[str] = []
+
+    def run(self, name: str) -> None:
+        """Injects one fault. Raises TimeoutError if some nodes have not come back since the previous one."""
+        leader = self._cluster.leader_of_all()
+        sleep_ms(SETTLE_MS)
+        begun_ns = monotonic_ns()
+        hold_until_ns = deadline_after_ms(HOLD_MS)
+        with FAULTS[name](self._cluster, leader):
+            self._wait_for_success(name)
+            if name not in ("kill", "consensus"):
+                sleep_ms(max(0.0, ms_until(hold_until_ns)))
+        sleep_ms(SETTLE_MS)
+        ended_ns = monotonic_ns()
+        # Separate loads, so that writes do not fill a gap of the reads.
+        self.gaps_ms[name].append(max(longest_gap_ms([load], begun_ns, ended_ns) for load in self.loads))
+        self.slowest_ms[name].append(slowest_ms(self.loads, begun_ns, ended_ns))
+        print(
+            f"{name:9} {len(self.gaps_ms[name]):3}  node{leader}  longest gap {self.gaps_ms[name][-1]:7.0f} ms,"
+            f" slowest request {self.slowest_ms[name][-1]:7.0f} ms",
+            flush=True,
+        )
+
+    def _wait_for_success(self, name: str) -> None:
+        """Waits until a request of each load that starts now has succeeded. Reports a fault if that takes too long."""
+        now_ns, deadline_ns = monotonic_ns(), deadline_after_ms(_GIVE_UP_MS)
+        while any(load.gap_ms(now_ns) is None for load in self.loads):
+            if ms_until(deadline_ns) < 0:
+                self.violations.append(f"{name}: nothing succeeded within {_GIVE_UP_MS} ms")
+                return
+            sleep_ms(_POLL_MS)
+
+
+def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, store: str) -> CampaignResult:
+    """Injects the faults in turns, so that other activity on the machine affects all of them alike."""
+    made = EtcdCluster(NODES, network=Network(NODES + 1)) if store == "etcd" else HostCluster(NODES, settings=SETTINGS)
+    with made as cluster:
+        writer = SteadyWriter(cluster, rate)
+        reader = SteadyReader(cluster, read_rate, writer) if read_rate else None
+        run = FaultRounds(cluster, writer, reader)
+        for load in run.loads:
+            load.set_members(range(NODES))
+        with contextlib.ExitStack() as load_runs:
+            with cluster.on_client_host():  # the thread of the load starts there, and stays
+                load_runs.enter_context(running(*run.loads))
+            try:
+                for name in [name for _ in range(rounds) for name in names]:
+                    run.run(name)
+                cluster.leader_of_all()
+            except TimeoutError as error:
+                run.violations.append(str(error))
+        with cluster.on_client_host():
+            lost = lost_writes(cluster, writer)
+        try:
+            cluster.digests()
+        except TimeoutError as error:
+            run.violations.append(str(error))
+    violations = [*run.violations, *(f"{key} was acknowledged and is not there" for key in lost)]
+    violations += [f"{load.given_up} requests were given up after 10 s" for load in run.loads if load.given_up]
+    figures: dict[str, float] = {
+        "rounds": rounds,
+        "writes_acknowledged": len(writer.acknowledged),
+        "writes_lost": len(lost),
+        "tries_unknown": writer.unknown,
+    }
+    for name in names:
+        figures |= results.spread(f"{name}_gap_ms", run.gaps_ms[name])
+        figures |= results.spread(f"{name}_slowest_ms", run.slowest_ms[name])
+    if reader:
+        figures |= {"reads": len(reader.times), "reads_stale": reader.stale}
+        violations += [f"{reader.stale} reads were stale"] if reader.stale else []
+    return CampaignResult(figures, violations)
+
+
+def missing_requirement(names: Sequence[str], store: str) -> str | None:
+    """Returns what this machine lacks for these faults, as a sentence, or None if it has everything."""
+    return (
+        network.missing_requirement()
+        or ("stall" in names and strace.missing_requirement())
+        or (store == "etcd" and why_no_etcd())
+        or None
+    )
+
+
+def main() -> int:
+    parser = results.parser(__doc__)
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=["kill"])
+    parser.add_argument("--rounds", type=int, default=9, help="of each fault")
+    parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second")
+    parser.add_argument("--reads", type=float, default=0.0, help="linearizable reads begun per second")
+    parser.add_argument("--store", choices=("vaultdb", "etcd"), default="vaultdb")
+    arguments = results.parse(parser)
+    if reason := missing_requirement(arguments.faults, arguments.store):
+        print(f"SKIPPED, NOT TESTED: {reason}")
+        return SKIPPED
+    found = campaign(arguments.faults, arguments.rounds, arguments.rate, arguments.reads, arguments.store)
+    return results.report(found, arguments.json)
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

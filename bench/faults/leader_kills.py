@@ -1,0 +1,118 @@
+"""Kills the leader again and again under a steady load of writes. No acknowledged write may be lost.
+
+    python -m bench.faults.leader_kills [--kills 20] [--rate 100] [--reads 100]
+
+Kills (-9) alternate between the whole node and its consensus process alone. The gap is the time from the kill until a
+write that started after it is acknowledged by a surviving node. With --reads, linearizable reads run beside the writes,
+so that leases are in use and followers stay with their leader. Their gap is measured in the same way, and each read
+must show the last write that was acknowledged when it started. The exit status is 0 only if every acknowledged write is
+there at the end, on every node, and no read was stale.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import statistics
+from typing import NamedTuple
+
+from bench.harness.cluster import LocalCluster, kill_now, wait_until
+from bench.load.steady import Reader, SteadyLoad, Writer, lost_writes, running
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
+
+_SETTLE_MS = 1_000
+"""The time of undisturbed load between two kills."""
+
+
+SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
+"""Quick restarts, since only this test kills the same process again and again."""
+
+
+class LeaderKill(NamedTuple):
+    what: str
+    node: int
+    gap_ms: float
+    read_gap_ms: float | None
+
+
+class KillCampaign(NamedTuple):
+    kills: list[LeaderKill]
+    writer: Writer
+    reader: Reader | None
+    lost: list[str]
+
+
+def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Reader | None) -> list[LeaderKill]:
+    """Kills leaders while the loads run. Returns with all nodes up."""
+    results = []
+    for number in range(kills):
+        sleep_ms(_SETTLE_MS)
+        leader = cluster.leader_of_all()
+        pids = cluster.pids(leader)
+        is_node = number % 2 == 0
+        killed_ns = monotonic_ns()
+        kill_now(pids, None if is_node else "consensus")
+        gap_ms = _gap(writer, killed_ns)
+        read_gap_ms = _gap(reader, killed_ns) if reader else None
+        results.append(LeaderKill("node" if is_node else "consensus", leader, gap_ms, read_gap_ms))
+        reads = "" if read_gap_ms is None else f", of reads {read_gap_ms:7.1f} ms"
+        print(f"kill {number + 1:3}  {results[-1].what:9} of node{leader}  gap {gap_ms:7.1f} ms{reads}", flush=True)
+        if is_node:
+            cluster.restart(leader)
+    cluster.leader_of_all()
+    return results
+
+
+def _gap(load: SteadyLoad, killed_ns: int) -> float:
+    """Waits until a request that began after the kill has succeeded."""
+    wait_until(lambda: load.gap_ms(killed_ns) is not None, "a request succeeds after a kill", poll_ms=10)
+    return load.gap_ms(killed_ns) or 0.0
+
+
+def campaign(kills: int, rate: float, read_rate: float = 0) -> KillCampaign:
+    """Starts five nodes, kills leaders, and looks for lost writes. At the end the digests of all nodes are equal."""
+    with LocalCluster(5, settings=SETTINGS) as cluster:
+        writer = Writer(cluster, rate)
+        reader = Reader(cluster, read_rate, writer) if read_rate else None
+        with running(*([writer, reader] if reader else [writer])):
+            results = kill_leaders(cluster, kills, writer, reader)
+        digest = cluster.digests()
+        lost = lost_writes(cluster, writer)
+        print(
+            f"all nodes: {digest['keys']:,} keys, digest {digest['digest'][:16]}… at index {digest['applied_index']:,}"
+        )
+    return KillCampaign(results, writer, reader, lost)
+
+
+def summary(what: str, gaps: list[float]) -> str:
+    return f"{len(gaps)} kills, {what} median {statistics.median(gaps):.0f} ms, worst {max(gaps):.0f} ms"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--kills", type=int, default=20)
+    parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second")
+    parser.add_argument("--reads", type=float, default=0.0, help="linearizable reads begun per second")
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    results, writer, reader, lost = campaign(arguments.kills, arguments.rate, arguments.reads)
+    for what in ("node", "consensus", "all"):
+        chosen = [kill for kill in results if what in ("all", kill.what)]
+        if chosen:
+            print(f"{what:9}: {summary('gap', [kill.gap_ms for kill in chosen])}")
+        read_gaps = [kill.read_gap_ms for kill in chosen if kill.read_gap_ms is not None]
+        if read_gaps:
+            print(f"{what:9}: {summary('gap of reads', read_gaps)}")
+    latencies = sorted((ended - begun) / NS_PER_MS for begun, ended in writer.times)
+    print(
+        f"writes   : {len(writer.acknowledged):,} acknowledged, slowest {latencies[-1]:.0f} ms,"
+        f" {writer.given_up} given up, {writer.unknown} tries of unknown outcome, {len(lost)} LOST"
+    )
+    if reader:
+        print(f"reads    : {len(reader.times):,} answered, {reader.given_up} given up, {reader.stale} STALE")
+    is_good = not lost and not writer.given_up and not (reader and (reader.given_up or reader.stale))
+    return 0 if is_good else 1
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,315 @@
+"""Runs a year of an operator's work in a few minutes, under a steady load. No request may fail, and no write may be
+lost.
+
+    python -m bench.faults.operations [--rate 100] [--quick]
+
+Five machines (network namespaces) run a cluster as docs/operations.md describes, and everything is done with the
+commands on that page. Meanwhile clients send equal numbers of writes and linearizable reads to all members in turn, and
+try the next member if one refuses or does not answer. A request has failed if no member carried it out within 10 s. The
+longest gap is the longest time in which no request succeeded. The time of the slowest request includes all of its
+tries. A write is lost if it was acknowledged and a scan after the step does not show it. The exit status is 0 only if
+nothing is lost, and no request failed except while the majority was lost. It needs root, iproute2, nftables and
+e2fsprogs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from bench.harness import network
+from bench.harness.cluster import ROOT
+from bench.harness.deployment import SCAN, SCAN_HEADERS, Deployment
+from bench.harness.disks import LoopDisk
+from bench.harness.isolation import SKIPPED
+from bench.load.failover import SteadyReader, SteadyWriter, longest_gap_ms, slowest_ms
+from bench.load.steady import running
+from vaultdb.errors import Unavailable
+from vaultdb.limits import MIB
+from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+
+RELEASED = "ac90281"
+"""The commit from which nodes are upgraded."""
+FOUNDERS = 5
+GROWN = 7
+KEPT = 3
+SPARE = 7
+"""The machine that replaces one that died."""
+SMALL_DISK = 2
+"""The machine whose disk fills up."""
+DISK_BYTES = 1_024 * MIB
+SETTLE_MS = 1_000
+"""Time after a step that still counts as part of it, since its effects may come a little later."""
+OUTAGE_MS = 3_000
+"""How long a fault lasts before anybody reacts."""
+INVALID_CONFIG = 2
+"""Exit status of a command with an invalid configuration."""
+_POLL_MS = 50
+_TIMEOUT_MS = 120_000
+
+
+class StepResult(NamedTuple):
+    step: str
+    took_s: float
+    failed: int
+    gap_ms: float
+    slowest_ms: float
+    lost: int
+
+    def __str__(self) -> str:
+        return (
+            f"| {self.step:39} | {self.took_s:5.0f} s | {self.failed:6} | {self.gap_ms:8.0f} ms"
+            f" | {self.slowest_ms:8.0f} ms | {self.lost:5} |"
+        )
+
+
+TABLE_HEADER = (
+    f"| {'step':39} | {'took':>7} | failed | longest gap | slowest req | lost  |\n"
+    f"|{'-' * 41}|{'-' * 8}:|{'-' * 7}:|{'-' * 12}:|{'-' * 12}:|{'-' * 6}:|"
+)
+
+
+class OperatorRun:
+    """Runs the steps under load. Each step leaves the cluster healthy."""
+
+    def __init__(self, cluster: Deployment, rate: float) -> None:
+        self.cluster = cluster
+        self.members = list(range(FOUNDERS))
+        self.writer = SteadyWriter(cluster, rate)
+        self.reader = SteadyReader(cluster, rate, self.writer)
+        self.loads = (self.writer, self.reader)
+        self.use_members(self.members)
+        self.rows: list[StepResult] = []
+        self.unavoidable = 0
+        """Requests that failed while no node could have served them."""
+
+    # Measuring.
+
+    @contextlib.contextmanager
+    def step(self, what: str) -> Iterator[None]:
+        begun_ns, failed = monotonic_ns(), self.failed
+        yield
+        sleep_ms(SETTLE_MS)
+        ended_ns = monotonic_ns()
+        gap_ms, slowest = longest_gap_ms(self.loads, begun_ns, ended_ns), slowest_ms(self.loads, begun_ns, ended_ns)
+        took_s = (ended_ns - begun_ns) / NS_PER_S
+        self.rows.append(StepResult(what, took_s, self.failed - failed, gap_ms, slowest, len(self.lost())))
+        print(self.rows[-1], flush=True)
+
+    @property
+    def failed(self) -> int:
+        return self.writer.given_up + self.reader.given_up + self.reader.stale
+
+    def lost(self) -> list[str]:
+        """Returns the writes that were acknowledged so far and are missing."""
+        acknowledged = dict(self.writer.acknowledged)
+        found = _rows(self.cluster.request(self.members[0], "GET", SCAN, headers=SCAN_HEADERS).body)
+        return [key for key, value in acknowledged.items() if found.get(key) != value]
+
+    def use_members(self, members: Sequence[int]) -> None:
+        """Tells the clients which nodes to use from now on."""
+        self.members = list(members)
+        for load in self.loads:
+            load.set_members(members)
+
+    # The year.
+
+    def upgrade(self) -> None:
+        """Upgrades from the released program to this one, downgrades again, and upgrades once more."""
+        released, n = self.cluster.program_of(0), len(self.members)
+        for what, program in (("to this program", ROOT), (f"back to {RELEASED}", released), ("up again", ROOT)):
+            with self.step(f"upgrading {n} hosts: {what}"):
+                leader = self.cluster.leader(among=self.members)
+                for node in [*(node for node in self.members if node != leader), leader]:
+                    self.cluster.terminate(node)
+                    self.cluster.install(node, program)
+                    self.cluster.run(node)
+                    self.cluster.wait_until_healthy(node)
+
+    def undisturbed(self) -> None:
+        with self.step("nothing"):
+            sleep_ms(OUTAGE_MS)
+
+    def rolling_restart(self) -> None:
+        with self.step(f"rolling restart of {len(self.members)} hosts"):
+            for node in self.members:
+                self.cluster.restart_service(node)
+                self.cluster.wait_until_healthy(node)
+
+    def dead_host(self) -> None:
+        """Cuts the power of the leader's host. No other host is told."""
+        cluster = self.cluster
+        cluster.cli(0, "transfer", "node4")
+        with self.step("the leader's host loses its power"):
+            cluster.cut_power(4)
+            sleep_ms(OUTAGE_MS)
+            cluster.cli(0, "status")
+
+    def replacement(self) -> None:
+        """Replaces the dead machine by a new one with an empty disk and the same name."""
+        cluster = self.cluster
+        with self.step("its replacement, with another address"):
+            cluster.move(4, SPARE)
+            cluster.rebuild(4)
+            cluster.wait_until_healthy(0)
+
+    def grow(self) -> None:
+        cluster, new = self.cluster, range(FOUNDERS, GROWN)
+        with self.step(f"growing to {GROWN}"):
+            cluster.write_configs(GROWN)
+            for node in new:
+                cluster.run(node)
+                cluster.cli(node, "add", f"node{node}")
+            self.use_members([*self.members, *new])
+            cluster.wait_until_healthy(0)
+
+    def shrink(self) -> None:
+        cluster = self.cluster
+        with self.step(f"shrinking to {KEPT}"):
+            leaving = self.members[KEPT:]
+            self.use_members(self.members[:KEPT])
+            for node in leaving:
+                cluster.cli(0, "remove", f"node{node}")
+                cluster.cli(node, "stop")
+            cluster.wait_until_healthy(0)
+
+    def backup_and_restore(self) -> None:
+        """Makes a backup and restores it on a separate machine, as a cluster of one node."""
+        cluster, copy = self.cluster, self.cluster.directory / "backup"
+        trial, data = ("--config", str(ROOT / "config" / "single.toml")), ("--data", str(cluster.directory / "trial"))
+        with self.step("backup, verified and restored elsewhere"):
+            acknowledged = dict(self.writer.acknowledged)
+            cluster.cli(0, "backup", str(copy))
+            cluster.vaultdb(5, "backup", "verify", str(copy))
+            cluster.vaultdb(5, "restore", str(copy), *trial, *data)
+            cluster.vaultdb(5, "start", "--detach", *trial, *data)
+            restored = _rows(cluster.scan_on(5, 11000))
+            cluster.vaultdb(5, "stop", *trial, *data)
+            missing = [key for key, value in acknowledged.items() if restored.get(key) != value]
+            if missing:
+                raise Unavailable(f"the backup lacks {len(missing)} writes that were acknowledged before it")
+
+    def invalid_config(self) -> None:
+        """Puts a mistake into the new configuration file. The first host to get it stays down until it is corrected."""
+        cluster, file = self.cluster, self.cluster.config_of(1)
+        with self.step("a wrong configuration file on one host"):
+            right = file.read_text(encoding="utf-8")
+            file.write_text(right.replace("heartbeat_ms = 100", 'heartbeat_ms = "often"'), encoding="utf-8")
+            cluster.restart_service(1)
+            status = cluster.wait_for_exit(1)
+            if status != INVALID_CONFIG:
+                raise Unavailable(f"the node ended with {status}: {cluster.last_output(1)}")
+            file.write_text(right, encoding="utf-8")
+            cluster.run(1)
+            cluster.wait_until_healthy(1)
+
+    def full_disk(self) -> None:
+        cluster = self.cluster
+        filling = cluster.disk_of(SMALL_DISK) / "somebody else's"
+        with self.step("a full disk"):
+            with filling.open("wb") as file:
+                free = os.statvfs(cluster.disk_of(SMALL_DISK))
+                os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - 48 * MIB)
+            self._wait(lambda: "is full" in cluster.cli(0, "health", "--all", is_checked=False).stdout)
+            sleep_ms(OUTAGE_MS)
+            filling.unlink()
+            cluster.wait_until_healthy(0)
+
+    def lost_quorum(self) -> None:
+        """Loses one host after another for good, until the last one cannot continue alone. It has every acknowledged
+        write, since after the loss before the last each write needed all remaining nodes.
+        """
+        cluster, (survivor, *others) = self.cluster, self.members
+        machines = cluster.free_machines(self.members)
+        failed = self.failed
+        with self.step(f"{len(others)} of {len(self.members)} hosts are lost for good"):
+            for node in others:
+                cluster.cut_power(node)
+                since_ns = monotonic_ns()
+                if node != others[-1]:
+                    self._wait(lambda since_ns=since_ns: self.writer.gap_ms(since_ns) is not None)  # type: ignore[misc]
+            cluster.terminate(survivor)
+            cluster.cli(survivor, "recover", "--from", str(cluster.data_of(survivor)), "--yes")
+            cluster.run(survivor)
+            for node, machine in zip(others, machines, strict=False):
+                cluster.move(node, machine)
+                cluster.run(node)
+                cluster.cli(node, "add", f"node{node}")
+            cluster.wait_until_healthy(survivor)
+        self.unavoidable += self.failed - failed
+
+    def _wait(self, condition: Callable[[], bool]) -> None:
+        deadline_ns = deadline_after_ms(_TIMEOUT_MS)
+        while not condition():
+            if ms_until(deadline_ns) < 0:
+                raise Unavailable("what was waited for did not happen")
+            sleep_ms(_POLL_MS)
+
+
+def _rows(stream: bytes) -> dict[str, str]:
+    """Returns the rows of a scan. Raises Unavailable if it is incomplete."""
+    _, *rows, last = [json.loads(line) for line in stream.splitlines()]
+    if "count" not in last:
+        raise Unavailable(f"the scan is not whole: {last}")
+    return {row["key"]: row["value"] for row in rows}
+
+
+STEPS: list[Callable[[OperatorRun], None]] = [
+    OperatorRun.undisturbed, OperatorRun.upgrade, OperatorRun.rolling_restart, OperatorRun.dead_host, OperatorRun.replacement, OperatorRun.grow, OperatorRun.shrink,
+    OperatorRun.backup_and_restore, OperatorRun.invalid_config, OperatorRun.full_disk, OperatorRun.lost_quorum,
+]  # fmt: skip
+QUICK: list[Callable[[OperatorRun], None]] = [
+    OperatorRun.rolling_restart,
+    OperatorRun.dead_host,
+    OperatorRun.replacement,
+    OperatorRun.invalid_config,
+]
+
+
+def run(steps: Sequence[Callable[[OperatorRun], None]], rate: float) -> OperatorRun:
+    """Runs the steps under load. Passes on the exception of a step that fails."""
+    with contextlib.ExitStack() as owned:
+        disks = {SMALL_DISK: owned.enter_context(LoopDisk(DISK_BYTES)).path} if OperatorRun.full_disk in steps else {}
+        cluster = Deployment(SPARE + 1, FOUNDERS, disks=disks)
+        if OperatorRun.upgrade in steps:
+            cluster.install_release(RELEASED, range(FOUNDERS))
+        owned.enter_context(cluster)
+        cluster.wait_until_healthy(0)
+        operator = OperatorRun(cluster, rate)
+        print(TABLE_HEADER)
+        with contextlib.ExitStack() as load:
+            with cluster.on_client_host():  # the thread of the load starts there, and stays
+                load.enter_context(running(*operator.loads))
+            sleep_ms(SETTLE_MS)
+            for step in steps:
+                step(operator)
+        return operator
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second, and as many reads")
+    parser.add_argument("--quick", action="store_true", help="only some of the steps")
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if reason := network.missing_requirement():
+        print(f"NOT RUN: {reason}", file=sys.stderr)
+        return SKIPPED
+    operator = run(QUICK if arguments.quick else STEPS, arguments.rate)
+    failed, lost = operator.failed - operator.unavoidable, sum(row.lost for row in operator.rows)
+    print(
+        f"{len(operator.writer.times):,} writes and {len(operator.reader.times):,} reads succeeded, {failed} requests failed"
+        f" ({operator.unavoidable} more without a majority), {lost} writes LOST;"
+        f" tries of unknown outcome: {operator.writer.unknown + operator.reader.unknown}"
+    )
+    return 1 if failed or lost else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,324 @@
+"""Sends three times as many requests as five nodes can handle, for a minute, while one follower is stopped.
+
+    python -m bench.faults.overload [--seconds 60] [--store etcd] [--cases "http writes" "http mixed" "redis writes"]
+
+The offered load rises in steps until throughput stops growing: that is the peak. Then all processes of one follower are
+stopped (SIGSTOP), and the other four nodes are offered three times the peak. When the follower runs again, half the
+peak is offered. Requests start at their rate, whatever happens to the others (bench/load/paced.py), on 2,500
+connections to each node. A request that finds no free connection waits for one. Its time includes the wait, and it may
+never start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
+
+The exit status is 0 only if at least 70 % of the peak was still carried out, no process grew or used more than
+MEMORY_MB_MAX, no leader changed, and the slowest hundredth of requests was soon as fast as before. Every other request
+must have been refused in time (429 or 503 with Retry-After; over Redis' protocol TRYAGAIN or CLUSTERDOWN). Requests
+that never began are counted, but are no fault: at this rate all connections are busy even if an answer takes half a
+second, and no node has heard of the other requests.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import os
+import random
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.harness import results
+from bench.harness.cluster import LocalCluster
+from bench.harness.etcd import EtcdCluster
+from bench.harness.results import CampaignResult
+from bench.load import paced
+from bench.load.paced import DONE, LoadStats, PacedClients, ReplyClassifier, percentile
+
+NODES = 5
+KEYS = 100_000
+VALUE = "x" * 100
+OVERLOAD = 3
+GOODPUT_MIN = 0.7
+MEMORY_MB_MAX = 256
+GROWTH_MB_MAX = 16
+"""The largest allowed memory growth from the second quarter of the overload, when all buffers have been used, to its
+end.
+"""
+ANSWER_MS_MAX = 4_500
+"""The time after which a node gives up (`api.request_timeout_ms`)."""
+_REQUESTS = 20_000
+"""The number of requests that are prepared; they are sent repeatedly."""
+_CONNECTIONS = 2_500
+"""Connections to each node."""
+_FIRST_RATE = 2_000.0
+_STEP = 1.5
+_STEP_S = 3.0
+_BEFORE_S = 5.0
+"""The length of the load at half the peak before the overload."""
+_AFTER_S = 60.0
+"""The follower that was stopped has a minute of writes to catch up with, on the same processors."""
+
+AnyCluster = LocalCluster | EtcdCluster
+
+
+class OverloadProtocol(NamedTuple):
+    """A protocol, and how clients use it."""
+
+    port: Callable[[AnyCluster, int], int]
+    """Returns the port of a node."""
+    put: Callable[[str], bytes]
+    """Returns the request that sets a key to VALUE."""
+    get: Callable[[str], bytes]
+    classify: ReplyClassifier
+    refusals: frozenset[str]
+    """The refusals that clients may get under overload."""
+
+
+def http(method: str, path: str, body: str = "") -> bytes:
+    return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+
+
+def _redis(*parts: str) -> bytes:
+    return b"*%d\r\n%b" % (len(parts), b"".join(b"$%d\r\n%b\r\n" % (len(part), part.encode()) for part in parts))
+
+
+def _etcd(path: str, **fields: str) -> bytes:
+    return http(
+        "POST", path, json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in fields.items()})
+    )
+
+
+def _port(kind: str) -> Callable[[AnyCluster, int], int]:
+    return lambda cluster, node: (
+        cluster.http_address(node)[1] if isinstance(cluster, EtcdCluster) else cluster.ports(node)[kind]
+    )
+
+
+PROTOCOLS = {
+    "http": OverloadProtocol(
+        _port("http"),
+        lambda key: http("PUT", f"/key/{key}", VALUE),
+        lambda key: http("GET", f"/key/{key}"),
+        paced.classify_http,
+        frozenset(("429", "503")),
+    ),
+    "redis": OverloadProtocol(
+        _port("native"),
+        lambda key: _redis("SET", key, VALUE),
+        lambda key: _redis("GET", key),
+        paced.classify_redis,
+        frozenset(("TRYAGAIN", "CLUSTERDOWN")),
+    ),
+    "etcd": OverloadProtocol(
+        _port("http"),
+        lambda key: _etcd("/v3/kv/put", key=key, value=VALUE),
+        lambda key: _etcd("/v3/kv/range", key=key),
+        paced.classify_http,
+        frozenset(("429", "503")),
+    ),
+}
+CASES = {"vaultdb": ("http writes", "http mixed", "redis writes"), "etcd": ("etcd writes", "etcd mixed")}
+
+
+class MemorySampler:
+    """Records the resident memory of processes once per second during the context."""
+
+    def __init__(self, cluster: AnyCluster) -> None:
+        self._pids = {
+            f"{name} {node}": pid for node in range(cluster.nodes) for name, pid in cluster.pids(node).items()
+        }
+        self.samples: dict[str, list[float]] = {name: [] for name in self._pids}
+        """In MB."""
+        self._is_over = threading.Event()
+        self._thread = threading.Thread(target=self._sample)
+
+    def __enter__(self) -> MemorySampler:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_over.set()
+        self._thread.join()
+
+    def _sample(self) -> None:
+        while not self._is_over.wait(1.0):
+            for name, pid in self._pids.items():
+                pages = int(Path(f"/proc/{pid}/statm").read_bytes().split()[1])
+                self.samples[name].append(pages * os.sysconf("SC_PAGESIZE") / 1e6)
+
+    @property
+    def peak_mb(self) -> tuple[float, str]:
+        return max((max(sizes), name) for name, sizes in self.samples.items())
+
+    @property
+    def growth_mb(self) -> tuple[float, str]:
+        """Returns the largest growth from the second quarter, when all buffers have been used, to the end, and where it
+        was.
+        """
+        return max(
+            (max(sizes[len(sizes) // 2 :]) - max(sizes[len(sizes) // 4 : len(sizes) // 2 + 1]), name)
+            for name, sizes in self.samples.items()
+        )
+
+
+def find_peak(clients: PacedClients, requests: Sequence[bytes]) -> float:
+    """Returns the highest number of requests per second that are carried out, however many are offered."""
+    peak, rate, failed = 0.0, float(_FIRST_RATE), 0
+    while failed < 2:
+        tally = clients.offer(requests, rate, _STEP_S)
+        done = tally.done_per_second
+        print(f"  offered {rate:7,.0f}/s  {describe(tally)}", flush=True)
+        failed = failed + 1 if done < 1.05 * peak else 0
+        peak = max(peak, done)
+        rate *= _STEP
+    return peak
+
+
+class OverloadOutcome(NamedTuple):
+    peak: float
+    """Requests carried out per second."""
+    before: LoadStats
+    """At half the peak."""
+    during: LoadStats
+    after: LoadStats
+    """At half the peak again."""
+    memory: MemorySampler
+    leaders: tuple[tuple[int, int], tuple[int, int]]
+    """The leader and its term, before and after the overload."""
+
+    @property
+    def goodput(self) -> float:
+        return self.during.done_per_second / self.peak
+
+    @property
+    def not_begun(self) -> float:
+        """The share of requests that never started, because every connection was waiting."""
+        return self.during.not_started / (self.during.not_started + sum(self.during.counts().values()))
+
+    @property
+    def recovery_s(self) -> float | None:
+        """Returns the time from the end of the overload until the p99 of a second is back to normal, or None if it
+        never is.
+        """
+        usual_ms = max(_p99_ms(second) for second in self.before.ended if second)
+        for number, second in enumerate(self.after.ended[: int(self.after.seconds)]):
+            if DONE in second and _p99_ms(second) <= usual_ms:
+                return self.during.late_s + number + 1
+        return None
+
+    def faults(self, refusals: frozenset[str]) -> list[str]:
+        """Returns a sentence about each promise that was broken."""
+        others = (self.during.counts().keys() | self.after.counts().keys()) - refusals - {DONE}
+        (most_mb, largest), (grown_mb, growing) = self.memory.peak_mb, self.memory.growth_mb
+        found = {f"some requests ended with {outcome}": True for outcome in sorted(others)} | {
+            f"only {self.goodput:.0%} of the peak were done": self.goodput < GOODPUT_MIN,
+            f"an answer took {self.during.slowest_ms:,.0f} ms": self.during.slowest_ms > ANSWER_MS_MAX,
+            f"{largest} had {most_mb:.0f} MB": most_mb > MEMORY_MB_MAX,
+            f"{growing} grew by {grown_mb:.0f} MB": grown_mb > GROWTH_MB_MAX,
+            f"the leader changed, or its term: {self.leaders}": self.leaders[0] != self.leaders[1],
+            f"p99 was not back within {_AFTER_S:.0f} s": self.recovery_s is None,
+        }
+        return [message for message, is_so in found.items() if is_so]
+
+    def figures(self, case: str) -> dict[str, float]:
+        begun = sum(self.during.counts().values())
+        found = {
+            "peak_per_second": self.peak,
+            "goodput_percent": 100 * self.goodput,
+            "refused_percent": 100 - 100 * self.during.counts().get(DONE, 0) / begun,
+            "never_begun_percent": 100 * self.not_begun,
+            "answer_ms_max": self.during.slowest_ms,
+            "memory_mb_max": self.memory.peak_mb[0],
+            "recovery_s": _AFTER_S if self.recovery_s is None else self.recovery_s,
+        }
+        return {f"{case.replace(' ', '_')}_{name}": value for name, value in found.items()}
+
+
+def _p99_ms(second: Mapping[str, Sequence[float]]) -> float:
+    return percentile(sorted(second.get(DONE, ())), 0.99)
+
+
+def describe(tally: LoadStats) -> str:
+    done = tally.times_ms(DONE)
+    others = {outcome: count for outcome, count in sorted(tally.counts().items()) if outcome != DONE}
+    if tally.not_started:
+        others["without a free connection"] = tally.not_started
+    return (
+        f"done {tally.done_per_second:7,.0f}/s  p50 {percentile(done, 0.5):6.1f}  p99 {percentile(done, 0.99):7.1f} ms"
+        f"  at most {tally.slowest_ms:7.1f} ms since it was sent"
+        + "".join(f"; {count:,} {outcome}" for outcome, count in others.items())
+    )
+
+
+def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: float, seed: int) -> OverloadOutcome:
+    rng = random.Random(seed)
+    make = [protocol.put] if mix == "writes" else [protocol.put, protocol.get]
+    requests = [make[n % len(make)](f"key-{rng.randrange(KEYS):06d}") for n in range(_REQUESTS)]
+    leader = _leader(cluster)
+    stopped = (leader[0] + 1) % NODES
+    ports = [protocol.port(cluster, node) for node in range(NODES) if node != stopped]
+    with high_priority(), PacedClients(ports, _CONNECTIONS, protocol.classify) as clients:
+        peak = find_peak(clients, requests)
+        before = clients.offer(requests, peak / 2, _BEFORE_S)
+        print(f"  half the peak     {describe(before)}", flush=True)
+        with MemorySampler(cluster) as memory, paused(cluster, stopped):
+            over = clients.offer(requests, OVERLOAD * peak, seconds)
+        print(f"  {OVERLOAD} times the peak  {describe(over)}", flush=True)
+        after = clients.offer(requests, peak / 2, _AFTER_S)
+        print(f"  half of it again  {describe(after)}", flush=True)
+    return OverloadOutcome(peak, before, over, after, memory, (leader, _leader(cluster)))
+
+
+def _leader(cluster: AnyCluster) -> tuple[int, int]:
+    """Returns the leader and its term."""
+    leader = cluster.leader()
+    status = cluster.status(leader)
+    return leader, int(status["raftTerm"] if "raftTerm" in status else status["term"])
+
+
+@contextlib.contextmanager
+def high_priority() -> Iterator[None]:
+    """Gives this process priority for the processor, if permitted, since real clients have their own machines."""
+    before = os.getpriority(os.PRIO_PROCESS, 0)
+    with contextlib.suppress(PermissionError):
+        os.setpriority(os.PRIO_PROCESS, 0, -15)
+    try:
+        yield
+    finally:
+        os.setpriority(os.PRIO_PROCESS, 0, before)
+
+
+@contextlib.contextmanager
+def paused(cluster: AnyCluster, *nodes: int) -> Iterator[None]:
+    """Pauses all processes of the nodes with SIGSTOP during the block."""
+    pids = [pid for node in nodes for pid in cluster.pause(node)]
+    try:
+        yield
+    finally:
+        cluster.resume(pids)
+
+
+def run(case: str, seconds: float, seed: int) -> CampaignResult:
+    protocol, mix = case.split()
+    with EtcdCluster(NODES) if protocol == "etcd" else LocalCluster(NODES) as cluster:
+        outcome = measure(cluster, PROTOCOLS[protocol], mix, seconds, seed)
+        return CampaignResult(
+            outcome.figures(case), [f"{case}: {fault}" for fault in outcome.faults(PROTOCOLS[protocol].refusals)], seed
+        )
+
+
+def main() -> int:
+    parser = results.parser(__doc__)
+    parser.add_argument("--store", choices=CASES, default="vaultdb")
+    parser.add_argument("--cases", nargs="+", help="default: all of the store")
+    parser.add_argument("--seconds", type=float, default=60.0, help="of the overload")
+    arguments = results.parse(parser)
+    found = [run(case, arguments.seconds, arguments.seed) for case in arguments.cases or CASES[arguments.store]]
+    figures = {name: value for one in found for name, value in one.figures.items()}
+    return results.report(
+        CampaignResult(figures, [fault for one in found for fault in one.faults], arguments.seed), arguments.json
+    )
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,164 @@
+"""Kills processes of the nodes again and again under a steady load of writes. Their supervisors restart them.
+
+    python -m bench.faults.process_kills [--kills 50] [--processes storage] [--seed S] [--nodes 5]
+
+Each kill (-9) hits the api, consensus or storage process of a random node. The time to serving is measured from the
+kill until that node carries out a write again, for which it needs all three. RocksDB loses what it had not flushed, and
+the entries since then must be applied again exactly once. At the end every acknowledged write must be there, the
+revision must equal the number of writes that took effect, and all nodes must have the same state.
+
+Then the supervision itself is tested. In one case a node's files name pids that now belong to other processes, which no
+command may touch. In the other a process is killed whenever it comes up, and the supervisor must give up and say why.
+The exit status is 0 only if all of this went well.
+
+Planted bug that this test caught (docs/durability.md): storage that comes up one entry ahead of its data.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from bench.harness import results
+from bench.harness.cluster import TIMEOUT_MS, LocalCluster, kill_now, wait_until
+from bench.harness.results import CampaignResult
+from bench.load.ledger import Ledger
+from bench.load.steady import running
+from vaultdb.cluster import view
+from vaultdb.config import load
+from vaultdb.limits import KIB
+from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+
+PROCESSES = ("api", "consensus", "storage")
+SETTINGS = {
+    "storage.memtable_bytes": str(256 * KIB),
+    "storage.flush_interval_ms": "1000",
+    # Each kill must count as the first one: a process that is killed repeatedly is restarted with growing delays.
+    "supervisor.backoff_max_ms": "100",
+    "supervisor.crash_loop_restarts": "1000",
+}
+_RESTARTS_MAX = 5
+"""The number of restarts in the crash loop."""
+_SETTLE_MS = (50, 600)
+"""The time of load between two kills: from less to more than it takes to reapply what was not flushed."""
+_POLL_MS = 2
+
+
+def kill_processes(cluster: LocalCluster, kills: int, processes: Sequence[str], rng: random.Random) -> list[float]:
+    """Kills processes while the load runs. Returns the times to serving, in ms, with all nodes serving."""
+    times = []
+    for number in range(1, kills + 1):
+        sleep_ms(rng.uniform(*_SETTLE_MS))
+        node, process = rng.randrange(cluster.nodes), rng.choice(processes)
+        kill_now(cluster.pids(node), process)
+        killed_ns = monotonic_ns()
+        _wait_until_served(cluster, node)
+        times.append((monotonic_ns() - killed_ns) / NS_PER_MS)
+        print(f"kill {number:3}  {process:9} of node{node} serves again after {times[-1]:6.0f} ms", flush=True)
+    return times
+
+
+def _wait_until_served(cluster: LocalCluster, node: int) -> None:
+    """Waits until the node deletes a missing key, which goes through the log and adds no revision. A read would not do,
+    because a leader's api answers reads for as long as the lease lasts, even if consensus is down.
+    """
+    wait_until(
+        lambda: cluster.request(node, "DELETE", "/key/nothing").status in (200, 404),
+        f"node{node} carries out a write after a kill",
+        poll_ms=_POLL_MS,
+    )
+
+
+def check_pid_reuse(cluster: LocalCluster) -> list[str]:
+    """Checks commands on a dead node whose pids all belong to other processes by now. Returns what was wrong."""
+    node = load(cluster.config_path, environment={}).node(0)
+    pids = set(cluster.pids(0).values())
+    cluster.kill(0)
+    with subprocess.Popen(["sleep", "600"]) as unrelated:
+        try:
+            for path in (node.supervisor_status_path, node.lock_path):
+                _rename_pids(path, pids, unrelated.pid)
+            cluster.launch("kill", "node0", is_checked=False)
+            cluster.launch("restart", "node0")
+            cluster.launch("stop")
+            is_alive = unrelated.poll() is None
+        finally:
+            unrelated.kill()
+    return [] if is_alive else ["a process was killed that had only the pid of one of the cluster's"]
+
+
+def _rename_pids(path: Path, old: set[int], new: int) -> None:
+    def renamed(found: object) -> object:
+        if isinstance(found, dict):
+            return {name: new if name == "pid" and value in old else renamed(value) for name, value in found.items()}
+        return [renamed(one) for one in found] if isinstance(found, list) else found
+
+    path.write_text(json.dumps(renamed(json.loads(path.read_text(encoding="utf-8")))), encoding="utf-8")
+
+
+def crash_loop() -> tuple[int, list[str]]:
+    """Kills a process whenever it comes up. Returns how often it was restarted, and what was wrong."""
+    settings = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": str(_RESTARTS_MAX)}
+    with LocalCluster(1, settings=settings) as cluster:
+        node = load(cluster.config_path, environment={}).node(0)
+        killed: set[int] = set()
+        deadline_ns = deadline_after_ms(TIMEOUT_MS)
+        while view.read_node_files(node).supervisor is not None:
+            if ms_until(deadline_ns) < 0:
+                return len(killed), [f"a process was killed {len(killed)} times, and is still started again"]
+            for entry in view.read_node_files(node).processes:
+                if entry.get("name") == "storage" and entry.get("pid") not in (None, *killed):
+                    kill_now({"storage": entry["pid"]})
+                    killed.add(entry["pid"])
+            sleep_ms(_POLL_MS)
+        reason = view.read_node_files(node).failure or ""
+    return len(killed) - 1, [] if "storage" in reason else [f"the node gave up and did not say why: {reason!r}"]
+
+
+def campaign(kills: int, processes: Sequence[str], seed: int, nodes: int) -> CampaignResult:
+    rng = random.Random(seed)
+    with LocalCluster(nodes, settings=SETTINGS) as cluster:
+        ledger = Ledger(cluster, rng, pause_s=0.01)
+        with running(ledger):
+            times = kill_processes(cluster, kills, processes, rng)
+        violations = [*ledger.violations, *ledger.check()]
+        lost = len(violations)
+        differing = cluster.differing_states()
+        revision = cluster.status(0)["revision"]
+        touched = check_pid_reuse(cluster)
+    most = ledger.acknowledged + ledger.unknown
+    if not ledger.acknowledged <= revision <= most:
+        violations.append(
+            f"the revision is {revision}, not between {ledger.acknowledged} and {most}: not each write once"
+        )
+    restarts, endless = crash_loop()
+    figures = {
+        "kills": kills,
+        **results.spread("serving_ms", times),
+        "writes_acknowledged": ledger.acknowledged,
+        "writes_unknown": ledger.unknown,
+        "writes_lost": lost,
+        "strangers_killed": len(touched),
+        "restarts_in_crash_loop": restarts,
+        "states_compared": 1,
+        "states_differing": len(differing),
+    }
+    return CampaignResult(figures, [*violations, *differing, *touched, *endless], seed)
+
+
+def main() -> int:
+    parser = results.parser(__doc__)
+    parser.add_argument("--kills", type=int, default=50)
+    parser.add_argument("--processes", nargs="+", choices=PROCESSES, default=PROCESSES)
+    parser.add_argument("--nodes", type=int, default=5)
+    arguments = results.parse(parser)
+    found = campaign(arguments.kills, arguments.processes, arguments.seed, arguments.nodes)
+    return results.report(found, arguments.json)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,130 @@
+"""Changes a counter under a lock of redis-py while leaders are killed, and checks that no change is lost.
+
+    python -m bench.faults.redis_lock [--seconds 300] [--kills-every 5] [--processes 8] [--nodes 5] [--seed S]
+
+The lock has no timeout: it must hold until its owner releases it. Each process asks the nodes in turn, takes the lock,
+reads the counter, and writes it back with one more, by plain GET and SET. The leader is killed (-9) and started again
+all the while. The exit status is 0 only if the counter equals the number of changes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import multiprocessing
+import random
+import sys
+import uuid
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from bench.harness import results
+from bench.harness.cluster import LocalCluster
+from bench.harness.results import CampaignResult
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
+
+LOCK, COUNTER = "lock", "counter"
+SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
+_PAUSE_MS = 10
+
+
+class LockWorker:
+    """One process. After an error it goes on with the next node, and first finds out what its last command has done."""
+
+    def __init__(self, ports: Sequence[int], first: int) -> None:
+        clients = [redis.Redis(port=port, retry=Retry(NoBackoff(), 0), socket_timeout=10) for port in ports]
+        self._clients = itertools.cycle(clients[first % len(ports) :] + clients[: first % len(ports)])
+        self._client = next(self._clients)
+        self.errors = 0
+
+    def increment(self) -> None:
+        """Add one to the counter under the lock."""
+        token = uuid.uuid4().hex
+        while not self._try(lambda client: client.lock(LOCK).acquire(blocking=False, token=token)):
+            if self._retry(lambda client: client.get(LOCK)) == token.encode():
+                break  # it was taken by the try that had no answer
+            sleep_ms(_PAUSE_MS)
+        value = int(self._retry(lambda client: client.get(COUNTER)) or 0)
+        self._retry(lambda client: client.set(COUNTER, value + 1))
+        self._retry(lambda client: self._release(client, token))
+
+    @staticmethod
+    def _release(client: redis.Redis, token: str) -> bool:
+        lock = client.lock(LOCK)
+        lock.local.token = token.encode()
+        with contextlib.suppress(redis.exceptions.LockNotOwnedError):  # it was released by the try that had no answer
+            lock.release()
+        return True
+
+    def _try(self, call: Callable[[redis.Redis], Any]) -> Any:
+        """The answer, or None after an error."""
+        try:
+            return call(self._client)
+        except redis.RedisError:
+            self.errors += 1
+            self._client = next(self._clients)
+            return None
+
+    def _retry(self, call: Callable[[redis.Redis], Any]) -> Any:
+        while True:
+            errors = self.errors
+            answer = self._try(call)
+            if self.errors == errors:
+                return answer
+            sleep_ms(_PAUSE_MS)
+
+
+def work(ports: Sequence[int], number: int, until_ns: int, done: multiprocessing.Queue[tuple[int, int]]) -> None:
+    worker = LockWorker(ports, number)
+    changes = 0
+    while monotonic_ns() < until_ns:
+        worker.increment()
+        changes += 1
+    done.put((changes, worker.errors))
+
+
+def campaign(seconds: float, kills_every: float, processes: int, nodes: int, seed: int) -> CampaignResult:
+    generator = random.Random(seed)
+    context = multiprocessing.get_context("spawn")
+    with LocalCluster(nodes, settings=SETTINGS) as cluster:
+        ports = [cluster.ports(node)["native"] for node in range(nodes)]
+        until_ns = monotonic_ns() + int(seconds * NS_PER_S)
+        done = context.Queue()
+        workers = [context.Process(target=work, args=(ports, number, until_ns, done)) for number in range(processes)]
+        for worker in workers:
+            worker.start()
+        kills = 0
+        while monotonic_ns() + kills_every * NS_PER_S < until_ns:
+            sleep_ms(1_000 * kills_every * generator.uniform(0.8, 1.2))
+            leader = cluster.leader()
+            cluster.kill(leader)
+            cluster.restart(leader)
+            kills += 1
+        found = [done.get() for _ in workers]
+        for worker in workers:
+            worker.join()
+        counter = int(cluster.get(0, COUNTER) or 0)
+    changes, errors = (sum(column) for column in zip(*found, strict=True))
+    violations = [] if counter == changes else [f"the counter is {counter} after {changes} changes"]
+    idle = [f"a process has changed nothing in {seconds:.0f} s"] if any(not one for one, _ in found) else []
+    figures = {"changes": changes, "counter": counter, "leaders_killed": kills, "commands_without_answer": errors}
+    return CampaignResult(figures, [*violations, *idle], seed)
+
+
+def main() -> int:
+    parser = results.parser(__doc__)
+    parser.add_argument("--seconds", type=float, default=300)
+    parser.add_argument("--kills-every", type=float, default=5, metavar="SECONDS")
+    parser.add_argument("--processes", type=int, default=8)
+    parser.add_argument("--nodes", type=int, default=5)
+    arguments = results.parse(parser)
+    found = campaign(arguments.seconds, arguments.kills_every, arguments.processes, arguments.nodes, arguments.seed)
+    return results.report(found, arguments.json)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,146 @@
+"""Counts with WATCH and MULTI through redis-py while leaders are killed, and checks that each transaction was told the
+truth.
+
+    python -m bench.faults.redis_transactions [--minutes 5] [--every 5] [--nodes 5] [--workers 8]
+
+Workers read a counter under WATCH, and increment it in a transaction that also writes a unique mark. After each failure
+they continue with the next node. The leader is killed (-9) every few seconds. In the end there must be a mark for every
+transaction that was reported as done, and none for one that was reported as refused, and the counter must equal the
+number of marks. So no increment was lost, and none counted twice. The exit status is 0 only then.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from bench.harness.cluster import LocalCluster
+from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+
+COUNTER = "counter"
+_MARK = "mark:"
+_KEY_CHANGED = "Watched variable changed."
+"""The message of a real conflict. redis-py also raises WatchError for a lost connection, with another message; then the
+transaction may have happened.
+"""
+_SOCKET_TIMEOUT_S = 10
+SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
+
+
+class ReportedOutcomes(NamedTuple):
+    """The marks of transactions, by the reported outcome."""
+
+    done: set[str]
+    refused: set[str]
+    unknown: set[str]
+
+
+def count(cluster: LocalCluster, worker: int, is_over: threading.Event) -> ReportedOutcomes:
+    """Adds 1 again and again."""
+    ports = [cluster.ports((worker + node) % cluster.nodes)["native"] for node in range(cluster.nodes)]
+    never = Retry(NoBackoff(), 0)
+    clients = [redis.Redis(port=port, retry=never, socket_timeout=_SOCKET_TIMEOUT_S) for port in ports]
+    reported = ReportedOutcomes(set(), set(), set())
+    number = failures = 0
+    while not is_over.is_set():
+        number += 1
+        mark = f"{_MARK}{worker}:{number}"
+        outcome, is_sent = reported.refused, False
+        try:
+            with clients[failures % len(clients)].pipeline() as pipeline:
+                pipeline.watch(COUNTER)  # type: ignore[no-untyped-call]
+                value = int(pipeline.get(COUNTER) or 0)
+                pipeline.multi()
+                pipeline.set(COUNTER, value + 1)
+                pipeline.set(mark, value + 1)
+                is_sent = True
+                pipeline.execute()
+            outcome = reported.done
+        except redis.WatchError as error:
+            if str(error) != _KEY_CHANGED:
+                failures += 1
+                outcome = reported.unknown if is_sent else reported.refused
+        except redis.ResponseError as error:
+            failures += 1
+            outcome = reported.unknown if str(error).startswith("UNKNOWN") else reported.refused
+        except (redis.ConnectionError, redis.TimeoutError):
+            failures += 1
+            outcome = reported.unknown if is_sent else reported.refused
+        outcome.add(mark)
+    for client in clients:
+        client.close()
+    return reported
+
+
+def kill_leaders(cluster: LocalCluster, minutes: float, every_s: float) -> int:
+    """Kills leaders, and returns how many, with all nodes up."""
+    ends_ns = monotonic_ns() + int(minutes * 60 * NS_PER_S)
+    kills = 0
+    while monotonic_ns() < ends_ns:
+        next_ns = deadline_after_ms(int(every_s * 1_000))
+        leader = cluster.leader()
+        cluster.kill(leader)
+        kills += 1
+        cluster.leader(but=leader, among=[node for node in range(cluster.nodes) if node != leader])
+        cluster.restart(leader)
+        sleep_ms(max(0, int(ms_until(next_ns))))
+    return kills
+
+
+def faults_of(reported: ReportedOutcomes, marks: set[str], counter: int) -> list[str]:
+    """Returns a sentence for each promise that was broken."""
+    found = []
+    if lost := reported.done - marks:
+        found.append(f"{len(lost)} transactions were told as done and are not there, such as {min(lost)}")
+    if ghosts := marks & reported.refused:
+        found.append(f"{len(ghosts)} transactions were told as refused and are there, such as {min(ghosts)}")
+    if counter != len(marks):
+        found.append(f"the counter is {counter}, and {len(marks)} transactions are there")
+    return found
+
+
+def campaign(minutes: float, every_s: float, nodes: int, workers: int) -> int:
+    with LocalCluster(nodes, settings=SETTINGS) as cluster, ThreadPoolExecutor(workers) as threads:
+        is_over = threading.Event()
+        try:
+            counting = [threads.submit(count, cluster, worker, is_over) for worker in range(workers)]
+            kills = kill_leaders(cluster, minutes, every_s)
+        finally:
+            is_over.set()
+        parts = [counted.result() for counted in counting]
+        reported = ReportedOutcomes(*(set[str]().union(*some) for some in zip(*parts, strict=True)))
+        with redis.Redis(port=cluster.ports(0)["native"], decode_responses=True) as client:
+            marks = set(client.scan_iter(f"{_MARK}*", count=10_000))
+            faults = faults_of(reported, marks, int(client.get(COUNTER) or 0))
+        cluster.digests()
+    for fault in faults:
+        print(f"WRONG: {fault}")
+    print(
+        f"{len(reported.done):,} transactions done, {len(reported.refused):,} refused and {len(reported.unknown):,} of unknown"
+        f" outcome, of which {len(marks & reported.unknown):,} had happened; {kills} leaders of {nodes} nodes killed;"
+        f" {len(faults)} WRONG"
+    )
+    return 1 if faults or not kills or not reported.done else 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=float, default=5)
+    parser.add_argument("--every", type=float, default=5, help="seconds from one kill to the next")
+    parser.add_argument("--nodes", type=int, default=5)
+    parser.add_argument("--workers", type=int, default=8)
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    return campaign(arguments.minutes, arguments.every, arguments.nodes, arguments.workers)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,366 @@
+"""A cluster of real nodes on loopback, started by the launcher as a user would; for system tests and campaigns."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+import psutil
+
+from bench.harness.ports import free_ports
+from vaultdb import config
+from vaultdb.client.http import Connection
+from vaultdb.cluster.provisioning import credentials, template
+from vaultdb.errors import Unavailable, Unknown
+from vaultdb.net import tls, tokens
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
+
+ROOT = Path(__file__).parents[2]
+PROGRAM = Path(os.environ.get("BENCH_PROGRAM") or ROOT).resolve()
+"""The checkout whose nodes run if the caller names no other: this one, or its compiled copy (`make compiled`)."""
+_POLL_MS = 20
+TIMEOUT_MS = 120_000
+"""The time limit for things that usually take a moment. A busy machine may need longer, and a success does not wait for
+the limit.
+"""
+_COMMAND_TIMEOUT_S = 300
+"""The time limit for commands. Only a hang exceeds it."""
+
+
+class HttpReply(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    """Names in lower case."""
+    body: bytes
+
+    @property
+    def json(self) -> dict[str, Any]:
+        found: dict[str, Any] = json.loads(self.body)
+        return found
+
+
+def kill_now(pids: Mapping[str, int], process: str | None = None) -> None:
+    """Kills the processes of one node, or only `process`, with SIGKILL. `pids` has the form that LocalCluster.pids
+    returns. The supervisor is killed first, and its children die with it, so some may be gone before their turn.
+    """
+    for name, pid in sorted(pids.items(), reverse=True):
+        if process in (None, name):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+
+def _is_alive(pid: int | None) -> bool:
+    if pid is not None:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+def wait_until(
+    condition: Callable[[], object], what: str, within_ms: float = TIMEOUT_MS, poll_ms: float = _POLL_MS
+) -> None:
+    """Returns once `condition` is true. Nodes that do not answer are asked again. Raises TimeoutError."""
+    deadline_ns = deadline_after_ms(within_ms)
+    while True:
+        with contextlib.suppress(Unavailable, Unknown):
+            if condition():
+                return
+        if ms_until(deadline_ns) < 0:
+            raise TimeoutError(f"not within {within_ms:.0f} ms: {what}")
+        sleep_ms(poll_ms)
+
+
+class Cluster(ABC):
+    """A cluster of any store. Leaving the `with` ends everything that it has started."""
+
+    nodes: int
+
+    @abstractmethod
+    def start(self) -> None: ...
+
+    @abstractmethod
+    def close(self) -> None: ...
+
+    @abstractmethod
+    def status(self, node: int) -> dict[str, Any]:
+        """Returns what the node says. `leader_id` is None or -1 if it knows no leader."""
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def leader(
+        self, *, but: int | None = None, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS
+    ) -> int:
+        """Returns the leader, other than `but`, that a majority of `among` (default: all nodes) agree on."""
+        queried = range(self.nodes) if among is None else among
+        found: list[int] = []
+
+        def is_named() -> bool:
+            named: list[int] = []
+            for node in queried:
+                with contextlib.suppress(Unavailable, Unknown):
+                    named.append(self.status(node)["leader_id"])
+            found[:] = [one for one in {*named} - {None, -1, but} if named.count(one) > len(queried) // 2]
+            return bool(found)
+
+        wait_until(is_named, f"a leader other than {but}", within_ms)
+        return found[0]
+
+    def leader_of_all(self) -> int:
+        """Returns the leader once all nodes are up and follow it. With others down a fault would cost the quorum, which
+        is a different measurement.
+        """
+        found: set[int | None] = set()
+
+        def is_followed() -> bool:
+            found.clear()
+            found.update(self.status(node)["leader_id"] for node in range(self.nodes))
+            return len(found) == 1 and None not in found
+
+        wait_until(is_followed, "all nodes follow one leader", poll_ms=10)
+        return int(found.pop() or 0)
+
+
+class LocalCluster(Cluster):
+    """Owns a temporary data directory and everything that runs on it, until `close`."""
+
+    def __init__(
+        self,
+        nodes: int = 5,
+        *,
+        settings: dict[str, str] | None = None,
+        directory: Path | None = None,
+        program: Path = PROGRAM,
+        host: str = "127.0.0.1",
+        is_secure: bool = False,
+    ) -> None:
+        """Starts nothing yet. `settings` are `section.field` overrides; `program` is the checkout that runs. With
+        `is_secure`, the cluster has the encryption and tokens of `config init --secure`.
+        """
+        self.nodes = nodes
+        self.host = host
+        self._program = program
+        self.directory = directory or Path(tempfile.mkdtemp(prefix="vdb"))
+        self.base_port = free_ports(3 * 100 + nodes)
+        self.monitor_port = self.base_port + 50
+        self.config_path = self.directory / "cluster.toml"
+        self._settings = [part for name, value in (settings or {}).items() for part in ("--set", f"{name}={value}")]
+        self.directory.mkdir(exist_ok=True)
+        self._root_sha256 = tokens.ensure_root_token(self.directory / "keys/token") if is_secure else ""
+        self._root_token = (self.directory / "keys/token").read_text().strip() if is_secure else ""
+        self.config_path.write_text(self.config_text(range(nodes)), encoding="utf-8")
+        if is_secure:
+            credentials.generate(config.load(self.config_path, environment={}))
+
+    @cached_property
+    def trust(self) -> tls.Trust | None:
+        """None if the nodes do not use TLS."""
+        return tls.Trust(str(self.directory / "keys/ca.crt")) if self._root_token else None
+
+    # Starting and stopping.
+
+    def start(self) -> None:
+        """Starts the cluster, and returns once it serves."""
+        # Nodes that a test kills stay down. Earlier releases leave them down anyway, and do not know the setting.
+        stays_down = ("--set", "cluster.self_healing=false") if self._program == PROGRAM else ()
+        self.launch("start", "--detach", *stays_down)
+
+    def stop(self) -> None:
+        """Stops the cluster, and returns once nothing runs any more."""
+        self.launch("stop")
+
+    def kill(self, node: int, process: str | None = None) -> None:
+        """Kills a node, or one of its processes, with SIGKILL."""
+        self.launch("kill", f"node{node}", *([process] if process else []))
+
+    def restart(self, node: int) -> None:
+        """Restarts the node, and returns once it serves."""
+        self.launch("restart", f"node{node}")
+
+    def pause(self, node: int) -> list[int]:
+        """Pauses all processes of a node with SIGSTOP. Returns their pids for `resume`."""
+        pids = [pid for _, pid in sorted(self.pids(node).items(), reverse=True)]  # the supervisor first
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        return pids
+
+    def resume(self, pids: list[int]) -> None:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+
+    def launch(self, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a launcher command on this cluster. Raises Unavailable with its output if it fails."""
+        environment = {**os.environ, "XDG_CACHE_HOME": str(self.directory / "cache")}
+        done = subprocess.run(
+            self.command(*arguments), capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, env=environment
+        )
+        if is_checked and done.returncode != 0:
+            raise Unavailable(f"{' '.join(arguments)}: exit {done.returncode}: {done.stdout}{done.stderr}")
+        return done
+
+    def command(self, *arguments: str) -> list[str]:
+        """Returns the launcher's command line for this cluster."""
+        options = ["--config", str(self.config_path), *self._settings]
+        return [sys.executable, str(self._program / "launcher.py"), *arguments, *options]
+
+    def close(self) -> None:
+        """Stops everything, cleanly if possible, and deletes the data."""
+        self.launch("stop", is_checked=False)
+        for process in self.processes():
+            with contextlib.suppress(psutil.Error):
+                process.kill()
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    # Inspecting it.
+
+    def processes(self) -> list[psutil.Process]:
+        """Returns every running process that has a file in this cluster's directory open. All of them have their log
+        open.
+        """
+        found = []
+        for process in psutil.process_iter():
+            with contextlib.suppress(psutil.Error):
+                if any(Path(file.path).is_relative_to(self.directory) for file in process.open_files()):
+                    found.append(process)
+        return found
+
+    def pids(self, node: int) -> dict[str, int]:
+        """Returns the pids of a node's processes by name, from its own /status. While a process restarts, /status has
+        no pid for it, or the old one; this waits for the new one.
+        """
+        deadline_ns = deadline_after_ms(TIMEOUT_MS)
+        while True:
+            found = {entry["name"]: entry["pid"] for entry in self.status(node)["processes"]}
+            if found and all(map(_is_alive, found.values())):
+                return found
+            if ms_until(deadline_ns) < 0:
+                raise TimeoutError(f"not all processes of node{node} ran within {TIMEOUT_MS} ms: {found}")
+            sleep_ms(_POLL_MS)
+
+    def status(self, node: int) -> dict[str, Any]:
+        return self.request(node, "GET", "/status").json
+
+    def full_status(self, node: int) -> dict[str, Any]:
+        """Like `status`, but asks again if consensus or storage was too slow to describe itself."""
+        deadline_ns = deadline_after_ms(TIMEOUT_MS)
+        while True:
+            found = self.status(node)
+            if (found["consensus"] and found["storage"]) or ms_until(deadline_ns) <= 0:
+                return found
+            sleep_ms(_POLL_MS)
+
+    def digests(self, *, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS) -> dict[str, Any]:
+        """Waits until `among` (default: all nodes) have the same digest at the same applied index, and returns it."""
+        queried = range(self.nodes) if among is None else among
+        deadline_ns = deadline_after_ms(within_ms)
+        found: list[dict[str, Any]] = []
+        while ms_until(deadline_ns) > 0:
+            with contextlib.suppress(Unavailable, Unknown, KeyError):
+                found = [self.request(node, "GET", "/digest").json for node in queried]
+                if len({(one["applied_index"], one["digest"]) for one in found}) == 1:
+                    return found[0]
+            sleep_ms(_POLL_MS)
+        raise TimeoutError(f"the nodes' digests differ after {within_ms} ms: {found}")
+
+    def differing_states(self, *, among: Sequence[int] | None = None) -> list[str]:
+        """Returns a sentence if `among` (default: all nodes) do not reach the same state, else nothing."""
+        try:
+            self.digests(among=among)
+        except TimeoutError as error:
+            return [str(error)]
+        return []
+
+    # Using it.
+
+    def request(
+        self,
+        node: int,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        headers: dict[str, str] | None = None,
+        *,
+        timeout_s: float = 10.0,
+    ) -> HttpReply:
+        """Sends one request on a new connection. Raises Unavailable if nothing was sent, Unknown if no answer came."""
+        try:
+            connection = self._connect(node, timeout_s)
+        except OSError as error:
+            raise Unavailable(f"node{node} cannot be reached: {error}") from error
+        try:
+            connection.request(method, path, body, {**self.login(), **(headers or {})})
+            response = connection.getresponse()
+            names = {name.lower(): value for name, value in response.getheaders()}
+            return HttpReply(response.status, names, response.read())
+        except (OSError, http.client.HTTPException) as error:
+            raise Unknown(f"node{node} did not answer: {error}") from error
+        finally:
+            connection.close()
+
+    def login(self) -> dict[str, str]:
+        """Returns the headers that every request needs."""
+        return tokens.headers(self._root_token)
+
+    def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
+        connection = tls.connection(self.host, self.base_port + node, self.trust, timeout_s)
+        connection.connect()
+        return connection
+
+    def connection(self, node: int, timeout_s: float) -> Connection:
+        """Returns a connection for many requests, for use in an event loop."""
+        return Connection(
+            self.host, self.base_port + node, timeout_s=timeout_s, trust=self.trust, token=self._root_token
+        )
+
+    def put(self, node: int, key: str, value: str) -> HttpReply:
+        return self.request(node, "PUT", f"/key/{key}", value.encode())
+
+    def get(self, node: int, key: str, consistency: str = "linearizable") -> str | None:
+        """Returns the value, or None if the key does not exist. Raises Unavailable on any other answer."""
+        reply = self.request(node, "GET", f"/key/{key}?consistency={consistency}")
+        if reply.status == 404:
+            return None
+        if reply.status != 200:
+            raise Unavailable(f"node{node} answered {reply.status}: {reply.body.decode()}")
+        value: str = reply.json[key]
+        return value
+
+    def config_text(self, nodes: Iterable[int], peer_ports: Mapping[int, int] | None = None) -> str:
+        """Returns a configuration that lists `nodes`. `peer_ports` replaces the peer ports of some of them."""
+        lines = [f'data_dir = "{self.directory}"', "[monitor]", f'host = "{self.host}"', f"port = {self.monitor_port}"]
+        for node in nodes:
+            ports = self.ports(node)
+            ports["peer"] = (peer_ports or {}).get(node, ports["peer"])
+            lines += ["[[node]]", f"id = {node}", f'name = "node{node}"', f'host = "{self.host_of(node)}"']
+            lines += [f"{kind}_port = {port}" for kind, port in ports.items()]
+        if self._root_sha256:
+            lines.append(template.SECURITY.replace("TOKEN", self._root_sha256))
+        return "\n".join([*lines, ""])
+
+    def host_of(self, _node: int) -> str:
+        """Returns the host of a node as the configuration names it."""
+        return self.host
+
+    def ports(self, node: int) -> dict[str, int]:
+        return {kind: self.base_port + 100 * n + node for n, kind in enumerate(("http", "peer", "native"))}

@@ -1,0 +1,161 @@
+"""Simulates an operator's machines. Each has its own disk, /etc and copy of the configuration file, and a service that
+runs its node. Everything else is done with `vaultdb` commands, as docs/operations.md describes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import IO
+
+from bench.harness.cluster import ROOT, kill_now
+from bench.harness.hosts import HostCluster
+from vaultdb.errors import Unavailable
+
+_COMMAND_TIMEOUT_S = 300.0
+SCAN = "/keys?prefix=write/"
+SCAN_HEADERS = {"Accept": "application/x-ndjson"}
+_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
+
+
+class Deployment(HostCluster):
+    """Node i starts on machine i. Machines without a founder are spares."""
+
+    init_options: Sequence[str] = ()
+    """Options of `config init`, with which the configuration file is made."""
+
+    def __init__(
+        self,
+        machines: int,
+        founders: int,
+        *,
+        disks: dict[int, Path] | None = None,
+        settings: dict[str, str] | None = None,
+    ) -> None:
+        """`disks` maps machines to directories, for machines with a different disk from this process."""
+        self._disks = disks or {}
+        self._dead: set[int] = set()
+        super().__init__(machines, founders=founders, settings=settings)
+        for machine in range(machines):
+            self.disk_of(machine).mkdir(mode=0o700, exist_ok=True)
+        self.write_configs(founders)
+
+    def ports(self, _node: int) -> dict[str, int]:
+        return dict(_PORTS)
+
+    def disk_of(self, machine: int) -> Path:
+        return self._disks.get(machine, self.directory / f"disk{machine}")
+
+    def data_of(self, node: int) -> Path:
+        return self.disk_of(self.machine_of(node)) / f"node{node}"
+
+    def write_configs(self, nodes: int) -> None:
+        """Writes the same configuration, with the first `nodes`, to every machine."""
+        hosts = ",".join(self.host_of(node) for node in range(nodes))
+        self.vaultdb(0, "config", "init", "--force", *self.init_options, "--hosts", hosts, str(self.config_path))
+        for node in range(self.nodes):
+            shutil.copy(self.config_path, self.config_of(node))
+
+    def install_release(self, commit: str, nodes: Iterable[int]) -> None:
+        """Installs a commit of this repository on the nodes. Raises CalledProcessError if the repository does not have
+        it.
+        """
+        program = self.directory / commit
+        program.mkdir()
+        packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True)
+        subprocess.run(["tar", "x", "-C", str(program)], input=packed.stdout, check=True)
+        for node in nodes:
+            self.install(node, program)
+
+    def vaultdb(self, node: int, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a command of this program on the machine of `node`. Raises Unavailable with its output if it fails."""
+        command = self.spawn_vaultdb(node, *arguments)
+        output, _ = command.communicate(timeout=_COMMAND_TIMEOUT_S)
+        if is_checked and command.returncode != 0:
+            raise Unavailable(f"vaultdb {' '.join(arguments)}: exit {command.returncode}: {output}")
+        return subprocess.CompletedProcess(arguments, command.returncode, output)
+
+    def spawn_vaultdb(self, node: int, *arguments: str) -> subprocess.Popen[str]:
+        """Starts a command like `vaultdb`, without waiting for it."""
+        program = [sys.executable, str(ROOT / "launcher.py")]
+        environment = {**os.environ, "PYTHONUNBUFFERED": "1", **self._environment(node)}
+        with self.network.inside(self.machine_of(node)):
+            return subprocess.Popen(
+                [*self._namespace_prefix(node), *program, *arguments],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                env=environment,
+            )
+
+    def cli(self, node: int, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs `vaultdb` with the machine's configuration file."""
+        return self.vaultdb(node, *arguments, "--config", str(self.config_of(node)), is_checked=is_checked)
+
+    def rebuild(self, node: int) -> None:
+        """Rebuilds the node, and starts its service when the command asks for that."""
+        command = self.spawn_vaultdb(node, "rebuild", f"node{node}", "--config", str(self.config_of(node)))
+        assert command.stdout is not None
+        output = ""
+        for line in command.stdout:
+            output += line
+            if "start it now" in line:
+                self.run(node)
+        if command.wait(_COMMAND_TIMEOUT_S) != 0:
+            raise Unavailable(f"vaultdb rebuild node{node}: exit {command.returncode}: {output}")
+
+    def wait_until_healthy(self, node: int) -> None:
+        """Waits until all members are healthy, as seen from the node's machine."""
+        self.cli(node, "status", "--wait", str(int(_COMMAND_TIMEOUT_S) - 10))
+
+    def free_machines(self, members: Iterable[int]) -> list[int]:
+        """Returns the machines that have power and run none of `members`."""
+        taken = self._dead.union(map(self.machine_of, members))
+        return [machine for machine in range(self.nodes) if machine not in taken]
+
+    def restart_service(self, node: int) -> None:
+        """Restarts the service like `systemctl restart`, without waiting for the node to serve."""
+        self.terminate(node)
+        self.run(node)
+
+    def wait_for_exit(self, node: int) -> int:
+        """Waits for a node that ends by itself, and returns its exit status."""
+        return self._processes.pop(node).wait(_COMMAND_TIMEOUT_S)
+
+    def scan_on(self, machine: int, port: int) -> bytes:
+        """Returns all writes, read from a cluster on loopback of that machine."""
+        with self.network.inside(machine):
+            connection = http.client.HTTPConnection("127.0.0.1", port, timeout=_COMMAND_TIMEOUT_S)
+            connection.connect()
+        with contextlib.closing(connection):
+            connection.request("GET", SCAN, headers=SCAN_HEADERS)
+            return connection.getresponse().read()
+
+    def cut_power(self, node: int) -> None:
+        """Cuts the power of the machine. Other machines are not told that their connections to it are gone."""
+        machine = self.machine_of(node)
+        self._dead.add(machine)
+        pids = self.pids(node)
+        others = [other for other in range(self.nodes + 1) if other != machine]
+        self.network.cut(*((machine, other) for other in others), *((other, machine) for other in others))
+        kill_now(pids)
+        self._processes.pop(node).wait(_COMMAND_TIMEOUT_S)
+
+    def _spawn(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+        settings = [f"{name}={value}" for name, value in self._environment(node).items()]
+        return super()._spawn(node, ["env", *settings, *command], output)
+
+    def _environment(self, node: int) -> dict[str, str]:
+        """Returns the environment variables that differ between machines that share a file system."""
+        machine = self.machine_of(node)
+        return {
+            "VAULTDB_DATA_DIR": str(self.disk_of(machine)),
+            "XDG_CACHE_HOME": str(self.directory / f"cache{machine}"),
+        }

@@ -1,0 +1,109 @@
+"""Runs nodes on separate hosts (network namespaces), each with its own /etc/hosts and a DNS server that never answers.
+
+    with Hosts(3) as cluster:
+        cluster.network.cut()       packets between all of them are lost, silently
+        cluster.forget_names()      names are known to nobody but the DNS server from now on
+
+The kernel kills the nodes when the thread that started them ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import subprocess
+from pathlib import Path
+from typing import IO
+
+from bench.harness.connections import TimedConnection
+from bench.harness.network import BLACKHOLE_ADDRESS, Network
+from bench.harness.nodes import StandaloneCluster
+
+_MOUNT_ETC = 'for file in "$0"/*; do mount --bind "$file" "/etc/${file##*/}" || exit; done; exec "$@"'
+
+
+class HostCluster(StandaloneCluster):
+    """Every node has the address `vault<id>.internal`. Requests to a node are sent from its own host."""
+
+    def __init__(self, nodes: int = 3, *, founders: int | None = None, settings: dict[str, str] | None = None) -> None:
+        """Raises OSError or CalledProcessError if the machine lacks something; `network.why_not` says what."""
+        self.network = Network(nodes + 1)
+        self._programs: dict[int, Path] = {}
+        self._machines: dict[int, int] = {}
+        super().__init__(nodes, founders=founders, settings=settings)
+        for node in range(nodes):
+            self.etc(node).mkdir()
+            (self.etc(node) / "resolv.conf").write_text(f"nameserver {BLACKHOLE_ADDRESS}\n", encoding="ascii")
+            (self.etc(node) / "nsswitch.conf").write_text("hosts: files dns\n", encoding="ascii")
+            self.write_etc_hosts(node)
+
+    def etc(self, node: int) -> Path:
+        """Returns the directory with the files of its host's /etc. Nodes see changes inside a file, but not a file that
+        replaces it.
+        """
+        return self.directory / f"etc{node}"
+
+    def host_of(self, node: int) -> str:
+        return f"vault{node}.internal"
+
+    def machine_of(self, node: int) -> int:
+        """Returns the node's host number in the network: the node's own number, until it is moved."""
+        return self._machines.get(node, node)
+
+    def move(self, node: int, machine: int) -> None:
+        """Moves the node to another host, where it runs from its next start on. Its name leads to the new address on
+        every host.
+        """
+        self._machines[node] = machine
+        for other in range(self.nodes):
+            self.write_etc_hosts(other)
+
+    def http_address(self, node: int) -> tuple[str, int]:
+        """Returns the address and port, for callers that cannot resolve its name."""
+        return self.network.address(self.machine_of(node)), self.ports(node)["http"]
+
+    def on_client_host(self) -> contextlib.AbstractContextManager[None]:
+        """Puts this thread on a host without a node, where clients run."""
+        return self.network.inside(self.nodes)
+
+    def program_of(self, node: int) -> Path:
+        return self._programs.get(node, super().program_of(node))
+
+    def install(self, node: int, program: Path) -> None:
+        """Sets the checkout that the node runs from its next start on."""
+        self._programs[node] = program
+
+    def write_etc_hosts(self, node: int, **other: str) -> None:
+        """Writes the names that the node knows. `other` gives wrong addresses for some hosts, by `vault<id>`."""
+        found = {f"vault{host}": self.network.address(self.machine_of(host)) for host in range(self.nodes)} | other
+        lines = [f"{address} {name}.internal\n" for name, address in found.items()]
+        (self.etc(node) / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines), encoding="ascii")
+
+    def clear_etc_hosts(self) -> None:
+        for node in range(self.nodes):
+            (self.etc(node) / "hosts").write_text("127.0.0.1 localhost\n", encoding="ascii")
+
+    def close(self) -> None:
+        super().close()
+        self.network.close()
+
+    def connection(self, node: int, timeout_s: float) -> TimedConnection:
+        """Returns a connection. It is made on the host of the event loop's thread: see `on_client_host`."""
+        return TimedConnection(*self.http_address(node), timeout_s=timeout_s)
+
+    def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection(*self.http_address(node), timeout=timeout_s)
+        with self.network.inside(self.machine_of(node)):
+            connection.connect()
+        return connection
+
+    def _spawn(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+        with self.network.inside(self.machine_of(node)):
+            return super()._spawn(node, [*self._namespace_prefix(node), *command], output)
+
+    def _namespace_prefix(self, node: int) -> list[str]:
+        """Returns the start of a command line, with which the command sees the files of `etc` and ends with this
+        thread.
+        """
+        private_mounts = ["unshare", "--mount", "--propagation", "slave"]
+        return ["setpriv", "--pdeathsig", "KILL", *private_mounts, "sh", "-c", _MOUNT_ETC, str(self.etc(node))]

@@ -1,0 +1,219 @@
+"""Runs nodes on separate hosts, each with its own small disk, wall clock and uptime.
+
+Unlike the other clusters in bench/, this one is inspected and changed while nodes may be broken, so nothing here waits
+for a node that does not answer. The kernel kills the nodes when the thread that started them ends, and then unmounts
+their disks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import shutil
+import signal
+import subprocess
+from collections.abc import Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import psutil
+
+from bench.harness import deployment, isolation, network, wall_clock
+from bench.harness.cluster import ROOT, TIMEOUT_MS
+from bench.harness.disks import LoopDisk
+from bench.harness.wall_clock import WallClock
+from vaultdb.errors import ExitCode, Unavailable, Unknown
+from vaultdb.limits import MIB
+
+MEMBERS = 5
+SPARES = 2
+"""Hosts without a node, for clusters that grow."""
+RELEASED = "d98ede6"
+"""A commit that users run. Nodes are downgraded to it, and upgraded again."""
+DISK_BYTES = 192 * MIB
+_NO_RESTART_CODES = {2, ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG}
+"""Exit codes after which packaging/vaultdb.service does not restart a node."""
+_BUG = '"ended by a bug"'
+_UPTIME_S = 1_000_000
+_PROBE_TIMEOUT_S = 1.0
+_STOP_S = 3.0
+
+
+def missing_requirement() -> str | None:
+    """Returns what this machine lacks for a site and its faults, as a sentence, or None if it lacks nothing."""
+    if not Path("/proc/self/ns/time").exists():
+        return "no time namespaces here"
+    if subprocess.run(["git", "cat-file", "-e", f"{RELEASED}^{{commit}}"], cwd=ROOT, capture_output=True).returncode:
+        return f"this repository does not have the commit {RELEASED}"
+    return isolation.missing_requirement("strace", "cc") or network.missing_requirement()
+
+
+class MemberAddress(NamedTuple):
+    """The address at which clients reach a member."""
+
+    host: str
+    http: int
+    native: int
+
+
+class MachineCluster(deployment.Deployment):
+    """Nodes 0 to 4 are the initial members. Hosts have addresses but no names, since clients resolve none."""
+
+    def __init__(
+        self, *, spares: int = SPARES, disk_bytes: int = DISK_BYTES, settings: dict[str, str] | None = None
+    ) -> None:
+        """`spares`: how many hosts have no node."""
+        self.members = set(range(MEMBERS))
+        isolation.keep_mounts_private()
+        with contextlib.ExitStack() as made:
+            self.loop_disks = [made.enter_context(LoopDisk(disk_bytes)) for _ in range(MEMBERS + spares)]
+            library = wall_clock.library(self.loop_disks[0].path.parent)
+            self.clocks = [WallClock(disk.path.parent / "clock", library) for disk in self.loop_disks]
+            super().__init__(
+                MEMBERS + spares,
+                MEMBERS,
+                disks={machine: disk.path for machine, disk in enumerate(self.loop_disks)},
+                settings=settings,
+            )
+            self._owned = made.pop_all()
+
+    def close(self) -> None:
+        for node in list(self._processes):
+            self.kill(node)
+        super().close()
+        self._owned.close()
+
+    def host_of(self, node: int) -> str:
+        return self.network.address(self.machine_of(node))
+
+    def addresses(self) -> dict[int, MemberAddress]:
+        """Returns the addresses of the current members, by node. Some of them may be down."""
+        ports = {node: self.ports(node) for node in sorted(self.members)}
+        return {
+            node: MemberAddress(self.host_of(node), found["http"], found["native"]) for node, found in ports.items()
+        }
+
+    def released(self) -> Path:
+        """Returns the path of the program of RELEASED. Raises CalledProcessError if this repository does not have the
+        commit.
+        """
+        program = self.directory / RELEASED
+        if not program.exists():
+            self.install_release(RELEASED, ())
+        return program
+
+    # Inspecting nodes that may be in any state.
+
+    def is_running(self, node: int) -> bool:
+        return node in self._processes and self._processes[node].poll() is None
+
+    def pids(self, node: int) -> dict[str, int]:
+        """Returns the pids of the node's current processes, by name."""
+        if not self.is_running(node):
+            return {}
+        supervisor = psutil.Process(self._processes[node].pid)
+        found = {"supervisor": supervisor.pid}
+        with contextlib.suppress(psutil.Error, IndexError):
+            for child in supervisor.children():
+                found[child.cmdline()[0].rpartition(" ")[2]] = child.pid
+        return found
+
+    def probe(self, node: int) -> dict[str, Any] | None:
+        """Returns the node's /status, or None if it does not answer within a second."""
+        if self.is_running(node):
+            with contextlib.suppress(Unavailable, Unknown, json.JSONDecodeError, http.client.HTTPException):
+                return self.request(node, "GET", "/status", timeout_s=_PROBE_TIMEOUT_S).json
+        return None
+
+    def probe_all(self) -> dict[int, dict[str, Any] | None]:
+        """Returns the status of each member, all requested at the same time."""
+        members = sorted(self.members)
+        with ThreadPoolExecutor(len(members)) as threads:
+            return dict(zip(members, threads.map(self.probe, members), strict=True))
+
+    def leader_now(self) -> int | None:
+        """Returns the node that reports itself as leader in the highest term, or None."""
+        seen = self.probe_all()
+        leading = [(found["term"], node) for node, found in seen.items() if found and found["role"] == "leader"]
+        return max(leading)[1] if leading else None
+
+    def unready_members(self) -> dict[int, str]:
+        """Returns the members that do not serve, each with the reason."""
+        seen = self.probe_all()
+        return {
+            node: "does not answer" if found is None else str(found["not_ready_reason"])
+            for node, found in seen.items()
+            if found is None or not found["ready"]
+        }
+
+    def digests(self, *, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS) -> dict[str, Any]:
+        """Like the base class, but waits for the current members by default."""
+        return super().digests(among=sorted(self.members) if among is None else among, within_ms=within_ms)
+
+    def bugs(self) -> list[str]:
+        """Returns the log lines about bugs that ended a process."""
+        logs = {node: (self.directory / f"node{node}.err") for node in range(self.nodes)}
+        return [
+            f"node{node}: {line}"
+            for node, log in logs.items()
+            if log.exists()
+            for line in log.read_text(encoding="utf-8", errors="replace").splitlines()
+            if _BUG in line
+        ]
+
+    # Changing them.
+
+    def kill(self, node: int, process: str | None = None) -> None:
+        """Kills the node or one of its processes, if it runs."""
+        if node in self._processes:
+            super().kill(node, process)
+
+    def stop_service(self, node: int) -> None:
+        """Stops the node like `systemctl stop`, and kills it if it does not stop in time."""
+        if self.is_running(node):
+            self._processes[node].send_signal(signal.SIGTERM)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self._processes[node].wait(_STOP_S)
+        self.kill(node)
+
+    def revive(self, node: int) -> None:
+        """Starts the node unless it runs."""
+        if not self.is_running(node):
+            self.run(node)
+
+    def keep_running(self, *, but: Collection[int]) -> list[str]:
+        """Restarts nodes that ended by themselves, as a service does. Returns a sentence about each node that must stay
+        down, with its last words.
+        """
+        final = []
+        for node, process in list(self._processes.items()):
+            if node in but:
+                continue
+            if process.poll() in _NO_RESTART_CODES:
+                del self._processes[node]
+                final.append(f"node{node} ended with {process.returncode}: {self.last_output(node)}")
+            elif process.returncode is not None:
+                self.run(node)
+        return final
+
+    def empty_disk(self, node: int) -> None:
+        """Deletes the data of a node that is no longer a member."""
+        self.kill(node)
+        shutil.rmtree(self.data_of(node), ignore_errors=True)
+
+    def _namespace_prefix(self, node: int) -> list[str]:
+        """Also gives the node an uptime of its own, since the monotonic clocks of machines differ."""
+        return [
+            *super()._namespace_prefix(node),
+            "unshare",
+            "--time",
+            "--monotonic",
+            str(self.machine_of(node) * _UPTIME_S),
+        ]
+
+    def _environment(self, node: int) -> dict[str, str]:
+        """With bytecode, or each start would compile everything anew."""
+        clock = self.clocks[self.machine_of(node)].environment
+        return {**super()._environment(node), **clock, "PYTHONDONTWRITEBYTECODE": ""}

@@ -1,0 +1,53 @@
+"""Finds loopback ports for clusters that are started, killed and started again."""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+
+_PORTS = range(20_000, 32_000)
+"""Below the ports that the kernel assigns to connections."""
+_TRIES = 1_000
+
+
+class _PortRange:
+    """This process's share of the ports. Each worker of a test run has its own share.
+
+    Ports are handed out in order. A node's ports are free whenever it is down, so the next cluster must not get them,
+    although nothing listens there.
+    """
+
+    def __init__(self) -> None:
+        worker, workers = os.environ.get("PYTEST_XDIST_WORKER", "gw0"), os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")
+        size = len(_PORTS) // int(workers)
+        first = _PORTS.start + size * int(worker.removeprefix("gw"))
+        self._range = range(first, first + size)
+        self._next = random.SystemRandom().choice(self._range)
+
+    def take(self, count: int) -> int:
+        for _ in range(_TRIES):
+            if self._next + count > self._range.stop:
+                self._next = self._range.start
+            base, self._next = self._next, self._next + count
+            if all(_is_free(port) for port in range(base, base + count)):
+                return base
+        raise OSError(f"no run of {count} free ports found")
+
+
+_share = _PortRange()
+
+
+def free_ports(count: int) -> int:
+    """Returns the first of `count` consecutive ports on which nothing listens now."""
+    return _share.take(count)
+
+
+def _is_free(port: int) -> bool:
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True

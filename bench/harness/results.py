@@ -1,0 +1,82 @@
+"""Stores the findings of one run of a harness, to print them for people and to write them as JSON for the scorecard.
+
+def main() -> int:
+    parser = results.parser(__doc__)                     with --seed and --json
+    parser.add_argument("--kills", type=int, default=50)
+    arguments = results.parse(parser)
+    return results.report(campaign(arguments.kills, arguments.seed), arguments.json)
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import signal
+import statistics
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+_SHOWN_MAX = 20
+
+
+@dataclass(frozen=True, slots=True)
+class CampaignResult:
+    figures: Mapping[str, float]
+    """Figures by name. The name ends in the unit: `writes_acknowledged`, `gap_ms_max`."""
+    faults: Sequence[str] = field(default_factory=list)
+    """A sentence about everything that broke a promise or made the run invalid. Empty if all is well."""
+    seed: int | None = None
+    """The seed that repeats the run, or None if nothing is random."""
+
+
+def spread(name: str, values: Sequence[float]) -> dict[str, float]:
+    """Returns the median, 99th percentile and maximum as figures, or nothing if there are no values. `name` ends in the
+    unit.
+    """
+    if not values:
+        return {}
+    ordered = sorted(values)
+    p99 = ordered[min(len(ordered) - 1, len(ordered) * 99 // 100)]
+    return {f"{name}_median": statistics.median(ordered), f"{name}_p99": p99, f"{name}_max": ordered[-1]}
+
+
+def parser(doc: str | None) -> argparse.ArgumentParser:
+    """Returns a parser with the options that every harness has. `doc` is the docstring of its module."""
+    made = argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
+    made.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10_000), help="default: drawn")
+    made.add_argument("--json", type=Path, metavar="FILE", help="where the result goes as JSON")
+    return made
+
+
+def parse(made: argparse.ArgumentParser) -> argparse.Namespace:
+    """Parses the arguments. From now on SIGTERM ends the program like Ctrl-C, so that it stops everything that it has
+    started.
+    """
+    arguments = made.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    return arguments
+
+
+def report(result: CampaignResult, path: Path | None = None) -> int:
+    """Prints the result, writes it to `path`, and returns the exit status: 0 if there are no faults."""
+    seed = {} if result.seed is None else {"seed": str(result.seed)}
+    for name, shown in (seed | {name: _shown(value) for name, value in result.figures.items()}).items():
+        print(f"{name:32} {shown:>14}")
+    for message in result.faults[:_SHOWN_MAX]:
+        print(f"WRONG: {message}")
+    print(f"{len(result.faults)} WRONG", flush=True)
+    if path is not None:
+        document = {"figures": dict(result.figures), "faults": list(result.faults), "seed": result.seed}
+        path.write_text(json.dumps(document), encoding="utf-8")
+    return 1 if result.faults else 0
+
+
+def read(path: Path) -> CampaignResult:
+    """Returns a result that `report` has written. Raises OSError if the harness did not get that far."""
+    return CampaignResult(**json.loads(path.read_text(encoding="utf-8")))
+
+
+def _shown(value: float) -> str:
+    return f"{value:,}" if isinstance(value, int) else f"{value:,.1f}"

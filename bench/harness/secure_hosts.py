@@ -1,0 +1,114 @@
+"""Runs nodes on separate hosts, secured as an operator would do it: with `config init --secure`, and by copying to each
+host the files that it names.
+"""
+
+from __future__ import annotations
+
+import http.client
+import os
+import re
+import shutil
+import subprocess
+import sys
+from functools import cached_property
+from pathlib import Path
+
+from bench.harness.cluster import ROOT
+from bench.harness.hosts import HostCluster
+from vaultdb.net import tokens
+from vaultdb.net.tls import Trust, connection
+
+_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
+
+
+class EncryptedHosts(HostCluster):
+    """Sends requests over TLS from the host without a node, with the token that permits everything."""
+
+    @property
+    def keys(self) -> Path:
+        """Returns the directory with the keys that `config init --secure` has made."""
+        return self.directory / "keys"
+
+    @property
+    def token(self) -> str:
+        return (self.keys / "token").read_text(encoding="ascii").strip()
+
+    @property
+    def cacert(self) -> str:
+        return str(self.keys / "ca.crt")
+
+    @cached_property
+    def trust(self) -> Trust | None:
+        return Trust(self.cacert)
+
+    def login(self) -> dict[str, str]:
+        return tokens.headers(self.token)
+
+    def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
+        connected = connection(*self.http_address(node), self.trust, timeout_s)
+        with self.on_client_host():
+            connected.connect()
+        return connected
+
+
+class SecureHostCluster(EncryptedHosts):
+    """Each host has the directory `host<id>` for its /etc/vaultdb. `admin_dir` is where configuration and keys are
+    made, and where the key of the authority stays. Hosts from `founders` on have the configuration only, until
+    `start_joining`.
+    """
+
+    def __init__(self, nodes: int = 5, *, founders: int | None = None) -> None:
+        super().__init__(nodes, founders=founders)
+        self.admin_dir = self.directory / "office"
+        self.admin_dir.mkdir()
+        addresses = ",".join(self.network.address(node) for node in self.founders)
+        output = self.administer("config", "init", "production.toml", "--hosts", addresses, "--secure")
+        self.copy_keys(output, *self.founders)
+        for node in range(nodes):
+            text = (self.admin_dir / "production.toml").read_text(encoding="utf-8")
+            text = text.replace('data_dir = "/var/lib/vaultdb"', f'data_dir = "{self.directory}"')
+            self.config_of(node).write_text(text, encoding="utf-8")
+
+    @property
+    def keys(self) -> Path:
+        return self.admin_dir / "keys"
+
+    def administer(self, *arguments: str, at: Path | None = None) -> str:
+        """Runs a command in the office, or in another directory, and returns its output."""
+        command = [sys.executable, str(ROOT / "launcher.py"), *arguments]
+        return subprocess.run(command, cwd=at or self.admin_dir, check=True, capture_output=True, text=True).stdout
+
+    def copy_keys(self, output: str, *nodes: int) -> None:
+        """Copies the files that the command said to copy to `nodes` (default: all)."""
+        for place, files in re.findall(r"^  (.+): (keys/.*)$", output, re.MULTILINE):
+            for node in nodes or range(self.nodes):
+                if place in ("every host, first", self.network.address(node)):
+                    for file in files.split():
+                        copied = self.host_directory(node) / file
+                        copied.parent.mkdir(parents=True, exist_ok=True)
+                        shutil.copy(self.admin_dir / file, copied)
+
+    def start_joining(self, node: int, token: str) -> None:
+        """Starts a new node as an operator would on its host, and returns at once. `token` is the one for joining."""
+        address, seed = self.network.address(node), f"https://{self.network.address(0)}:{_PORTS['http']}"
+        ports = [part for kind, port in _PORTS.items() for part in (f"--{kind}-port", str(port))]
+        os.environ[tokens.VARIABLE] = token
+        try:
+            name = ("--name", f"node{node}", "--host", address)
+            self.run(node, "--config", str(self.config_of(node)), "--join", seed, *name, *ports)
+        finally:
+            del os.environ[tokens.VARIABLE]
+
+    def host_directory(self, node: int) -> Path:
+        return self.directory / f"host{node}"
+
+    def config_of(self, node: int) -> Path:
+        directory = self.host_directory(node)
+        directory.mkdir(exist_ok=True)
+        return directory / "production.toml"
+
+    def host_of(self, node: int) -> str:
+        return self.network.address(node)
+
+    def ports(self, node: int) -> dict[str, int]:  # noqa: ARG002  # every host has the same
+        return dict(_PORTS)

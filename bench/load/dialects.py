@@ -1,0 +1,175 @@
+"""Defines how each system is asked to read and write records, so that `make bench` makes all of them do the same."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+from hashlib import shake_128
+from typing import NamedTuple, Protocol
+
+from bench.load.player import TapeRequest
+from vaultdb.cli.data.workloads import INSERT, MODIFY, READ, SCAN, UPDATE, scrambled
+
+KINDS = (READ, UPDATE, INSERT, SCAN, MODIFY)
+KEYS_PER_REQUEST = 100
+"""Records per request. etcd takes 128 operations in a transaction."""
+
+
+@cache
+def key_of(record: int) -> str:
+    """Returns the key of a record, as YCSB names it. Records that were written one after another are scattered among
+    the others.
+    """
+    return f"user{scrambled(record)}"
+
+
+@cache
+def value_of(key: str) -> str:
+    """Returns a value of 100 characters that differs from key to key."""
+    return shake_128(key.encode()).hexdigest(50)
+
+
+class WorkloadOperation(NamedTuple):
+    kind: str
+    """The kind of operation, as vaultdb/cli/data/workloads.py names it."""
+    key: str
+    limit: int = 0
+    """The number of records in a scan, which starts at the key."""
+
+
+class Dialect(Protocol):
+    """Builds requests as bytes, and the text that shows that an answer is right."""
+
+    greeting: str
+    """Sent first on each connection."""
+
+    def __init__(self, level: str = "linearizable") -> None:
+        """`level` is the consistency of reads: "linearizable", "stale", or "log": through the leader's log."""
+        ...
+
+    def read(self, key: str) -> bytes: ...
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        """Returns a request that writes all keys at once."""
+        ...
+
+    def scan(self, key: str, limit: int) -> bytes: ...
+
+    def expected(self, key: str) -> bytes:
+        """Returns text that the answer to a read of the key must contain."""
+        ...
+
+
+def requests(operations: Iterable[WorkloadOperation], dialect: Dialect) -> Iterator[TapeRequest]:
+    """Yields the requests. The kind of each is its index in KINDS."""
+    for operation in operations:
+        kind, key = KINDS.index(operation.kind), operation.key
+        if operation.kind == SCAN:
+            yield TapeRequest(kind, dialect.scan(key, operation.limit), dialect.expected(key))
+        if operation.kind in (READ, MODIFY):
+            yield TapeRequest(kind, dialect.read(key), dialect.expected(key), is_part=operation.kind == MODIFY)
+        if operation.kind in (UPDATE, INSERT, MODIFY):
+            yield TapeRequest(kind, dialect.write([key]))
+
+
+def _http(method: str, path: str, body: str = "") -> bytes:
+    length = f"Content-Length: {len(body)}\r\n" if body else ""
+    return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{length}\r\n{body}".encode()
+
+
+class HttpDialect:
+    greeting = ""
+
+    def __init__(self, level: str = "linearizable") -> None:
+        self._is_logged = level == "log"
+        self._query = "?consistency=stale" if level == "stale" else ""
+
+    def read(self, key: str) -> bytes:
+        if self._is_logged:
+            return _http("POST", "/txn", json.dumps({"then": [{"get": key}]}))
+        return _http("GET", f"/key/{key}{self._query}")
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        if len(keys) == 1:
+            return _http("PUT", f"/key/{keys[0]}", value_of(keys[0]))
+        return self.post(keys)
+
+    def post(self, keys: Sequence[str]) -> bytes:
+        return _http("POST", "/key", json.dumps({key: value_of(key) for key in keys}))
+
+    def read_many(self, keys: Sequence[str]) -> bytes:
+        return _http("POST", "/batch", json.dumps({"operations": [{"get": key} for key in keys]}))
+
+    def scan(self, key: str, limit: int) -> bytes:
+        return _http("GET", f"/keys?start={key}&limit={limit}")
+
+    def expected(self, key: str) -> bytes:
+        return value_of(key).encode()
+
+
+class HttpPostDialect(HttpDialect):
+    """Writes a single key as a JSON object, too."""
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        return self.post(keys)
+
+
+class RespDialect:
+    def __init__(self, level: str = "linearizable") -> None:
+        self.greeting = "SELECT 2\r\n" if level == "stale" else ""
+
+    def read(self, key: str) -> bytes:
+        return _command("GET", key)
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        if len(keys) == 1:
+            return _command("SET", keys[0], value_of(keys[0]))
+        return _command("MSET", *(part for key in keys for part in (key, value_of(key))))
+
+    def scan(self, key: str, limit: int) -> bytes:
+        raise NotImplementedError("Redis has no order of keys")
+
+    def expected(self, key: str) -> bytes:
+        return value_of(key).encode()
+
+
+class RedisServerDialect(RespDialect):
+    """Speaks to Redis itself, whose databases each have their own keys."""
+
+    def __init__(self, level: str = "linearizable") -> None:  # noqa: ARG002
+        super().__init__()
+
+
+def _command(*words: str) -> bytes:
+    return "".join((f"*{len(words)}\r\n", *(f"${len(word)}\r\n{word}\r\n" for word in words))).encode()
+
+
+class EtcdDialect:
+    """Uses etcd's JSON gateway."""
+
+    greeting = ""
+
+    def __init__(self, level: str = "linearizable") -> None:
+        self._options = {"serializable": True} if level == "stale" else {}
+
+    def read(self, key: str) -> bytes:
+        return _http("POST", "/v3/kv/range", json.dumps({"key": _base64(key), **self._options}))
+
+    def write(self, keys: Sequence[str]) -> bytes:
+        puts = [{"key": _base64(key), "value": _base64(value_of(key))} for key in keys]
+        if len(keys) == 1:
+            return _http("POST", "/v3/kv/put", json.dumps(puts[0]))
+        return _http("POST", "/v3/kv/txn", json.dumps({"success": [{"requestPut": put} for put in puts]}))
+
+    def scan(self, key: str, limit: int) -> bytes:
+        to_the_end = _base64("\0")
+        return _http("POST", "/v3/kv/range", json.dumps({"key": _base64(key), "range_end": to_the_end, "limit": limit}))
+
+    def expected(self, key: str) -> bytes:
+        return _base64(value_of(key)).encode()
+
+
+def _base64(text: str) -> str:
+    return b64encode(text.encode()).decode()

@@ -1,0 +1,289 @@
+"""Sends requests at a steady rate, whether or not the answers keep up. Each has its scheduled time, and its latency
+counts from then.
+
+The clients share one thread, and their requests are prepared in advance. At 20,000 requests per second they take about
+40 % of a core away from the servers on the same machine.
+"""
+
+from __future__ import annotations
+
+import gc
+import re
+import select
+import socket
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from itertools import cycle
+from typing import NamedTuple, Self
+
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, ms_until
+
+ANSWER_TIMEOUT_S = 10.0
+_SILENCE_S = 0.2
+"""After so long a silence, an answer counts as complete."""
+_READ_BYTES = 65_536
+_EVENTS_MAX = 1_024
+DONE, NO_ANSWER, HUNG_UP = "done", "no answer", "hung up"
+
+ReplyClassifier = Callable[[bytes], str | None]
+"""Returns DONE, or how the request was refused, or None if the answer is still incomplete."""
+
+_LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
+
+
+def classify_http(answer: bytes) -> str | None:
+    """Returns DONE for 200, and for 404, which means that the key does not exist. Otherwise returns the status, and
+    whether the answer says when to retry.
+    """
+    end = answer.find(b"\r\n\r\n")
+    if end < 0:
+        return None
+    length = _LENGTH.search(answer, 0, end)
+    if not answer.endswith(b"\r\n0\r\n\r\n") if length is None else len(answer) < end + 4 + int(length[1]):
+        return None
+    if answer.startswith((b"200", b"404"), 9):
+        return DONE
+    is_dated = b"\r\nretry-after: " in answer[: end + 2].lower()
+    return f"{answer[9:12].decode()}{'' if is_dated else ' without Retry-After'}"
+
+
+def classify_redis(answer: bytes) -> str | None:
+    """Judges answers of one line, and values. Returns DONE, or the first word of the error."""
+    line, _, rest = answer.partition(b"\r\n")
+    if not answer.endswith(b"\r\n") or (
+        line.startswith(b"$") and int(line[1:]) >= 0 and len(rest) != int(line[1:]) + 2
+    ):
+        return None
+    return line[1:].split(b" ", 1)[0].decode() if line.startswith(b"-") else DONE
+
+
+class RepeatedRequest(NamedTuple):
+    """A request that is repeated. All answers have the length of the first one."""
+
+    port: int
+    request: bytes
+    greeting: bytes = b""
+    """Sent once on each connection, before the requests."""
+
+
+class PacedResult(NamedTuple):
+    per_second: float
+    """Answers per second."""
+    p50_ms: float
+    p99_ms: float
+
+
+class LoadStats:
+    """The outcomes of the requests of one load."""
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = seconds
+        self.not_started = 0
+        """Requests that never started, because every connection was waiting for an answer at their time."""
+        self.slowest_ms = 0.0
+        """The longest time from sending a request to its answer."""
+        self.late_s = 0.0
+        """The time from the last scheduled request to the last answer."""
+        self.ended: list[dict[str, array[float]]] = [{}]
+        """For each second, the times in ms of the requests that were answered in it, by verdict."""
+
+    def add(self, outcome: str, took_ms: float, second: int) -> None:
+        while len(self.ended) <= second:
+            self.ended.append({})
+        self.ended[second].setdefault(outcome, array("d")).append(took_ms)
+
+    def times_ms(self, *outcomes: str) -> list[float]:
+        """Returns the sorted times of answers with these verdicts, or of all answers if none are named."""
+        found = (
+            times for second in self.ended for outcome, times in second.items() if not outcomes or outcome in outcomes
+        )
+        return sorted(took for times in found for took in times)
+
+    def counts(self) -> dict[str, int]:
+        """Returns the number of answers by verdict."""
+        found: dict[str, int] = {}
+        for second in self.ended:
+            for outcome, times in second.items():
+                found[outcome] = found.get(outcome, 0) + len(times)
+        return found
+
+    @property
+    def done_per_second(self) -> float:
+        """Returns the rate while requests were being started. Later answers do not count."""
+        return sum(len(second.get(DONE, ())) for second in self.ended[: int(self.seconds)]) / int(self.seconds)
+
+
+def percentile(sorted_times: Sequence[float], share: float) -> float:
+    return sorted_times[int(len(sorted_times) * share)] if sorted_times else float("nan")
+
+
+class _PacedConnection:
+    """One connection."""
+
+    __slots__ = ("due_ns", "port", "received", "sent_ns", "socket", "unsent")
+
+    def __init__(self, port: int, greeting: bytes) -> None:
+        self.port = port
+        self.due_ns = 0.0
+        """0 while the connection is idle."""
+        self.sent_ns = 0
+        self.received = b""
+        self.unsent = memoryview(b"")
+        self.socket = socket.create_connection(("127.0.0.1", port), ANSWER_TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if greeting:
+            self.socket.sendall(greeting)
+            self.receive()
+
+    def receive(self) -> bytes:
+        data = self.socket.recv(_READ_BYTES)
+        if not data:
+            raise ConnectionError("the server has closed the connection")
+        return data
+
+
+class PacedClients:
+    """Keeps connections open from one load to the next. The one that has been idle longest gets the next request."""
+
+    def __init__(
+        self, ports: Sequence[int], connections: int, classify: ReplyClassifier, greeting: bytes = b""
+    ) -> None:
+        """`connections` is the number of connections to each port."""
+        self.timeout_s = ANSWER_TIMEOUT_S
+        self._classify = classify
+        self._greeting = greeting
+        self._epoll = select.epoll()
+        self._clients: dict[int, _PacedConnection] = {}
+        self._idle: deque[_PacedConnection] = deque()
+        for _ in range(connections):
+            for port in ports:
+                self._open(port)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for client in self._clients.values():
+            client.socket.close()
+        self._epoll.close()
+
+    def offer(self, requests: Sequence[bytes], per_second: float, seconds: float, late_s: float = 0.0) -> LoadStats:
+        """Starts `requests` in turn, again and again, at this rate. Requests for which no connection was free may start
+        up to `late_s` after the last scheduled time. Returns when all are answered, or after `timeout_s` without that.
+        """
+        gc.disable()  # collection would only cause pauses: nothing here has cycles
+        try:
+            return self._offer(cycle(requests), NS_PER_S / per_second, seconds, late_s)
+        finally:
+            gc.enable()
+
+    def _offer(self, requests: Iterator[bytes], step_ns: float, seconds: float, late_s: float) -> LoadStats:
+        stats = LoadStats(seconds)
+        idle, clients = self._idle, self._clients
+        begun_ns = monotonic_ns()
+        end_ns = begun_ns + seconds * NS_PER_S
+        due_ns: float = begun_ns
+        while due_ns < end_ns and (now_ns := monotonic_ns()) < end_ns + late_s * NS_PER_S:
+            while due_ns <= now_ns and due_ns < end_ns and idle:
+                client = idle.popleft()
+                client.due_ns, client.sent_ns = due_ns, now_ns
+                due_ns += step_ns
+                request = next(requests)
+                sent = client.socket.send(request)
+                if sent < len(request):
+                    client.unsent = memoryview(request)[sent:]
+                    self._epoll.modify(client.socket, select.EPOLLIN | select.EPOLLOUT)
+            self._read_replies(stats, begun_ns, (due_ns if idle else end_ns + late_s * NS_PER_S) - monotonic_ns())
+        stats.not_started = max(0, int((end_ns - due_ns) / step_ns))
+        deadline_ns = deadline_after_ms(1_000 * self.timeout_s)
+        while len(idle) < len(clients) and (left_ms := ms_until(deadline_ns)) > 0:
+            self._read_replies(stats, begun_ns, left_ms * NS_PER_MS)
+        stats.late_s = (monotonic_ns() - end_ns) / NS_PER_S
+        for client in [client for client in clients.values() if client.due_ns]:
+            self._end(client, NO_ANSWER, stats, begun_ns)
+            self._replace(client)
+        return stats
+
+    def _read_replies(self, stats: LoadStats, begun_ns: int, rest_ns: float) -> None:
+        """Reads the answers that arrive in this time, or are there already. An epoll alone waits for whole
+        milliseconds.
+        """
+        if rest_ns > 0:
+            select.select((self._epoll,), (), (), rest_ns / NS_PER_S)
+        for descriptor, events in self._epoll.poll(0, _EVENTS_MAX):
+            client = self._clients[descriptor]
+            try:
+                if events == select.EPOLLOUT:
+                    self._send_rest(client)
+                    continue
+                data = client.receive()
+            except OSError:
+                if client.due_ns:
+                    self._end(client, HUNG_UP, stats, begun_ns)
+                self._replace(client)
+                continue
+            if client.received:
+                data = client.received = client.received + data
+            outcome = self._classify(data)
+            if outcome is None:
+                client.received = data
+            else:
+                self._end(client, outcome, stats, begun_ns)
+                if client.unsent:  # the request was refused before all of it had arrived
+                    self._replace(client)
+                else:
+                    self._idle.append(client)
+
+    def _send_rest(self, client: _PacedConnection) -> None:
+        """Sends the rest of a large request."""
+        client.unsent = client.unsent[client.socket.send(client.unsent) :]
+        if not client.unsent:
+            self._epoll.modify(client.socket, select.EPOLLIN)
+
+    def _end(self, client: _PacedConnection, outcome: str, stats: LoadStats, begun_ns: int) -> None:
+        now_ns = monotonic_ns()
+        stats.add(outcome, (now_ns - client.due_ns) / NS_PER_MS, (now_ns - begun_ns) // NS_PER_S)
+        stats.slowest_ms = max(stats.slowest_ms, (now_ns - client.sent_ns) / NS_PER_MS)
+        client.due_ns = 0.0
+        client.received = b""
+
+    def _open(self, port: int) -> None:
+        client = _PacedConnection(port, self._greeting)
+        client.socket.setblocking(False)
+        self._epoll.register(client.socket, select.EPOLLIN)
+        self._clients[client.socket.fileno()] = client
+        self._idle.append(client)
+
+    def _replace(self, client: _PacedConnection) -> None:
+        """Replaces a connection that was closed by the node, or gets no answer."""
+        del self._clients[client.socket.fileno()]
+        if client in self._idle:
+            self._idle.remove(client)
+        client.socket.close()
+        self._open(client.port)
+
+
+def measure(repeated: RepeatedRequest, per_second: float, seconds: float, connections: int) -> PacedResult:
+    """Sends the question at this rate. Raises OSError if an answer does not come."""
+    answer_bytes = _answer_bytes(repeated)
+    classify: ReplyClassifier = lambda answer: DONE if len(answer) >= answer_bytes else None  # noqa: E731
+    with PacedClients([repeated.port], connections, classify, repeated.greeting) as clients:
+        begun_ns = monotonic_ns()
+        stats = clients.offer([repeated.request], per_second, seconds, ANSWER_TIMEOUT_S)
+        taken_ns = monotonic_ns() - begun_ns
+    counts = stats.counts()
+    if counts.keys() != {DONE}:
+        raise ConnectionError(f"not all requests were answered: {counts}")
+    times_ms = stats.times_ms()
+    return PacedResult(counts[DONE] * NS_PER_S / taken_ns, percentile(times_ms, 0.5), percentile(times_ms, 0.99))
+
+
+def _answer_bytes(repeated: RepeatedRequest) -> int:
+    client = _PacedConnection(repeated.port, repeated.greeting)
+    with client.socket:
+        client.socket.sendall(repeated.request)
+        answer_bytes = len(client.receive())
+        while select.select([client.socket], [], [], _SILENCE_S)[0]:
+            answer_bytes += len(client.receive())
+    return answer_bytes

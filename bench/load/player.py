@@ -1,0 +1,159 @@
+"""Generates load at little cost: requests are prepared in advance, then sent again and again, and their answers
+counted.
+
+player.c does that with bytes: wrk cannot tell the time of a read from that of a write, and redis-benchmark cannot mix
+them. client_player.py does it with the calls of a Python client.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import struct
+import subprocess
+import sys
+from array import array
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Any, NamedTuple, Protocol
+
+_HEAD = struct.Struct("=II")
+_RESULT = 0xFFFFFFFF
+_SHOWN_BYTES = 500
+
+
+class TapeRequest(NamedTuple):
+    kind: int
+    """Below 8; each has its own figures."""
+    text: bytes
+    expected: bytes = b""
+    """Text that the answer must contain."""
+    is_part: bool = False
+    """Whether the operation continues with the next request."""
+
+
+class TapeCall(NamedTuple):
+    number: int
+    """Below 8; each has its own figures."""
+    kind: str
+    """The kind of operation, as vaultdb/cli/data/workloads.py names it."""
+    key: str
+    value: str
+    """The value to write, or the one that a read must return."""
+    limit: int
+
+
+class Latencies(NamedTuple):
+    answered: int
+    p50_ms: float
+    p99_ms: float
+
+
+class PlayResult(NamedTuple):
+    kinds: dict[int, Latencies]
+    seconds: float
+    """The time in which they were answered."""
+    answers: int
+    """Answers to all requests, including those before and after the measured time."""
+    faults: list[str]
+    """Requests that were refused or answered wrongly."""
+
+    @property
+    def answered(self) -> int:
+        return sum(times.answered for times in self.kinds.values())
+
+    @property
+    def per_second(self) -> float:
+        return self.answered / self.seconds
+
+
+class Tape(Protocol):
+    def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
+        """Plays the tape repeatedly for this many seconds, starting at the share `begin` of its length. Without
+        `seconds`, plays all of it once. Raises OSError if a server does not answer.
+        """
+        ...
+
+
+def compile_player(directory: Path) -> Path:
+    """Compiles player.c and returns the path of the program. Raises OSError if there is no C compiler."""
+    program = directory / "player"
+    subprocess.run(["cc", "-O2", "-o", program, Path(__file__).with_suffix(".c")], check=True)
+    return program
+
+
+class RequestTape:
+    """Plays requests as bytes. Every 251st answer is checked completely, and the others only for refusals."""
+
+    def __init__(
+        self,
+        program: Path,
+        protocol: str,
+        requests: Iterable[TapeRequest],
+        *,
+        connections: int,
+        pipeline: int = 1,
+        greeting: str = "",
+    ) -> None:
+        """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http or redis.
+        `greeting` is sent first on each connection.
+        """
+        self._program = program
+        self._options = (protocol, connections, pipeline, greeting)
+        made = list(requests)
+        self._proofs = [request.expected for request in made]
+        entries, at = array("I", [len(made)]), 0
+        for request in made:
+            entries.extend((at, request.kind | request.is_part << 16))
+            at += len(request.text)
+        entries.extend((at, 0))
+        self._file = NamedTemporaryFile(dir=program.parent)  # noqa: SIM115
+        self._file.write(entries)
+        self._file.writelines(request.text for request in made)
+        self._file.flush()
+
+    def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
+        output = _run([self._program, self._file.name, *self._options, seconds, begin, *ports])
+        at, faults = 0, []
+        while True:
+            number, size = _HEAD.unpack_from(output, at)
+            answer = output[at + _HEAD.size : at + _HEAD.size + size]
+            at += _HEAD.size + size
+            if number == _RESULT:
+                break
+            if self._proofs[number] not in answer:
+                faults.append(f"a wrong answer: {answer[:_SHOWN_BYTES]!r}")
+        return _parse_result(json.loads(answer), faults)
+
+
+class CallTape:
+    """Plays calls of a Python client. Every answer is checked."""
+
+    def __init__(self, calls: Sequence[TapeCall], concurrency: int, vaultdb: Path | None) -> None:
+        """`vaultdb` is the checkout whose client is used. None means redis-py."""
+        self._options = ("redis" if vaultdb is None else "vaultdb", concurrency)
+        self._environment = os.environ | ({} if vaultdb is None else {"PYTHONPATH": str(vaultdb)})
+        self._file = NamedTemporaryFile("w")  # noqa: SIM115
+        json.dump(calls, self._file)
+        self._file.flush()
+
+    def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
+        script = Path(__file__).parent / "client_player.py"
+        line = [sys.executable, "-P", script, self._file.name, *self._options, seconds, begin, *ports]
+        return _parse_result(json.loads(_run(line, self._environment)), [])
+
+
+def _run(line: Sequence[Any], environment: Mapping[str, str] | None = None) -> bytes:
+    done = subprocess.run([str(part) for part in line], capture_output=True, env=environment)
+    if done.returncode:
+        raise OSError(done.stderr.decode().strip())
+    return done.stdout
+
+
+def _parse_result(found: dict[str, Any], faults: list[str]) -> PlayResult:
+    if found["failed"]:
+        faults = [f"{found['failed']:,} requests failed: {found['failure'][:_SHOWN_BYTES]}", *faults]
+    return PlayResult(
+        {int(kind): Latencies(*times) for kind, times in found["kinds"].items()}, found["seconds"], found["all"], faults
+    )

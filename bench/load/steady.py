@@ -1,0 +1,224 @@
+"""Starts writes and linearizable reads at a fixed rate, however long each takes, and records their outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from typing import Protocol
+
+from bench.load.retrying_client import RetryingClient
+from vaultdb.client.http import Connection, Response
+from vaultdb.errors import Unavailable, Unknown
+from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
+
+_GIVE_UP_MS = 10_000
+_BETWEEN_TRIES_S = 0.002
+_CONNECTIONS_MAX = 64
+_FINISH_TIMEOUT_S = 30.0
+_READS_AT_ONCE = 8
+"""Concurrent reads from each node in the search for lost writes."""
+
+
+class Runnable(Protocol):
+    async def run(self, until: asyncio.Event) -> None: ...
+
+
+class LoadTarget(Protocol):
+    """A store that gets requests: VaultDB or another one, on loopback or on separate hosts."""
+
+    nodes: int
+
+    def connection(self, node: int, timeout_s: float) -> Connection:
+        """Returns a connection that understands PUT and GET of /key/KEY."""
+        ...
+
+
+class SteadyLoad(ABC):
+    """Tries each request on one node after another until one answers 200, or gives it up."""
+
+    try_timeout_s = 3.0
+
+    def __init__(self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None) -> None:
+        """Starts `rate` requests per second, to `nodes` in turn (default: all nodes)."""
+        self._cluster = cluster
+        self.nodes = list(range(cluster.nodes) if nodes is None else nodes)
+        """The list may be replaced during a run, but not by an empty one."""
+        self._interval_s = 1 / rate
+        self._idle: dict[int, list[Connection]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._count = 0
+        self.given_up = 0
+        self.refused = 0
+        """Tries that were answered with anything but 200 or 504, or for which the node could not be reached. Nothing
+        happened.
+        """
+        self.unknown = 0
+        """Tries without an answer, or answered with 504."""
+        self.times: list[tuple[int, int]] = []
+        """(begun, ended) of each request that succeeded, in monotonic nanoseconds, in the order of their ends."""
+
+    async def run(self, until: asyncio.Event) -> None:
+        """Starts requests until the event is set, then waits for those in progress."""
+        loop = asyncio.get_running_loop()
+        next_at = loop.time()
+        while not until.is_set():
+            task = loop.create_task(self._request(self._count))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            self._count += 1
+            next_at += self._interval_s
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(until.wait(), max(0.0, next_at - loop.time()))
+        await asyncio.gather(*self._tasks)
+        for connection in (one for idle in self._idle.values() for one in idle):
+            connection.close()
+
+    async def _request(self, number: int) -> None:
+        begun_ns = monotonic_ns()
+        deadline_ns = deadline_after_ms(_GIVE_UP_MS)
+        prepared = self._prepare(number)
+        cursor = number
+        while ms_until(deadline_ns) > 0:
+            nodes = self.nodes
+            try:
+                response = await self._attempt(nodes[cursor % len(nodes)], *prepared)
+            except Unavailable:
+                self.refused += 1
+            except Unknown:
+                self.unknown += 1
+            else:
+                if response.status == 200:
+                    self.times.append((begun_ns, monotonic_ns()))
+                    self._on_success(prepared, response)
+                    return
+                if response.status == 504:
+                    self.unknown += 1
+                else:
+                    self.refused += 1
+            cursor += 1
+            await asyncio.sleep(_BETWEEN_TRIES_S)
+        self.given_up += 1
+
+    async def _attempt(self, node: int, method: str, key: str, value: str) -> Response:
+        idle = self._idle.setdefault(node, [])
+        connection = idle.pop() if idle else self._cluster.connection(node, self.try_timeout_s)
+        body = value.encode() if method == "PUT" else b""
+        response = await connection.request(method, f"/key/{key}", body, (("Accept", "application/octet-stream"),))
+        if len(idle) < _CONNECTIONS_MAX:
+            idle.append(connection)
+        else:
+            connection.close()
+        return response
+
+    @abstractmethod
+    def _prepare(self, number: int) -> tuple[str, str, str]:
+        """Returns the method, key and value of request `number` when it starts."""
+
+    @abstractmethod
+    def _on_success(self, prepared: tuple[str, str, str], response: Response) -> None: ...
+
+    def gap_ms(self, since_ns: int) -> float | None:
+        """Returns the time from `since_ns` to the first success of a request that started after it, or None if there is
+        none yet.
+        """
+        ends = [ended for begun, ended in self.times if begun >= since_ns]
+        return (min(ends) - since_ns) / NS_PER_MS if ends else None
+
+    def longest_gap_ms(self, from_ns: int, to_ns: int) -> float:
+        """Returns the longest time between the two moments in which nothing succeeded."""
+        moments = [from_ns, *(ended for _, ended in list(self.times) if from_ns <= ended <= to_ns), to_ns]
+        return max(after - before for before, after in itertools.pairwise(moments)) / NS_PER_MS
+
+
+class Writer(SteadyLoad):
+    """Writes. Each one has a new key."""
+
+    acknowledged: dict[str, str]
+    latest: tuple[str, str] | None = None
+    """The last write that was acknowledged."""
+
+    def __init__(self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None) -> None:
+        super().__init__(cluster, rate, nodes)
+        self.acknowledged = {}
+
+    def _prepare(self, number: int) -> tuple[str, str, str]:
+        return "PUT", f"write/{number}", str(number)
+
+    def _on_success(self, prepared: tuple[str, str, str], response: Response) -> None:  # noqa: ARG002
+        _, key, value = prepared
+        self.acknowledged[key] = value
+        self.latest = key, value
+
+
+class Reader(SteadyLoad):
+    """Linearizable reads. Each one reads the key whose write was the last to be acknowledged when the read started."""
+
+    def __init__(self, cluster: LoadTarget, rate: float, writer: Writer, nodes: Sequence[int] | None = None) -> None:
+        super().__init__(cluster, rate, nodes)
+        self._writer = writer
+        self.stale = 0
+        """Reads that did not see that write."""
+
+    def _prepare(self, number: int) -> tuple[str, str, str]:  # noqa: ARG002
+        return "GET", *(self._writer.latest or ("nothing-yet", ""))
+
+    async def _attempt(self, node: int, method: str, key: str, value: str) -> Response:
+        response = await super()._attempt(node, method, key, value)
+        # A missing key is as wrong as a wrong value, except before the first write.
+        return response._replace(status=200, body=b"") if response.status == 404 else response
+
+    def _on_success(self, prepared: tuple[str, str, str], response: Response) -> None:
+        self.stale += response.body.decode() != prepared[2]
+
+
+@contextlib.contextmanager
+def running(*loads: Runnable) -> Iterator[None]:
+    """Runs the loads in a separate thread during the block. Everything that they started has ended afterwards."""
+    loop, done = asyncio.new_event_loop(), asyncio.Event()
+
+    async def run_all() -> None:
+        await asyncio.gather(*(load.run(done) for load in loads))
+
+    thread = threading.Thread(target=lambda: loop.run_until_complete(run_all()), daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        loop.call_soon_threadsafe(done.set)
+        thread.join(_FINISH_TIMEOUT_S)
+        if thread.is_alive():
+            raise TimeoutError(f"requests were still under way {_FINISH_TIMEOUT_S} s after the last one began")
+        loop.close()
+
+
+def lost_writes(cluster: LoadTarget, writer: Writer, nodes: Sequence[int] | None = None) -> list[str]:
+    """Returns the acknowledged keys that a linearizable read does not show. Each key is read from one of `nodes`
+    (default: all). Stale reads come first, since they are faster, and a key that they show is there. A node that cannot
+    serve a read at the moment has lost nothing, and is asked again. Raises Unavailable if that continues.
+    """
+    asked = list(range(cluster.nodes) if nodes is None else nodes) * _READS_AT_ONCE
+
+    async def check(cursor: int, node: int) -> list[str]:
+        client = RetryingClient([node], connect=cluster.connection)
+
+        async def shows(key: str, value: str, level: str) -> bool:
+            path, headers = f"/key/{key}?consistency={level}", (("Accept", "application/octet-stream"),)
+            response = await client.request("GET", path, headers=headers)
+            return response.status == 200 and response.body.decode() == value
+
+        lost = []
+        for key, value in list(writer.acknowledged.items())[cursor :: len(asked)]:
+            if not await shows(key, value, "stale") and not await shows(key, value, "linearizable"):
+                lost.append(key)
+        client.close()
+        return lost
+
+    async def check_all() -> list[str]:
+        checks = (check(cursor, node) for cursor, node in enumerate(asked))
+        return [key for lost in await asyncio.gather(*checks) for key in lost]
+
+    return asyncio.run(check_all())

@@ -1,0 +1,138 @@
+"""A watcher that survives the failure of its nodes. It resumes on another node after the last event that it has seen,
+and records everything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+
+import httptools
+
+from bench.checkers.watches import CHANGE, COMPACTED, PROGRESS, Frame, Watching
+from vaultdb.runtime.clock import monotonic_ns
+
+_CONNECT_TIMEOUT_S = 5.0
+_SILENCE_S = 12.0
+"""A connection that is silent for so long is given up. Progress marks come more often."""
+_BETWEEN_TRIES_S = 0.05
+_CHUNK_BYTES = 1 << 16
+
+
+class ResumingWatcher:
+    """Watches `query`, over several connections."""
+
+    def __init__(
+        self, nodes: Sequence[tuple[str, int]], query: str, first: int, leave_share: float, generator: random.Random
+    ) -> None:
+        """`nodes` has the host and port of each node. `first` is the index of the one to start with. `leave_share` is
+        the share of frames after which the watcher moves to another node by itself.
+        """
+        self.leave_share = leave_share
+        self._nodes = nodes
+        self._query = query
+        self._cursor = first
+        self._generator = generator
+        self._refusals = 0
+        """The number of nodes in a row that answered `compacted`."""
+        self.watchings: list[Watching] = []
+        self.position: int | None = None
+        self.last_failure = "nothing failed"
+        self.gaps = 0
+        """How often it had to start anew, because no node had the history that it lacked."""
+
+    async def run(self, is_over: Callable[[], bool], pause: Callable[[], Awaitable[None]]) -> None:
+        """Watches until `is_over`. Pauses before the next connection if it left the last one by itself."""
+        while not is_over():
+            try:
+                if await self._watch(is_over):
+                    await pause()
+            except (OSError, TimeoutError, httptools.HttpParserError) as error:
+                self.last_failure = f"node {self._cursor % len(self._nodes)}: {error!r}"
+            self._cursor += 1
+            await asyncio.sleep(_BETWEEN_TRIES_S)
+
+    async def _watch(self, is_over: Callable[[], bool]) -> bool:
+        """Watches on one connection. Returns whether it left by itself."""
+        watching = Watching(self.position)
+        async with aclosing(self._frames(*self._nodes[self._cursor % len(self._nodes)])) as frames:
+            async for frame in frames:
+                if not watching.frames:
+                    self.watchings.append(watching)
+                watching.frames.append(frame)
+                self._on_frame(frame)
+                if is_over() or self._generator.random() < self.leave_share:
+                    return True
+        return False
+
+    async def _frames(self, host: str, port: int) -> AsyncGenerator[Frame]:
+        """Yields the frames that a node sends after the position, until the connection ends. Raises OSError."""
+        headers = "" if self.position is None else f"Last-Event-ID: {self.position}\r\n"
+        async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(host, port)
+        try:
+            writer.write(f"GET /watch?{self._query} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n".encode())
+            async for frame in _events(reader):
+                yield frame
+        finally:
+            writer.transport.abort()
+
+    def _on_frame(self, frame: Frame) -> None:
+        if frame.kind in (CHANGE, PROGRESS):
+            self.position = frame.id
+            self._refusals = 0 if frame.kind == CHANGE else self._refusals
+        elif frame.kind == COMPACTED:
+            self._refusals += 1
+            if self._refusals >= len(self._nodes):
+                self.position, self._refusals = None, 0
+                self.gaps += 1
+
+
+class _ResponseBody:
+    """The callbacks for the parser of one response."""
+
+    def __init__(self) -> None:
+        self.body = bytearray()
+        self.is_complete = False
+
+    def on_body(self, chunk: bytes) -> None:
+        self.body += chunk
+
+    def on_message_complete(self) -> None:
+        self.is_complete = True
+
+
+async def _events(reader: asyncio.StreamReader) -> AsyncGenerator[Frame]:
+    """Yields the complete events of a stream. Raises ConnectionError if the status is not 200, and TimeoutError if
+    nothing arrives.
+    """
+    stream = _ResponseBody()
+    parser = httptools.HttpResponseParser(stream)
+    while not stream.is_complete:
+        async with asyncio.timeout(_SILENCE_S):
+            data = await reader.read(_CHUNK_BYTES)
+        if not data:
+            return
+        parser.feed_data(data)
+        if stream.body and parser.get_status_code() != 200:
+            raise ConnectionError(f"{parser.get_status_code()} {bytes(stream.body[:200])!r}")
+        *events, rest = bytes(stream.body).split(b"\n\n")
+        stream.body[:] = rest
+        for event in events:
+            yield _frame(event.decode())
+
+
+def _frame(event: str) -> Frame:
+    fields = dict(line.split(": ", 1) for line in event.split("\n") if ": " in line)
+    data = json.loads(fields["data"])
+    return Frame(
+        fields["event"],
+        int(fields["id"]) if "id" in fields else None,
+        data.get("revision", data.get("oldest_revision", 0)),
+        data.get("previous", 0),
+        {row["key"]: row.get("value", row.get("value_base64")) for row in data.get("changes", ())},
+        monotonic_ns(),
+    )

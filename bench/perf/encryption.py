@@ -1,0 +1,121 @@
+"""Measures the cost of encryption: HTTP with TLS, and CURVE between nodes, compared with a cluster without either.
+
+    python -m bench.perf.encryption [--seconds 6] [--rounds 1]
+    python -m bench.perf.encryption --wakeups
+
+Three clusters of three nodes run at the same time and are measured in turns, so that changes in the machine's speed
+affect all of them. wrk generates the load on a follower. It keeps its connections open, and the time to open them
+counts. With --wakeups, it measures how often one write wakes each process (see bench/perf/request_cost.py), with CURVE
+and without.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import signal
+import statistics
+
+from bench.harness.cluster import LocalCluster
+from bench.load import wrk
+from bench.load.dialects import HttpDialect, key_of, value_of
+from bench.perf.request_cost import RequestCostMeter
+from vaultdb import config
+from vaultdb.cluster.provisioning import credentials
+from vaultdb.net.tls import Trust
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+
+NODES = 3
+TLS = {"cert_file": "keys/{name}.crt", "key_file": "keys/{name}.key", "ca_file": "keys/ca.crt"}
+CURVE = {"peer_key_file": "keys/{name}.peer-key", "peers_file": "keys/peers"}
+CLUSTERS: dict[str, dict[str, str]] = {"plain": {}, "TLS": TLS, "CURVE": CURVE}
+KEYS = [key_of(record) for record in range(10_000)]
+OPERATIONS = {
+    "put": [HttpDialect().write([key]) for key in KEYS],
+    "get linearizable": [HttpDialect().read(key) for key in KEYS],
+    "get stale": [HttpDialect("stale").read(key) for key in KEYS],
+}
+CONNECTIONS = (1, 128)
+_HANDSHAKES = 200
+
+
+class EncryptedCluster(LocalCluster):
+    """`files` are fields of [security], with paths relative to its directory. The files are created."""
+
+    def __init__(self, nodes: int, files: dict[str, str], settings: dict[str, str] | None = None) -> None:
+        super().__init__(nodes, settings=settings)
+        every = {f"security.{name}": f"{self.directory}/{file}" for name, file in (TLS | CURVE).items()}
+        credentials.generate(
+            config.load(self.config_path, overrides=[f"{name}={file}" for name, file in every.items()])
+        )
+        self._settings += self.settings_with(files)
+        self.trust = Trust(every["security.ca_file"]) if "cert_file" in files else None
+
+    @property
+    def settings(self) -> list[str]:
+        """The options that every command needs."""
+        return self._settings
+
+    def settings_with(self, files: dict[str, str]) -> list[str]:
+        return [part for name, file in files.items() for part in ("--set", f"security.{name}={self.directory}/{file}")]
+
+
+def connect_ms(cluster: EncryptedCluster, node: int) -> float:
+    """Returns the median time of a request on a new connection."""
+    durations = []
+    for _ in range(_HANDSHAKES):
+        begun_ns = monotonic_ns()
+        cluster.get(node, KEYS[0], "stale")
+        durations.append((monotonic_ns() - begun_ns) / NS_PER_MS)
+    return statistics.median(durations)
+
+
+def measure(seconds: int, rounds: int) -> None:
+    with contextlib.ExitStack() as running:
+        clusters = {name: running.enter_context(EncryptedCluster(NODES, files)) for name, files in CLUSTERS.items()}
+        followers = {name: (cluster.leader() + 1) % NODES for name, cluster in clusters.items()}
+        for name, cluster in clusters.items():
+            records = json.dumps({key: value_of(key) for key in KEYS}).encode()
+            assert cluster.request(followers[name], "POST", "/key", records).status == 200
+            print(f"a request on a connection of its own: {name:6} {connect_ms(cluster, followers[name]):.2f} ms")
+        for operation, requests in OPERATIONS.items():
+            for count in CONNECTIONS:
+                found: dict[str, list[wrk.WrkResult]] = {name: [] for name in clusters}
+                for _ in range(rounds):
+                    for name, cluster in clusters.items():
+                        scheme = "http" if cluster.trust is None else "https"
+                        url = f"{scheme}://127.0.0.1:{cluster.base_port + followers[name]}"
+                        found[name].append(wrk.measure(url, requests, count, seconds))
+                for name, figures in found.items():
+                    figure = wrk.median_of(figures)
+                    print(
+                        f"{operation:20} {count:4} connections  {name:6} {figure.per_second:9,.0f}/s"
+                        f"  p50 {figure.p50_ms:6.2f} ms  p99 {figure.p99_ms:6.2f} ms  failed {figure.failed}",
+                        flush=True,
+                    )
+
+
+def count_wakeups() -> None:
+    for name in ("plain", "CURVE"):
+        with EncryptedCluster(NODES, CLUSTERS[name]) as cluster:
+            work = RequestCostMeter(cluster).measure("put", 300)
+        parts = ", ".join(f"{part} {cost.switches:.1f}" for part, cost in work.items() if part.endswith("consensus"))
+        print(f"{name}: wake-ups for each write: {parts}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=int, default=6)
+    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--wakeups", action="store_true")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if options.wakeups:
+        count_wakeups()
+    else:
+        measure(options.seconds, options.rounds)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,80 @@
+"""Measures the cost of five idle nodes: processor time in percent of one core, and memory as the sum of proportional
+set sizes.
+
+    python -m bench.perf.idle [--seconds 20] [--pages 1]
+
+The monitor and the launcher are counted separately. `--pages` opens the monitor's page that many times, as browsers do.
+The exit status is 0 only if the nodes use less than 10 % of a core, and the monitor less than 3 %.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import signal
+import socket
+import threading
+from collections.abc import Iterator
+
+import psutil
+
+from bench.harness.cluster import LocalCluster
+from vaultdb.runtime.clock import sleep_ms
+
+_SETTLE_MS = 5_000
+_NODES_PERCENT_MAX = 10.0
+_MONITOR_PERCENT_MAX = 3.0
+_MONITOR = "monitor"
+_LAUNCHER = "launcher"
+
+
+def processor_seconds(processes: list[psutil.Process]) -> float:
+    return sum(sum(process.cpu_times()[:2]) for process in processes)
+
+
+@contextlib.contextmanager
+def page(cluster: LocalCluster) -> Iterator[None]:
+    """Reads the stream of the monitor's page."""
+    with socket.create_connection((cluster.host, cluster.monitor_port)) as stream:
+        stream.sendall(f"GET /api/stream HTTP/1.1\r\nHost: {cluster.host}\r\n\r\n".encode())
+
+        def read() -> None:
+            with contextlib.suppress(OSError):
+                while stream.recv(1 << 16):
+                    pass
+
+        threading.Thread(target=read, daemon=True).start()
+        yield
+        stream.shutdown(socket.SHUT_RDWR)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, default=20.0)
+    parser.add_argument("--pages", type=int, default=0)
+    arguments = parser.parse_args()
+    seconds: float = arguments.seconds
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with LocalCluster(5) as cluster, contextlib.ExitStack() as pages:
+        pids = {name: [cluster.pids(node)[name] for node in range(5)] for name in cluster.pids(0)}
+        parts = {name: [psutil.Process(pid) for pid in found] for name, found in pids.items()}
+        nodes = {pid for found in pids.values() for pid in found}
+        others = [process for process in cluster.processes() if process.pid not in nodes]
+        parts[_MONITOR] = [process for process in others if "monitor" in " ".join(process.cmdline())]
+        parts[_LAUNCHER] = [process for process in others if process not in parts[_MONITOR]]
+        for _ in range(arguments.pages):
+            pages.enter_context(page(cluster))
+        sleep_ms(_SETTLE_MS)
+        before = {name: processor_seconds(processes) for name, processes in parts.items()}
+        sleep_ms(1000 * seconds)
+        used = {name: 100 * (processor_seconds(parts[name]) - before[name]) / seconds for name in parts}
+        memory = {name: sum(process.memory_full_info().pss for process in parts[name]) for name in parts}
+    for name in parts:
+        print(f"{name:20} {len(parts[name]):2} processes  {used[name]:5.2f} % of a core  {memory[name] / 1e6:6.1f} MB")
+    total, total_bytes = sum(used[name] for name in pids), sum(memory[name] for name in pids)
+    print(f"{'nodes together':20} {len(nodes):2} processes  {total:5.2f} % of a core  {total_bytes / 1e6:6.1f} MB")
+    return 0 if total < _NODES_PERCENT_MAX and used[_MONITOR] < _MONITOR_PERCENT_MAX else 1
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

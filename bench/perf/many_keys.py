@@ -1,0 +1,152 @@
+"""Measures what many keys cost the storage process: state machine, cache and RocksDB in one thread, without sockets.
+
+    python -m bench.perf.many_keys [--keys 1000000] [--value-bytes 100] [--per-turn 100] [--dir DIRECTORY]
+                              [--set storage.memtable_bytes=33554432 ...]
+
+New keys are written at full speed in random order, one per command, with `--per-turn` commands in a RocksDB batch.
+There is a line of output per hundred thousand keys up to a million, and per million after that. It shows the rate since
+the last line, by the clock and by the processor time of this thread and of the whole process (including flushes and
+compactions), write amplification, size on disk, and memory. At the end the last rate is compared with the first one,
+and keys are read at random. Then a new process opens the database, with its files out of the page cache, after a clean
+stop and after a kill -9, and the time to the first value read is measured.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+
+from vaultdb import config, limits
+from vaultdb.config import StorageSettings
+from vaultdb.kv import commands
+from vaultdb.kv.machine import StateMachine
+from vaultdb.runtime.supervisor_link import tune_garbage_collector
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.flusher import Flusher
+
+STEP_KEYS = 100_000
+LARGE_STEP_KEYS = 1_000_000
+READ_KEYS = 100_000
+_SCATTER = 0x9E3779B97F4A7C15
+"""An odd factor: multiplying by it modulo 2**64 yields every key once, in an order that does not help RocksDB."""
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--per-turn", type=int, default=100)
+    parser.add_argument("--dir", type=Path, default=None)
+    parser.add_argument("--set", action="append", default=[], metavar="storage.FIELD=VALUE")
+    arguments = parser.parse_args()
+    settings = config.load(Path(__file__).parents[2] / "config" / "local.toml", overrides=arguments.set).storage
+    tune_garbage_collector()
+    directory = Path(tempfile.mkdtemp(prefix="vdb-bench", dir=arguments.dir))
+    try:
+        load(directory / "db", settings, arguments.keys, arguments.value_bytes, arguments.per_turn)
+        measure_start("after a clean stop", directory / "db", settings)
+        measure_start("after a kill -9", directory / "db", settings)
+    finally:
+        shutil.rmtree(directory)
+
+
+def key_of(number: int) -> bytes:
+    return b"key/%016x" % (number * _SCATTER & 0xFFFF_FFFF_FFFF_FFFF)
+
+
+def steps(keys_count: int) -> Iterator[tuple[int, int]]:
+    """Yields (first, end) of the keys between two lines of output."""
+    first = 0
+    while first < keys_count:
+        size = STEP_KEYS if first < LARGE_STEP_KEYS else LARGE_STEP_KEYS
+        yield first, min(first + size, keys_count)
+        first += size
+
+
+def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: int, batch_size: int) -> None:
+    engine = Engine(path, settings)
+    machine = StateMachine(CachedStore(engine, ValueCache(settings.cache_bytes)))
+    flusher = Flusher(engine, settings, DiskSpace(path, reserve_bytes=0))
+    noise = os.urandom(value_bytes + limits.MIB)  # incompressible, as far as a block goes
+    print(f"{'keys':>12}{'put/s':>10}{'us':>7}{'us, all':>9}{'amplif.':>9}{'disk MB':>9}{'RSS MB':>8}  files per level")
+    first_rate = worst_rate = rate = 0.0
+    for first, end in steps(keys_count):
+        started, cpu, cpu_all = time.perf_counter(), time.thread_time(), time.process_time()
+        for number in range(first, end, batch_size):
+            requests: list[object] = []
+            for one in range(number, min(number + batch_size, end)):
+                at = one * 127 % limits.MIB
+                requests.append([one, commands.put([(key_of(one), noise[at : at + value_bytes])])])
+            machine.begin(machine.applied_index + 1, stamp_ms=1)
+            machine.apply(requests)
+            machine.write()
+            flusher.poll(time.monotonic_ns())
+        rate = (end - first) / (time.perf_counter() - started)
+        first_rate = first_rate or rate
+        worst_rate = min(worst_rate or rate, rate)
+        cpu_us = (time.thread_time() - cpu) * 1e6 / (end - first)
+        cpu_all_us = (time.process_time() - cpu_all) * 1e6 / (end - first)
+        print(f"{end:12,}{rate:10,.0f}{cpu_us:7.2f}{cpu_all_us:9.2f}{figures(engine)}", flush=True)
+    flusher.close()
+    print(f"the last rate is {rate / first_rate:.2f} of the first, the worst {worst_rate / first_rate:.2f}")
+    for keys_per_read in (1, 100):
+        measure_reads(engine, keys_count, keys_per_read)
+    engine.close()
+
+
+def measure_reads(engine: Engine, keys_count: int, keys_per_read: int) -> None:
+    """Measures reads from RocksDB that bypass VaultDB's own cache."""
+    source = random.Random(keys_per_read)
+    wanted = [key_of(source.randrange(keys_count)) for _ in range(min(keys_count, READ_KEYS))]
+    cpu = time.thread_time()
+    for first in range(0, len(wanted), keys_per_read):
+        found = engine.read(wanted[first : first + keys_per_read])
+        assert None not in found
+    cpu_us = (time.thread_time() - cpu) * 1e6 / len(wanted)
+    print(f"get, {keys_per_read} a read, from RocksDB: {cpu_us:.2f} us of processor time a key")
+
+
+def figures(engine: Engine) -> str:
+    found = engine.statistics()
+    levels = "/".join(str(found[f"level{level}_files"]) for level in range(7))
+    resident = psutil.Process().memory_info().rss / 1e6
+    stalled = f", stalled {found['write_stall_us'] / 1e6:.1f} s" if found["write_stall_us"] else ""
+    return f"{found['write_amplification']:9.2f}{found['sst_bytes'] / 1e6:9,.0f}{resident:8.0f}  {levels}{stalled}"
+
+
+def measure_start(title: str, path: Path, settings: StorageSettings) -> None:
+    """Measures a start in a new process, which ends without closing anything."""
+    for file in path.iterdir():
+        with file.open("rb") as opened:
+            os.fsync(opened.fileno())
+            os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    child = os.fork()
+    if child == 0:
+        started = time.perf_counter()
+        engine = Engine(path, settings)
+        opened_s = time.perf_counter() - started
+        (value,) = engine.read([key_of(0)])
+        serving_s = time.perf_counter() - started
+        resident = psutil.Process().memory_info().rss / 1e6
+        print(
+            f"start {title}: open {opened_s * 1e3:.0f} ms, first value {serving_s * 1e3:.0f} ms, RSS {resident:.0f} MB"
+        )
+        sys.stdout.flush()
+        os._exit(0 if value is not None else 1)
+    assert os.waitpid(child, 0)[1] == 0, "the first key is not there"
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,209 @@
+"""Measures what rules of retention cost a storage process, and plays two days of which one is kept.
+
+    python -m bench.perf.retention [--revisions 10000000] [--keys 10000] [--dir DIRECTORY]
+
+First the processor time of a put without a rule, with a rule for other keys, and with one for all keys: in turn, so
+that a busy machine disturbs all of them alike. Then two days of log time with `--revisions` puts each, as fast as they
+go, of which a rule keeps the last day. Each line tells the rows kept, the memory of the process, and the time of a read
+at a random time that is kept. All of these reads are checked. Meanwhile the changes are followed as a watch does; at
+the end, the last day is replayed from what is kept, and must be what the watch has seen.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import random
+import shutil
+import statistics
+import tempfile
+import time
+from collections import Counter
+from pathlib import Path
+from zlib import crc32
+
+import psutil
+
+from bench.perf.storage import shuffled
+from vaultdb import limits
+from vaultdb.config import LoggingSettings, StorageSettings
+from vaultdb.kv import commands, retention
+from vaultdb.kv.machine import StateMachine
+from vaultdb.kv.retention import PrefixRule
+from vaultdb.runtime import logs
+from vaultdb.runtime.supervisor_link import tune_garbage_collector
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.flusher import Flusher
+from vaultdb.storage.history.key_history import KeyHistory
+from vaultdb.storage.history.retention_worker import RetentionWorker
+
+SECOND_MS = 1_000
+HOUR_MS = 3_600 * SECOND_MS
+DAY_MS = 24 * HOUR_MS
+ROUNDS = 5
+PUTS = 100_000
+VALUE = random.Random(1).randbytes(100)
+BATCH_SIZE = 100
+READS = 500
+REPORTS = 10
+_WATCH_BATCH = 5_000
+
+
+class EmbeddedStorage:
+    """The parts of a storage process, without its sockets."""
+
+    def __init__(self, path: Path, *rules: PrefixRule) -> None:
+        settings = StorageSettings()
+        self.engine = Engine(path, settings)
+        self.machine = StateMachine(CachedStore(self.engine, ValueCache(settings.cache_bytes)))
+        self._flusher = Flusher(self.engine, settings, DiskSpace(path, reserve_bytes=0))
+        self.upkeep = RetentionWorker(self.engine, lambda: True)
+        self.apply([[commands.PUT, [limits.RETENTION_KEY, retention.encode_rules(rules)]]], 1)
+        while self.upkeep.statistics()["rules_incomplete"]:
+            self.upkeep.advance(time.monotonic_ns())
+
+    def apply(self, batch: list[commands.Command], stamp_ms: int) -> None:
+        self.machine.begin(self.machine.applied_index + 1, stamp_ms)
+        self.machine.apply([[number, command] for number, command in enumerate(batch)])
+        self.machine.write()
+        self._flusher.poll(time.monotonic_ns())
+
+    def close(self) -> None:
+        self.upkeep.close()
+        self._flusher.close()
+        self.engine.close()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--revisions", type=int, default=10_000_000, help="of a day")
+    parser.add_argument("--keys", type=int, default=10_000)
+    parser.add_argument("--dir", type=Path, default=None)
+    arguments = parser.parse_args()
+    tune_garbage_collector()
+    logs.configure(LoggingSettings(level="error"), process="bench")
+    directory = Path(tempfile.mkdtemp(prefix="vdb-bench", dir=arguments.dir))
+    try:
+        measure_puts(directory)
+        if arguments.revisions:
+            simulate_days(directory / "days", arguments.revisions, arguments.keys)
+    finally:
+        shutil.rmtree(directory)
+
+
+def measure_puts(directory: Path) -> None:
+    stores = {
+        "without a rule": EmbeddedStorage(directory / "none"),
+        "with a rule for other keys": EmbeddedStorage(directory / "other", PrefixRule(b"risk/")),
+        "with a rule for all keys": EmbeddedStorage(directory / "all", PrefixRule(b"")),
+    }
+    keys = shuffled([b"key/%012d" % number for number in range(PUTS)])
+    for batch_size in (1, BATCH_SIZE):
+        times: dict[str, list[float]] = {title: [] for title in stores}
+        puts = keys[: PUTS // 10] if batch_size == 1 else keys
+        for _ in range(ROUNDS):
+            for title, storage in stores.items():
+                batch = [[commands.PUT, [key, VALUE]] for key in puts]
+                started = time.thread_time()
+                for at in range(0, len(batch), batch_size):
+                    storage.apply(batch[at : at + batch_size], 1)
+                times[title].append((time.thread_time() - started) * 1e6 / len(batch))
+        for title, some in times.items():
+            print(f"put, {batch_size:3} a turn, {title:28}{statistics.median(some):8.2f} us of processor time")
+    for storage in stores.values():
+        storage.close()
+
+
+class SimulatedDays:
+    """Puts at an even pace. Each revision determines its key, its value and its time, so nothing is remembered."""
+
+    def __init__(self, storage: EmbeddedStorage, revisions_a_day: int, keys: int) -> None:
+        self._storage = storage
+        self._batch_ms = DAY_MS * BATCH_SIZE / revisions_a_day
+        self._keys = [b"key/%06d" % number for number in range(keys)]
+        self._first = self._unseen = storage.machine.revision + 1
+        self._random = random.Random(2)
+        self._watched: Counter[int] = Counter()
+        """By the hour, the sum of the checksums of the changes that the watch has seen."""
+
+    def apply_batch(self) -> None:
+        storage = self._storage
+        revisions = range(storage.machine.revision + 1, storage.machine.revision + 1 + BATCH_SIZE)
+        batch = [[commands.PUT, [self._key(revision), _value(revision)]] for revision in revisions]
+        storage.apply(batch, self._time_ms(revisions[0]))
+        storage.upkeep.advance(time.monotonic_ns())
+        if storage.machine.revision - self._unseen >= _WATCH_BATCH:
+            self._watch()
+
+    def read_us(self) -> float:
+        """Reads keys at random times of the last day. Returns the processor time of one read."""
+        engine = self._storage.engine
+        now_ms = engine.position().clock_ms
+        begin_ms = max(self._time_ms(self._first + BATCH_SIZE) + SECOND_MS, now_ms - DAY_MS + SECOND_MS)
+        with contextlib.closing(engine.view_with_history()) as view:
+            history = KeyHistory(view)
+            started = time.thread_time()
+            for _ in range(READS):
+                at_ms = self._random.randint(begin_ms, now_ms)
+                revision = engine.retention.revision_at(at_ms)
+                assert at_ms - SECOND_MS - self._batch_ms <= self._time_ms(revision) <= at_ms
+                assert history.state_at(self._key(revision), revision) == [_value(revision), revision]
+        return (time.thread_time() - started) * 1e6 / READS
+
+    def replay(self) -> int:
+        """Compares the whole hours of the last day with what the watch has seen. Returns the number of changes."""
+        self._watch()
+        position = self._storage.engine.position()
+        first_hour = (position.clock_ms - DAY_MS) // HOUR_MS + 1
+        replayed: Counter[int] = Counter()
+        count = 0
+        with contextlib.closing(self._storage.engine.view_with_history()) as view:
+            history = KeyHistory(view)
+            for key in self._keys:
+                changes, _ = history.changes(key, position.revision, position.revision, 1 << 40)
+                for revision, clock_ms, value, _ in changes:
+                    if clock_ms // HOUR_MS >= first_hour:
+                        replayed[clock_ms // HOUR_MS] += hash((revision, clock_ms, key, value))
+                        count += 1
+        assert replayed == {hour: checksum for hour, checksum in self._watched.items() if hour >= first_hour}
+        return count
+
+    def _watch(self) -> None:
+        while self._unseen <= self._storage.machine.revision:
+            for revision, clock_ms, (key, value), *_ in self._storage.engine.history.read(self._unseen, limits.MIB):
+                self._watched[clock_ms // HOUR_MS] += hash((revision, clock_ms, key, value))
+                self._unseen = revision + 1
+
+    def _key(self, revision: int) -> bytes:
+        return self._keys[crc32(b"%d" % revision) % len(self._keys)]
+
+    def _time_ms(self, revision: int) -> int:
+        return 1 + int((revision - self._first) // BATCH_SIZE * self._batch_ms)
+
+
+def _value(revision: int) -> bytes:
+    return b"%d" % revision
+
+
+def simulate_days(path: Path, revisions_a_day: int, keys: int) -> None:
+    storage = EmbeddedStorage(path, PrefixRule(b"", age_ms=DAY_MS))
+    days, process = SimulatedDays(storage, revisions_a_day, keys), psutil.Process()
+    for _ in range(REPORTS):
+        for _ in range(2 * revisions_a_day // BATCH_SIZE // REPORTS):
+            days.apply_batch()
+        kept = storage.upkeep.statistics()
+        print(
+            f"{storage.machine.revision:11,} revisions: {kept['rows']:11,} rows kept,"
+            f" {kept['removed_total']:11,} removed, {process.memory_info().rss // limits.MIB:4} MiB of memory,"
+            f" {days.read_us():6.0f} us a read",
+            flush=True,
+        )
+    print(f"the replay of {days.replay():,} changes is what the watch has seen")
+    storage.close()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,226 @@
+"""Measures how fast a real storage process streams a range, and whether its memory stays flat meanwhile.
+
+    python -m bench.perf.scan [--keys 1000000] [--value-bytes 100] [--dir DIRECTORY] [--writes]
+
+Keys are applied as committed entries. Then the whole range is read as the api would read it: in pages from one view,
+with the next page requested before the last one is used. With `--writes`, all keys are overwritten meanwhile, in
+entries of 100. Each line of output is one pass: keys per second by the clock, processor time of the storage process per
+key, and the resident memory of the process before and after, with its maximum.
+"""
+
+from __future__ import annotations
+
+import argparse
+import multiprocessing
+import os
+import random
+import shutil
+import signal
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import psutil
+import zmq
+
+from vaultdb import config, limits
+from vaultdb.kv import commands
+from vaultdb.runtime import logs
+from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.storage import process
+from vaultdb.supervisor.ownership import make_private_dir
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.sockets import bind_router, connect_dealer
+
+KEYS_PER_ENTRY = 100
+PAGE_KEYS = 10_000
+TIMEOUT_MS = 60_000
+_CONFIG = """
+data_dir = "{data_dir}"
+[[node]]
+id = 0
+name = "node0"
+host = "127.0.0.1"
+http_port = 1
+peer_port = 2
+native_port = 3
+[logging]
+level = "error"
+"""
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--dir", type=Path, default=None)
+    parser.add_argument("--writes", action="store_true")
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    directory = Path(tempfile.mkdtemp(prefix="vdb", dir=arguments.dir))
+    storage = StorageUnderTest(directory)
+    try:
+        storage.load(arguments.keys, arguments.value_bytes)
+        print(f"{arguments.keys:,} keys, values of {arguments.value_bytes} bytes")
+        for title, flags in (
+            ("forwards", 0), ("forwards", 0), ("backwards", ipc.REVERSE), ("keys only", ipc.KEYS_ONLY),
+            ("count", ipc.COUNT_ONLY),
+        ):  # fmt: skip
+            report(title, storage.measure(flags, storage.scan(flags)))
+        if arguments.writes:
+            report("forwards, beside writes", storage.measure(0, storage.scan(0, arguments.value_bytes)))
+    finally:
+        storage.close()
+        shutil.rmtree(directory)
+
+
+class ScanPass(NamedTuple):
+    keys: int
+    seconds: float
+    cpu_seconds: float
+    before_bytes: int
+    after_bytes: int
+    most_bytes: int
+
+
+def report(title: str, done: ScanPass) -> None:
+    memory = ", ".join(f"{size / 1e6:.0f}" for size in (done.before_bytes, done.after_bytes, done.most_bytes))
+    print(
+        f"{title:28}{done.keys / done.seconds:12,.0f} keys/s {done.cpu_seconds / done.keys * 1e6:6.2f} us of processor"
+        f" time each; RSS in MB before, after, at most: {memory}",
+        flush=True,
+    )
+
+
+class StorageUnderTest:
+    """Runs a storage process, and plays the two processes that it talks to."""
+
+    def __init__(self, directory: Path) -> None:
+        path = directory / "config.toml"
+        path.write_text(_CONFIG.format(data_dir=directory / "data"), encoding="utf-8")
+        self._node = config.load(path, environment={}).node(0)
+        os.close(make_private_dir(self._node.runtime_dir, levels=2))
+        # Not forked, since this process may have had RocksDB's threads, for which a child would wait forever.
+        self._process = multiprocessing.get_context("spawn").Process(target=_run, args=(path,))
+        self._process.start()
+        assert self._process.pid is not None
+        self._watched = psutil.Process(self._process.pid)
+        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+        self._consensus = bind_router(self._context, self._node.consensus_endpoint)
+        self._api = connect_dealer(self._context, self._node.storage_endpoint, ipc.API)
+        self._subscriber = self._applied = self._streamed = 0
+        self._batch = 0
+        self._keys_count = 0
+        while not self._subscriber:
+            self._receive_report(TIMEOUT_MS)
+
+    def load(self, keys_count: int, value_bytes: int) -> None:
+        """Writes all keys once, in random order, and flushes them."""
+        self._keys_count = keys_count
+        numbers = random.Random(1).sample(range(keys_count), keys_count)
+        for first in range(0, keys_count, KEYS_PER_ENTRY):
+            self._write(numbers[first : first + KEYS_PER_ENTRY], value_bytes)
+        while self._applied < self._streamed:
+            self._receive_report(TIMEOUT_MS)
+
+    def measure(self, flags: int, pages: Iterator[int]) -> ScanPass:
+        """Consumes all `pages`, which are numbers of keys, and returns the measurements."""
+        before_bytes = most_bytes = self._watched.memory_info().rss
+        cpu, started = self._cpu_seconds(), time.perf_counter()
+        keys = 0
+        for number, found in enumerate(pages):
+            keys += found
+            if number % 20 == 0:
+                most_bytes = max(most_bytes, self._watched.memory_info().rss)
+        seconds, cpu_seconds = time.perf_counter() - started, self._cpu_seconds() - cpu
+        after_bytes = self._watched.memory_info().rss
+        assert keys == self._keys_count, f"{keys} keys came, with flags {flags}; there are {self._keys_count}"
+        return ScanPass(keys, seconds, cpu_seconds, before_bytes, after_bytes, max(most_bytes, after_bytes))
+
+    def scan(self, flags: int, overwrite_bytes: int = 0) -> Iterator[int]:
+        """Yields the number of keys in each page of the whole range. The next page is always requested in advance.
+        Checks that all pages are from one view and in order.
+        """
+        start = end = b""
+        source = random.Random(2)
+        self._request_page(0, start, end, flags)
+        instant: list[int] | None = None
+        last: bytes | None = None
+        while True:
+            applied_index, revision, view, rows, more, count, rest = self._page()
+            instant = instant or [applied_index, revision]
+            assert instant == [applied_index, revision], "the pages are of several states"
+            if more:
+                if flags & ipc.REVERSE:
+                    end = rest
+                else:
+                    start = rest
+                self._request_page(view, start, end, flags)
+            if rows:
+                assert last is None or (rows[0][0] < last if flags & ipc.REVERSE else rows[0][0] > last), "out of order"
+                last = rows[-1][0]
+            if overwrite_bytes and self._streamed - self._applied < 100:
+                for _ in range(10):
+                    self._write([source.randrange(self._keys_count) for _ in range(KEYS_PER_ENTRY)], overwrite_bytes)
+            yield count
+            if not more:
+                return
+
+    def close(self) -> None:
+        self._context.destroy(linger=0)
+        self._process.kill()
+        self._process.join()
+        shutil.rmtree(self._node.runtime_dir.parent, ignore_errors=True)
+
+    def _request_page(self, view: int, start: bytes, end: bytes, flags: int) -> None:
+        self._batch += 1
+        deadline_ns = time.monotonic_ns() + TIMEOUT_MS * 1_000_000
+        self._api.send(
+            pack(
+                [ipc.SCAN, 1, self._batch, 0, 0, deadline_ns, view, start, end, PAGE_KEYS, flags | ipc.KEEP, 0],
+            )
+        )
+
+    def _page(self) -> list[Any]:
+        assert self._api.poll(TIMEOUT_MS), "no page came"
+        page: list[Any]
+        kind, _, batch, *page = unpack(self._api.recv())
+        assert (kind, batch) == (ipc.PAGE, self._batch)
+        assert page[2] >= 0, "the view is gone"
+        return page
+
+    def _write(self, numbers: list[int], value_bytes: int) -> None:
+        pairs = [(b"key/%016d" % number, random.Random(number).randbytes(value_bytes)) for number in numbers]
+        entry = pack([1, [[1, 1, 1, pack([[1, commands.put(pairs)]])]]])
+        self._streamed += 1
+        self._consensus.send_multipart([ipc.STORAGE, pack([ipc.ENTRIES, self._subscriber, self._streamed, [entry]])])
+        while (self._streamed - self._applied) * len(entry) > limits.APPLY_WINDOW_BYTES:
+            self._receive_report(TIMEOUT_MS)
+        while self._consensus.poll(0):
+            self._receive_report(0)
+
+    def _receive_report(self, timeout_ms: int) -> None:
+        assert self._consensus.poll(timeout_ms), "no report came"
+        kind, incarnation, applied, *_ = unpack(self._consensus.recv_multipart()[1])
+        if kind == ipc.SUBSCRIBE:
+            self._subscriber = incarnation
+        self._applied = applied
+
+    def _cpu_seconds(self) -> float:
+        times = self._watched.cpu_times()
+        return float(times.user + times.system)
+
+
+def _run(path: Path) -> None:
+    node = config.load(path, environment={}).node(0)
+    supervision = SupervisorLink(os.open(os.devnull, os.O_WRONLY), os.getppid())
+    supervision.install_signal_handlers()
+    logs.configure(node.config.logging, process="storage")
+    process.run(node, supervision)
+
+
+if __name__ == "__main__":
+    main()

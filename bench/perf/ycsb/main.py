@@ -1,0 +1,251 @@
+"""Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
+
+    python -m bench.perf.ycsb.main [--full] [--update docs/benchmarks.md]
+    python -m bench.perf.ycsb.main --compare d98ede6 [--rounds 5] [--rows PUT] [--kept]
+
+All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
+Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
+requests, and Redis on its single node. The exit status is 0 only if no request failed and no sampled answer was wrong;
+otherwise the page stays as it is.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import platform
+import re
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
+
+from bench.harness.cluster import ROOT
+from bench.load.dialects import (
+    KEYS_PER_REQUEST,
+    KINDS,
+    HttpDialect,
+    HttpPostDialect,
+    WorkloadOperation,
+    key_of,
+    requests,
+    value_of,
+)
+from bench.load.player import CallTape, PlayResult, RequestTape, Tape, TapeCall, TapeRequest, compile_player
+from bench.perf.request_cost import CpuUsage
+from bench.perf.ycsb import report
+from bench.perf.ycsb.report import YcsbRound
+from bench.perf.ycsb.rows import COLD, POST, ROWS, ROWS_FULL, WORKLOADS, YcsbRow
+from bench.perf.ycsb.systems import SystemUnderTest, etcd, redis, vaultdb
+from vaultdb.cli.data.workloads import INSERT, SCAN, SCANNED_MAX, operation_kinds, record_chooser
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+
+KEYS, KEYS_FULL = 100_000, 1_000_000
+_LOADERS = 8
+_SEED = 42
+
+
+def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
+    """Returns a tape of operations, which is repeated from its start. Each connection has an equal part, and reads only
+    those new records that it has written itself. `new` is the number of the first new record.
+    """
+    count = min(keys, KEYS)
+    workload, random = WORKLOADS[row.workload], Random(_SEED)
+    nexts = operation_kinds(workload, random)
+    if row.distribution == "once":
+        return [WorkloadOperation(next(nexts), key_of(record)) for record in random.sample(range(keys), count)]
+    choose = record_chooser(workload, row.distribution, random)
+    each = count // row.setup.connections
+    found = []
+    for first_new in range(new, new + each * row.setup.connections, each):
+        records = keys
+        for _ in range(each):
+            kind = next(nexts)
+            record = records if kind == INSERT else choose(records)
+            records += kind == INSERT
+            key = key_of(record if record < keys else first_new + record - keys)
+            found.append(WorkloadOperation(kind, key, random.randint(1, SCANNED_MAX) if kind == SCAN else 0))
+    return found
+
+
+class YcsbBenchmark:
+    """Runs rows on systems that have `keys` records."""
+
+    def __init__(
+        self, player: Path, systems: Sequence[SystemUnderTest], keys: int, seconds: float, rounds: int
+    ) -> None:
+        self._player = player
+        self._systems = systems
+        self._keys = keys
+        self._seconds = seconds
+        self._rounds = rounds
+        self._new = keys
+        """The number of the next new record."""
+
+    def load(self) -> dict[str, PlayResult]:
+        """Writes every record, many at once."""
+        found = {}
+        for system in self._systems:
+            protocol, ports = next(iter(system.ports.items()))
+            found[system.name] = self._play_all(protocol, ports, system.dialects[protocol]().write)
+        return found
+
+    def warm_up(self) -> None:
+        """Makes every node of VaultDB read every record, so that its caches are filled as in normal use."""
+        for system in self._systems:
+            if system.program is not None:
+                for port in system.ports["http"]:
+                    self._play_all("http", [port], HttpDialect().read_many)
+
+    def _play_all(self, protocol: str, ports: Sequence[int], request: Callable[[Sequence[str]], bytes]) -> PlayResult:
+        names = [key_of(record) for record in range(self._keys)]
+        groups = (names[at : at + KEYS_PER_REQUEST] for at in range(0, self._keys, KEYS_PER_REQUEST))
+        made = [TapeRequest(0, request(group)) for group in groups]
+        return RequestTape(self._player, protocol, made, connections=_LOADERS).play(ports)
+
+    def measure(self, row: YcsbRow) -> dict[str, list[YcsbRound]]:
+        """Returns the rounds of each system that supports the row."""
+        prepared = operations(row, self._keys, self._new)
+        self._new += self._keys
+        tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
+        found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
+        has_new = INSERT in WORKLOADS[row.workload].shares
+        for round_number in range(self._rounds):
+            begin = 0 if has_new else round_number / self._rounds  # a new record is written before it is read
+            for system, tape in tapes if round_number % 2 else reversed(tapes):
+                protocol = "http" if row.setup.by_client and system.program else row.setup.protocol
+                before = CpuUsage.of(system.pids)
+                played = tape.play(system.ports[protocol], self._seconds, begin)
+                used = CpuUsage.of(system.pids).minus(before)
+                found[system.name].append(YcsbRound(played, used.cpu_us / played.answers))
+        return found
+
+    def _tape(self, row: YcsbRow, system: SystemUnderTest, prepared: list[WorkloadOperation]) -> Tape | None:
+        setup = row.setup
+        if setup.protocol not in system.dialects or (row.level == "log" and system.program is None):
+            return None
+        if setup.by_client:
+            if row.workload == "E" and system.program is None:
+                return None  # redis-py has no scan of a range
+            calls = [TapeCall(KINDS.index(kind), kind, key, value_of(key), limit) for kind, key, limit in prepared]
+            return CallTape(calls, setup.connections, system.program)
+        dialect = (
+            HttpPostDialect() if row.workload == POST and system.program else system.dialects[setup.protocol](row.level)
+        )
+        made = requests(prepared, dialect)
+        return RequestTape(
+            self._player, setup.protocol, made,
+            connections=setup.connections, pipeline=setup.pipeline, greeting=dialect.greeting,
+        )  # fmt: skip
+
+
+def run(bench: YcsbBenchmark, rows: Sequence[YcsbRow]) -> dict[YcsbRow, dict[str, list[YcsbRound]]]:
+    found: dict[YcsbRow, dict[str, list[YcsbRound]]] = {}
+    for row in (COLD, *rows):
+        found[row] = bench.measure(row)
+        rates = ", ".join(f"{name} {report.per_second(rounds):,.0f}/s" for name, rounds in found[row].items())
+        print(f"{row.setup.name}: {row}: {rates}", file=sys.stderr, flush=True)
+        if row == COLD:
+            bench.warm_up()
+    return found
+
+
+def checkout(commit: str, directory: Path) -> Path:
+    """Extracts the files of a commit of this repository. Raises CalledProcessError if it does not exist."""
+    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", directory], input=packed, check=True)
+    return directory
+
+
+def conditions(
+    systems: Sequence[SystemUnderTest], loaded: Mapping[str, PlayResult], keys: int, seconds: float, rounds: int
+) -> str:
+    rates = ", ".join(f"{name} {KEYS_PER_REQUEST * played.per_second:,.0f}" for name, played in loaded.items())
+    return (
+        f"{', '.join(f'{system.name} {system.version}' for system in systems)}; Python {platform.python_version()};"
+        f" {os.cpu_count()} cores shared by all nodes and clients, fdatasync p50 {sync_p50_ms():.2f} ms; {keys:,} keys"
+        f" with values of 100 bytes; median of {rounds} rounds of {seconds:g} s. Keys loaded a second,"
+        f" {KEYS_PER_REQUEST} in a request: {rates}."
+    )
+
+
+def sync_p50_ms() -> float:
+    """Returns the median time of 200 fdatasyncs of a 4 KiB append on this disk."""
+    durations = []
+    with tempfile.NamedTemporaryFile() as file:
+        for _ in range(200):
+            file.write(b"x" * 4096)
+            file.flush()
+            begun_ns = monotonic_ns()
+            os.fdatasync(file.fileno())
+            durations.append((monotonic_ns() - begun_ns) / NS_PER_MS)
+    return statistics.median(durations)
+
+
+def start(stack: ExitStack, directory: Path, other: str | None, *, is_kept: bool = False) -> list[SystemUnderTest]:
+    """Starts VaultDB and the systems to compare, or another version of VaultDB. They end with the stack."""
+    begun = [vaultdb(is_kept=is_kept)]
+    if other:
+        begun.append(vaultdb(checkout(other, directory / "other"), other, other))
+    else:
+        begun += [etcd(), redis()]
+    systems = []
+    for one in begun:
+        try:
+            systems.append(stack.enter_context(one))
+        except FileNotFoundError as error:
+            print(f"{error}; it is left out", file=sys.stderr)
+    return systems
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, help="of a round; default: 1.5, or 1 with --compare")
+    parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
+    parser.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
+    parser.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these of all rows, such as '32 .*: A'")
+    parser.add_argument("--kept", action="store_true", help="a rule of retention keeps every change of every key")
+    parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of etcd and Redis")
+    parser.add_argument("--update", type=Path, metavar="PAGE", help="put the result there, and the chart beside it")
+    arguments = parser.parse_args()
+    if shutil.which("cc") is None:
+        parser.error("there is no C compiler (apt install gcc)")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    seconds = arguments.seconds or (1.0 if arguments.compare else 1.5)
+    rounds = arguments.rounds or (5 if arguments.compare else 3)
+    keys = KEYS_FULL if arguments.full else KEYS
+    rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
+    chosen = [row for row in rows if not arguments.rows or arguments.rows.search(f"{row.setup.name}: {row}")]
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb")))
+        systems = start(stack, directory, arguments.compare, is_kept=arguments.kept)
+        bench = YcsbBenchmark(compile_player(directory), systems, keys, seconds, rounds)
+        loaded = bench.load()
+        found = run(bench, chosen)
+    description = conditions(systems, loaded, keys, seconds, rounds)
+    names = [system.name for system in systems]
+    if arguments.compare:
+        section = f"{description}\n\n{report.comparison(found, names)}"
+    else:
+        section = report.section(found, names, description)
+    print(section)
+    faults = report.faults(found, loaded)
+    for fault in faults:
+        print(f"WRONG: {fault}", file=sys.stderr)
+    if arguments.update and not faults and len(names) == 3:
+        report.update(arguments.update, section)
+        from bench.perf.ycsb import chart  # its library is installed for development only
+
+        chart.draw(found, names[:2], arguments.update.parent)
+    return 1 if faults else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

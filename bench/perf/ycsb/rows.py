@@ -1,0 +1,73 @@
+"""The rows of `make bench`: a YCSB workload, and the way in which clients send it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from vaultdb.cli.data import workloads
+
+PUT, POST = "PUT", "POST /key"
+WORKLOADS = workloads.WORKLOADS | dict.fromkeys((PUT, POST), workloads.YcsbWorkload({workloads.UPDATE: 1.0}))
+"""Those of YCSB, and updates alone, in VaultDB's two forms."""
+
+
+class ClientSetup(NamedTuple):
+    """A way for users to reach the store."""
+
+    name: str
+    protocol: str
+    """The protocol of the store that VaultDB is compared with. VaultDB supports all of them."""
+    connections: int
+    pipeline: int = 1
+    by_client: bool = False
+    """Whether a Python client is used: VaultDB's, or redis-py."""
+
+
+HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
+HTTP_FEW = ClientSetup("HTTP, 32 connections", "http", 32)
+HTTP_MANY = ClientSetup("HTTP, 128 connections", "http", 128)
+HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
+REDIS = ClientSetup("Redis' protocol, 64 connections", "redis", 64)
+REDIS_PIPELINED = ClientSetup("Redis' protocol, 64 connections, 16 commands pipelined", "redis", 64, pipeline=16)
+CLIENT = ClientSetup("Python clients, 64 calls open", "redis", 64, by_client=True)
+
+
+class YcsbRow(NamedTuple):
+    setup: ClientSetup
+    workload: str
+    level: str = "linearizable"
+    """The consistency of reads: "linearizable", "stale", or "log", which goes through the leader's log."""
+    distribution: str = "zipfian"
+    """"zipfian", "uniform", or "once", with which no record is read twice."""
+
+    def __str__(self) -> str:
+        level = {"linearizable": "", "stale": ", stale", "log": ", through the log"}[self.level]
+        return self.workload + level + {"zipfian": "", "uniform": ", uniform", "once": ", cold"}[self.distribution]
+
+
+COLD = YcsbRow(HTTP, "C", distribution="once")
+"""Measured first, before any node has read a record."""
+ROWS = (
+    *(YcsbRow(HTTP, name) for name in "ABC"),
+    YcsbRow(HTTP, "C", distribution="uniform"),
+    YcsbRow(HTTP, "C", "stale"),
+    YcsbRow(HTTP, "C", "log"),
+    YcsbRow(HTTP_SINGLE, "A"),
+    *(YcsbRow(REDIS, name) for name in "ABC"),
+    *(YcsbRow(REDIS_PIPELINED, name) for name in "ABC"),
+    YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"),
+    YcsbRow(REDIS_PIPELINED, "C", "stale"),
+    *(YcsbRow(CLIENT, name) for name in "ABC"),
+)
+ROWS_FULL = (
+    *(YcsbRow(HTTP, name) for name in "DEF"),
+    YcsbRow(HTTP, PUT),
+    *(
+        YcsbRow(setup, *what)
+        for setup in (HTTP_FEW, HTTP_MANY)
+        for what in (["A"], ["B"], ["C"], ["C", "stale"], [PUT], [POST])
+    ),
+    YcsbRow(HTTP_SINGLE, PUT),
+    *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
+    *(YcsbRow(CLIENT, name) for name in "DEF"),
+)

@@ -1,0 +1,161 @@
+"""Brings messages to one receiver, for as long as it takes."""
+
+from __future__ import annotations
+
+import contextlib
+import queue
+from collections.abc import Callable
+from typing import Protocol
+
+from monitor import limits
+from monitor.alerts.http_request import DeliveryFailed
+from monitor.alerts.message import AlertMessage
+from monitor.alerts.threads import start_thread
+from vaultdb.health.findings import Severity
+from vaultdb.runtime.clock import sleep_ms, wall_ms
+from vaultdb.runtime.logs import logger
+
+
+class AlertReceiver(Protocol):
+    name: str
+    severity: Severity
+    needs_order: bool
+    """True if a message that has overtaken an older one has to be sent again after it."""
+
+    def send(self, message: AlertMessage) -> None:
+        """Takes a bounded time. Raises Undelivered."""
+
+
+class AlertSender:
+    """Messages arrive in the order in which they were taken. The log has every one that arrived or was given up.
+
+    A receiver may be away for long, or refuse one message only. So after some tries a newer message goes first. If that
+    arrives, and then the older one does not, the older one is given up.
+    """
+
+    def __init__(
+        self,
+        receiver: AlertReceiver,
+        *,
+        sleep_ms: Callable[[float], None] = sleep_ms,
+        wall_ms: Callable[[], int] = wall_ms,
+    ) -> None:
+        self.receiver = receiver
+        self._sleep_ms = sleep_ms
+        self._wall_ms = wall_ms
+        self._waiting: queue.Queue[AlertMessage] = queue.Queue(limits.ALERTS_QUEUED_MAX)
+        self._not_before_ms = 0
+        """The time until which the receiver has asked for no requests."""
+        self._current: AlertMessage | None = None
+        self._next: AlertMessage | None = None
+        """It went first, and must follow again in its place."""
+        self.outcomes: queue.SimpleQueue[tuple[AlertMessage, bool]] = queue.SimpleQueue()
+        """Messages that are done with, and whether they have arrived."""
+        self._log = logger("alerts").bind(receiver=receiver.name)
+
+    def start(self) -> None:
+        """Deliver in a thread that doesn't keep the process from ending."""
+        start_thread(self.receiver.name, self._work)
+
+    def enqueue(self, message: AlertMessage) -> None:
+        """Never blocks."""
+        while True:
+            try:
+                self._waiting.put_nowait(message)
+                return
+            except queue.Full:
+                with contextlib.suppress(queue.Empty):  # the thread was quicker
+                    self._give_up(self._waiting.get_nowait(), f"{limits.ALERTS_QUEUED_MAX} newer ones are waiting")
+
+    def deliver_next(self) -> None:
+        """Wait for a message, and bring it to the receiver or give it up."""
+        self._current = message = self._next or self._waiting.get()
+        self._next = None
+        pause_ms = limits.ALERT_PAUSE_MS_MIN
+        while True:
+            try:
+                self._send(message)
+            except DeliveryFailed as error:
+                if error.is_final or self._wall_ms() + pause_ms - message.at_ms > limits.ALERT_AGE_MS_MAX:
+                    self._give_up(message, str(error))
+                    break
+                # A receiver that limits the rate has nothing against this message in particular.
+                if pause_ms == limits.ALERT_PAUSE_MS_MAX and not error.retry_after_ms and self._try_newer():
+                    self._send_or_give_up(message)
+                    break
+                if pause_ms == limits.ALERT_PAUSE_MS_MIN:
+                    self._log.warning("an alert has not arrived yet, and is sent again", why=str(error))
+            else:
+                self._mark_delivered(message)
+                break
+            self._sleep_ms(pause_ms)
+            pause_ms = min(2 * pause_ms, limits.ALERT_PAUSE_MS_MAX)
+        self._current = None
+
+    def _send(self, message: AlertMessage) -> None:
+        """Make one attempt, once the receiver's Retry-After has passed. Raises Undelivered."""
+        if self._not_before_ms and (wait_ms := self._not_before_ms - self._wall_ms()) > 0:
+            self._sleep_ms(min(wait_ms, limits.ALERT_RETRY_AFTER_MS_MAX))  # the clock may have been set back
+        self._not_before_ms = 0
+        try:
+            self.receiver.send(message)
+        except DeliveryFailed as error:
+            if error.retry_after_ms:
+                self._not_before_ms = self._wall_ms() + error.retry_after_ms
+            raise
+
+    def _try_newer(self) -> bool:
+        try:
+            self._next = self._next or self._waiting.get_nowait()
+            self._send(self._next)
+        except queue.Empty:
+            return False
+        except DeliveryFailed as error:
+            if error.is_final and self._next is not None:
+                self._give_up(self._next, str(error))
+                self._next = None
+            return False
+        return True
+
+    def _send_or_give_up(self, message: AlertMessage) -> None:
+        """After a newer one has arrived. If both do, the receiver was away, and the newer one follows again: the end of
+        a finding must not come before its beginning.
+        """
+        try:
+            self._send(message)
+        except DeliveryFailed as error:
+            self._give_up(message, f"newer ones arrive, and of this one the receiver says: {error}")
+        else:
+            self._mark_delivered(message)
+            if self.receiver.needs_order:
+                return
+        assert self._next is not None
+        self._mark_delivered(self._next)
+        self._next = None
+
+    def close(self) -> None:
+        """Log what does not arrive before the process ends. The next monitor goes on with it."""
+        for message in (self._current, self._next):
+            if message is not None:
+                self._log_lost(message, "the monitor stops")
+        with contextlib.suppress(queue.Empty):
+            while True:
+                self._log_lost(self._waiting.get_nowait(), "the monitor stops")
+
+    def _work(self) -> None:
+        while True:
+            try:
+                self.deliver_next()
+            except Exception:  # noqa: BLE001  a bug that one message meets must not silence the alerts after it
+                self._log.exception("an alert was lost by a bug", lines=self._current and self._current.lines)
+
+    def _mark_delivered(self, message: AlertMessage) -> None:
+        self._log.info("alert sent", alert=message.headline)
+        self.outcomes.put((message, True))
+
+    def _give_up(self, message: AlertMessage, reason: str) -> None:
+        self.outcomes.put((message, False))
+        self._log_lost(message, reason)
+
+    def _log_lost(self, message: AlertMessage, reason: str) -> None:
+        self._log.error("an alert was not delivered", alert=message.headline, lines=message.lines, why=reason)

@@ -1,0 +1,102 @@
+"""The findings that one receiver was told. The record outlives the monitor, so that the next one
+closes what this one opened, and announces nothing twice.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from monitor.alerts.message import AlertEvent, AlertMessage
+from monitor.store import MonitorStore
+from vaultdb.health.findings import Finding
+from vaultdb.health.tracker import FindingTracker, ResolvedFinding
+from vaultdb.runtime.clock import wall_ms
+
+KIND = "told"
+
+
+@dataclass(frozen=True, slots=True)
+class NotificationRecord:
+    """A finding that was told, or will be at once. It goes when the receiver knows of the end."""
+
+    receiver: str
+    finding: Finding
+    has_arrived: bool = False
+    ended: ResolvedFinding | None = None
+
+
+def load(
+    store: MonitorStore, tracker: FindingTracker, successors: Mapping[str, Sequence[str]] | None = None
+) -> list[NotificationRecord]:
+    """Those of all receivers, as an earlier monitor left them. What `tracker` does not remember has ended, perhaps
+    while the receiver was not in the configuration. `successors` maps a former receiver to those that take over its
+    entries.
+    """
+    entries = []
+    for entry in store.load(KIND, NotificationRecord):
+        if successors is None or entry.receiver not in successors:
+            entries.append(entry)
+            continue
+        for successor in successors[entry.receiver]:
+            entries.append(replace(entry, receiver=successor))
+            store.put(KIND, _key(successor, entry.finding), wall_ms(), entries[-1])
+        store.drop(KIND, _key(entry.receiver, entry.finding))
+    return [
+        entry
+        if entry.ended is not None or tracker.is_tracked(entry.finding)
+        else replace(entry, ended=ResolvedFinding(entry.finding, 0, is_least=True))
+        for entry in entries
+    ]
+
+
+class NotificationLog:
+    """Owned by the monitor's event loop."""
+
+    def __init__(self, receiver: str, store: MonitorStore, entries: Iterable[NotificationRecord] = ()) -> None:
+        """`receiver` stays the same when others are added to the configuration. `entries`: from `load`."""
+        self._receiver = receiver
+        self._store = store
+        self._entries = {entry.finding.subject: entry for entry in entries if entry.receiver == receiver}
+
+    @property
+    def unsent_resolutions(self) -> list[ResolvedFinding]:
+        """Ends of which the receiver has not heard."""
+        return [entry.ended for entry in self._entries.values() if entry.ended is not None]
+
+    def is_notified(self, finding: Finding) -> bool:
+        entry = self._entries.get(finding.subject)
+        return entry is not None and entry.ended is None
+
+    def mark_notified(self, finding: Finding) -> None:
+        """A message about it will be sent."""
+        previous = self._entries.get(finding.subject)  # whose end has not arrived yet
+        self._save(
+            NotificationRecord(self._receiver, finding, has_arrived=previous is not None and previous.has_arrived)
+        )
+
+    def mark_resolved(self, ended: ResolvedFinding) -> None:
+        self._save(replace(self._entries[ended.finding.subject], ended=ended))
+
+    def record_outcome(self, message: AlertMessage, *, has_arrived: bool) -> None:
+        """The message has arrived, or never will."""
+        for item in message.items:
+            entry = self._entries.get(item.finding.subject)
+            if entry is None:
+                continue
+            if message.event is AlertEvent.BEGUN:
+                self._save(replace(entry, has_arrived=entry.has_arrived or has_arrived))
+            elif entry.ended is not None:
+                del self._entries[item.finding.subject]
+                self._store.drop(KIND, _key(self._receiver, item.finding))
+
+    def _save(self, entry: NotificationRecord) -> None:
+        """On disk only if the receiver has heard of it."""
+        self._entries[entry.finding.subject] = entry
+        if entry.has_arrived:
+            self._store.put(KIND, _key(self._receiver, entry.finding), wall_ms(), entry)
+
+
+def _key(receiver: str, finding: Finding) -> str:
+    return json.dumps([receiver, *finding.subject])

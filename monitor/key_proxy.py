@@ -1,0 +1,170 @@
+"""The cluster's keys, for the page that browses them.
+
+    GET /api/keys                  as GET /keys of a node
+    GET /api/key/history           as GET /history
+    GET /api/key/token             as GET /auth/self
+    GET /api/key?key=K             the bytes of a value; Vaultdb-Ttl-Ms is how long the key still has
+    PUT, DELETE /api/key?key=K     with If-Match, and only with `monitor.writes`
+
+A node answers each request, and gets the visitor's token with it. The monitor's own token is never used here.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from ipaddress import ip_address
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+
+from monitor import limits
+from monitor.collector import Collector
+from monitor.logins import LoginSessions
+from vaultdb.errors import BadRequest, Busy, Forbidden, Unavailable, Unknown, shown
+from vaultdb.health.status_client import Answer, NoAnswer, NodeClient
+from vaultdb.net import hosts
+from vaultdb.net.tls import trust_of
+
+Response = tuple[int, list[tuple[bytes, bytes]], bytes]
+
+VALUE = "/api/key"
+_ROUTES = {"/api/keys": "/keys", "/api/key/history": "/history", "/api/key/token": "/auth/self"}
+PATHS = frozenset((VALUE, *_ROUTES))
+
+_NO_TOKEN = "none"
+"""Sent if the cluster requires no tokens. A request without any could get the rights of the monitor's certificate."""
+_FORWARDED_HEADERS = (b"content-type", b"etag", b"retry-after", b"vaultdb-revision", b"vaultdb-lease")
+_PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip", b"via")
+"""Headers that tell that the client is elsewhere."""
+_SAME_SITE_VALUES = (b"same-origin", b"none")
+"""The values of Sec-Fetch-Site for the monitor's page, or for no page at all."""
+
+
+class KeyProxy:
+    """Passes on at most limits.KEY_REQUESTS_MAX requests at a time."""
+
+    def __init__(self, collector: Collector, logins: LoginSessions | None) -> None:
+        self._collector = collector
+        self._logins = logins
+        self._in_flight = 0
+
+    def methods(self, path: str) -> tuple[str, ...]:
+        may_write = path == VALUE and self._logins is not None and self._collector.config.monitor.writes
+        return ("GET", "PUT", "DELETE") if may_write else ("GET",)
+
+    async def handle(
+        self,
+        method: str,
+        path: str,
+        query: bytes,
+        headers: Mapping[bytes, bytes],
+        client_host: str,
+        body: Callable[[], Awaitable[bytes]],
+    ) -> Response:
+        """`method` is one of `methods(path)`, `client_host` the address of the client. Raises Rejected or Unknown."""
+        self._check_site(headers)
+        if self._logins is None and not (hosts.is_loopback(client_host) and headers.keys().isdisjoint(_PROXY_HEADERS)):
+            raise Forbidden(
+                "without tokens, the keys are shown only to browsers on the monitor's own machine;"
+                " `vaultdb config init --secure` sets up a cluster with tokens"
+            )
+        token = _NO_TOKEN if self._logins is None else await self._logins.check(headers.get(b"cookie", b""))
+        if self._in_flight >= limits.KEY_REQUESTS_MAX:
+            raise Busy(f"{limits.KEY_REQUESTS_MAX} other requests for keys are under way")
+        self._in_flight += 1
+        try:
+            if path != VALUE:
+                return _response(await self._forward(token, "GET", f"{_ROUTES[path]}?{query.decode('latin-1')}"))
+            target = _target_of(query)
+            if method == "GET":
+                return await self._value(token, target)
+            condition = headers.get(b"if-match", b"")
+            if not re.fullmatch(rb'"[0-9]+"', condition):
+                raise BadRequest("a change needs If-Match with the revision that was shown")
+            conditions = [("If-Match", condition.decode())]
+            return _response(
+                await self._forward(token, method, target, conditions, b"" if method == "DELETE" else await body())
+            )
+        finally:
+            self._in_flight -= 1
+
+    def _check_site(self, headers: Mapping[bytes, bytes]) -> None:
+        """Refuse what pages of other sites send. Raises Forbidden.
+
+        A site can also let its own name lead to this machine (DNS rebinding). A login does not help it, because the
+        browser sends the cookie only to the name that it came from. Without logins, the name must be a known one.
+        """
+        host, origin = headers.get(b"host", b""), headers.get(b"origin")
+        is_foreign = origin is not None and not hosts.is_origin_of(origin, host)
+        if is_foreign or headers.get(b"sec-fetch-site", b"none") not in _SAME_SITE_VALUES:
+            raise Forbidden("a web page of another site may not use the keys")
+        if self._logins is None and not self._is_trusted_host(host.decode("latin-1")):
+            raise Forbidden(
+                f"the keys are not shown at the address {shown(host.decode('latin-1'))}, which could be that of another"
+                " site; use an IP address, localhost or a host name of the configuration"
+            )
+
+    def _is_trusted_host(self, authority: str) -> bool:
+        config = self._collector.config
+        try:
+            name = urlsplit(f"//{authority}").hostname or ""
+            trusted = {"localhost", config.monitor.host.lower(), *(node.host.lower() for node in config.nodes)}
+            return name in trusted or bool(ip_address(name))
+        except ValueError:
+            return False
+
+    async def _value(self, token: str, target: str) -> Response:
+        answer = await self._forward(token, "GET", target, [("Accept", "application/octet-stream")])
+        status, headers, body = _response(answer)
+        headers.append((b"allow", ", ".join(self.methods(VALUE)).encode()))
+        if deadline_ms := answer.headers.get(b"vaultdb-expires-at"):
+            now_ms = _log_time_ms(await self._forward(token, "GET", "/status"))
+            headers.append((b"vaultdb-ttl-ms", b"%d" % max(0, int(deadline_ms) - now_ms)))
+        return status, headers, body
+
+    async def _forward(
+        self, token: str, method: str, target: str, headers: list[tuple[str, str]] | None = None, body: bytes = b""
+    ) -> Answer:
+        """The answer of the first node that gives one; those that serve are asked first, so that a cursor mostly finds
+        its node again. A write is sent to a single node. Raises Unavailable or Unknown.
+        """
+        trust = trust_of(self._collector.config.security)
+        last_error = ""
+        for node in sorted(self._collector.nodes, key=lambda node: not node.is_up):
+            client = NodeClient(node.address, limits.KEY_TIMEOUT_MS, trust, token=token)
+            try:
+                return await client.ask(method, target, headers or [], body, bytes_max=limits.KEY_ANSWER_BYTES_MAX)
+            except NoAnswer as error:
+                last_error = f"{node.address.name}: {error}"
+                if method != "GET":
+                    raise Unknown(
+                        f"the key may have changed or not, because no answer came from {last_error}"
+                    ) from error
+            finally:
+                client.close()
+        raise Unavailable(f"no node answers; {last_error}")
+
+
+def _target_of(query: bytes) -> str:
+    """The path of the key at a node, with the other parameters. Raises BadRequest."""
+    try:
+        pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=8, errors="strict")
+    except ValueError as error:
+        raise BadRequest("the parameters must be UTF-8, and at most 8") from error
+    keys = [value for name, value in pairs if name == "key"]
+    if len(keys) != 1 or not keys[0]:
+        raise BadRequest("the parameter key is needed, once")
+    return f"/key/{quote(keys[0], safe='')}?{urlencode([pair for pair in pairs if pair[0] != 'key'])}"
+
+
+def _response(answer: Answer) -> Response:
+    headers = [(name, answer.headers[name]) for name in _FORWARDED_HEADERS if name in answer.headers]
+    return answer.status, [*headers, (b"cache-control", b"no-store")], answer.body
+
+
+def _log_time_ms(answer: Answer) -> int:
+    """The clock by which keys expire. Raises Unavailable, because a ttl that is not known would be lost by a change."""
+    try:
+        return int(json.loads(answer.body)["consensus"]["log_time_ms"])
+    except (ValueError, KeyError, TypeError) as error:
+        raise Unavailable("no node tells the log time, so it is not known when this key ends; try again") from error

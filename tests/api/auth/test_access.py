@@ -1,0 +1,445 @@
+"""Rights, the door of a node, and how it knows which tokens are valid."""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, cast
+
+import pytest
+
+from tests.api.conversation import Conversation, turns
+from tests.api.frontends import FakeService
+from tests.api.keys import StoreKeys
+from tests.api.siblings import Store
+from vaultdb import limits
+from vaultdb.api.auth import authenticator as doors
+from vaultdb.api.auth import token_admin, token_table
+from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.auth.login_throttle import BURST, INTERVAL_NS, LoginThrottle
+from vaultdb.api.auth.rights import ALL_RIGHTS, Rights
+from vaultdb.api.flask_app import create_app
+from vaultdb.api.gateway.readiness import NotReady
+from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome
+from vaultdb.api.http.endpoints import auth
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node, write, write_all
+from vaultdb.api.model.results import ApiCounters, ReadValues
+from vaultdb.api.resp.login import RedisLogin
+from vaultdb.config import SecuritySettings
+from vaultdb.errors import (
+    BadRequest,
+    Busy,
+    ChangeRefused,
+    Conflict,
+    Forbidden,
+    NotFound,
+    TooMany,
+    Unauthorized,
+    Unavailable,
+)
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Command
+from vaultdb.net import tokens
+from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.wire.applied_table import AppliedTable
+
+ROOT = "vault_root"
+DESK = Rights((b"a/", b"b/"), (b"a/",))
+
+ALLOWED = [
+    commands.put([(b"a/1", b"")]),
+    commands.delete([b"a/1", b"a/2"]),
+    commands.increment(b"a/1", 1),
+    commands.delete_range(b"a/", b"a0"),
+    commands.delete_range(b"a/1", b"a/2"),
+    commands.txn([commands.compare_exists(b"b/1")], [commands.op_put(b"a/1", b"")], [commands.op_get(b"b/1")]),
+    commands.lease_grant(1, 1),
+    commands.session_open(b"s", 60_000),
+    [commands.TXN, [], [[commands.PUT, limits.ANSWER_KEY, b"1"], [commands.GET, limits.ANSWER_KEY]], []],
+]
+FORBIDDEN = [
+    commands.put([(b"a/1", b""), (b"b/1", b"")]),
+    commands.delete([b"a/1", b"c"]),
+    commands.increment(b"b/1", 1),
+    commands.delete_range(b"", b""),
+    commands.delete_range(b"a/", b""),
+    commands.delete_range(b"a/", b"a1"),
+    commands.delete_range(b"a", b"a0"),
+    commands.delete_range(b"b/", b"b0"),
+    commands.txn([commands.compare_exists(b"c")], [commands.op_put(b"a/1", b"")]),
+    commands.txn([], [commands.op_put(b"a/1", b"")], [commands.op_get_revision(b"c")]),
+    commands.txn([], [commands.op_put(b"a/1", b""), commands.op_delete(b"b/1")]),
+    [99, b"a/1"],
+    [commands.TXN, [], [[commands.GET, limits.TOKENS_KEY]], []],
+]
+
+
+@pytest.mark.parametrize("command", ALLOWED, ids=str)
+def test_commands_within_the_rules(command: Command) -> None:
+    DESK.check_command(command)
+    ALL_RIGHTS.check_command(command)
+
+
+@pytest.mark.parametrize("command", FORBIDDEN, ids=str)
+def test_every_key_that_a_command_names_is_checked(command: Command) -> None:
+    with pytest.raises(Forbidden):
+        DESK.check_command(command)
+
+
+def test_who_may_only_write_is_told_nothing() -> None:
+    """Promise: whatever tells that a key was there needs the right to read it."""
+    writer = Rights(write=(b"",))
+    writer.check_command(commands.put([(b"a", b"")]))
+    for command in (commands.delete([b"a"]), commands.increment(b"a", 1), commands.delete_range(b"a", b"b")):
+        with pytest.raises(Forbidden):
+            writer.check_command(command)
+
+
+def test_rights_that_can_be_given() -> None:
+    assert ALL_RIGHTS.covers(DESK)
+    assert DESK.covers(Rights((b"a/x",), (b"a/x/",)))
+    assert not DESK.covers(Rights((b"a",)))
+    assert not DESK.covers(Rights(write=(b"b/",)))
+    assert not DESK.covers(Rights(may=frozenset(("tokens",))))
+
+
+def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
+    purger, operator = Rights(purge=(b"a/",)), Rights(may=frozenset(("members",)))
+    for rights in (purger, operator):
+        rights.check_purge(b"a/1")
+        assert rights.covers(Rights(purge=(b"a/x",)))
+    for rights in (purger, DESK):
+        with pytest.raises(Forbidden, match="may not purge"):
+            rights.check_purge(b"b/1")
+        assert not rights.covers(Rights(purge=(b"a",)))
+    assert not DESK.covers(purger)
+
+
+class Stage(StoreKeys):
+    """A door over the real state machine; `applied` is what storage would mark."""
+
+    def __init__(self, *, has_marks: bool = True) -> None:
+        super().__init__()
+        self.confirmed_ns = monotonic_ns()
+        self.awaited_cluster_id: str | None = None
+        self.applied = AppliedTable(mmap.mmap(-1, 1 << 16))
+        self.applied.begin(0, 0)
+        settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(ROOT))
+        self.door = Authenticator(cast(Node, self), self, settings, self.applied if has_marks else None)
+
+    @property
+    def reads(self) -> int:
+        return self.store.reads
+
+    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
+        assert level.min_revision <= self.store.revision
+        return super().values(keys, level)
+
+    def propose(
+        self,
+        commands: Sequence[Command],
+        callback: OnOutcomes,
+        idempotency_keys: IdempotencyKeys = None,
+        *,
+        queued: bool = False,
+        by: str = "",
+    ) -> None:
+        def marked(outcomes: list[WriteOutcome]) -> None:
+            self.applied.record_write([limits.TOKENS_KEY], self.store.applied, self.store.revision)
+            callback(outcomes)
+
+        super().propose(commands, marked, idempotency_keys, queued=queued, by=by)
+
+    def probe(self) -> asyncio.Future[Any]:
+        """As api/gateway/readiness.py; here no leader is heard."""
+        done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        done.set_result(None)
+        return done
+
+    def not_ready(self) -> NotReady:
+        return NotReady("the disk of this node takes 1200 ms a sync", 61_000)
+
+    async def order(self, operation: str, name: str = "", body: bytes = b"") -> dict[str, Any]:
+        root = token_table.AccessToken("root", "", ALL_RIGHTS, 0, 0)
+        return (await token_admin.handle_request(self, root, TokenRequest(RequestKind.POST, operation, name), body))[1]
+
+    async def make(self, name: str = "desk") -> str:
+        made = await self.order(auth.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode())
+        return str(made["token"])
+
+    async def enter(self, token: str, path: bytes = b"/key/a") -> str:
+        return (
+            await self.door.refresh_and_authenticate({b"authorization": f"Bearer {token}".encode()}, "1.2.3.4", path)
+        ).name
+
+    async def status(self) -> dict[str, Any]:
+        return {"consensus": {"awaited_cluster_id": self.awaited_cluster_id}}
+
+
+def staged(story: Callable[[Stage], Awaitable[None]], **options: bool) -> None:
+    async def tell() -> None:
+        await story(Stage(**options))
+
+    asyncio.run(tell())
+
+
+def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(stage: Stage) -> None:
+        token, role = b'{"name": "dpo", "purge": ["a/"]}', b'{"purge": ["a/"]}'
+        with monkeypatch.context() as before:
+            before.setattr(Stage, "commands_in_use", 4)
+            await stage.make()
+            for operation, body in ((auth.CREATE, token), (auth.SET_ROLE, role)):
+                with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
+                    await stage.order(operation, "dpo", body)
+        await stage.order(auth.CREATE, body=token)
+        assert [one["purge"] for one in (await stage.order(auth.LIST))["tokens"]] == [[], ["a/"]]
+
+    staged(story)
+
+
+@pytest.mark.parametrize("has_marks", [True, False])
+def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
+    """Promise: on a node that has applied the revocation, with or without shared memory."""
+
+    async def story(stage: Stage) -> None:
+        token = await stage.make()
+        assert await stage.enter(token) == "desk"
+        assert await stage.enter(ROOT) == "root"
+        await stage.order(auth.REVOKE, "desk")
+        with pytest.raises(Unauthorized, match="revoked"):
+            await stage.enter(token)
+        assert await stage.enter(ROOT) == "root"
+
+    staged(story, has_marks=has_marks)
+
+
+def test_writes_have_the_name_of_their_token() -> None:
+    async def story(stage: Stage) -> None:
+        visitor = await stage.door.refresh_and_authenticate({b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4")
+        allowed, forbidden = commands.put([(b"a", b"")]), [99]
+        await write_all(visitor.node, [allowed])
+        await write_all(visitor.node, [forbidden, allowed])
+        assert stage.authors[-2:] == ["root", "root"]
+
+    staged(story)
+
+
+def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
+    async def story(stage: Stage) -> None:
+        token = await stage.make()
+        await stage.enter(token)
+        before = stage.reads
+        for _ in range(10):
+            assert stage.door.is_fresh
+            await stage.enter(token)
+        with pytest.raises(Unauthorized):
+            await stage.enter("vault_guessed")
+        assert stage.reads == before
+
+    staged(story)
+
+
+def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
+    """Promise: whoever was revoked elsewhere gets in here for `cut_off_ms` at most."""
+
+    async def story(stage: Stage) -> None:
+        assert await stage.enter(ROOT) == "root"
+        stage.confirmed_ns -= 59_000 * 1_000_000
+        assert await stage.enter(ROOT) == "root"
+        stage.confirmed_ns -= 2_000 * 1_000_000
+        assert not stage.door.is_fresh
+        with pytest.raises(Unavailable, match="takes 1200 ms a sync, so this node cannot know"):
+            await stage.enter(ROOT)
+
+    staged(story)
+
+
+@pytest.mark.parametrize("awaited", [None, "ab" * 16])
+def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | None) -> None:
+    async def story(stage: Stage) -> None:
+        desk = await stage.make()
+        stage.confirmed_ns -= 61_000 * 1_000_000
+        stage.awaited_cluster_id = awaited
+        assert await stage.enter(ROOT, b"/status") == await stage.enter(ROOT, b"/cluster/backup") == "root"
+        for token in (desk, "vault_guessed", ""):
+            with pytest.raises(Unavailable, match="cannot know") as refused:
+                await stage.enter(token, b"/status")
+            assert refused.value.about == ({"awaits_cluster": True} if awaited else {})
+
+    staged(story)
+
+
+def test_a_token_expires_by_the_clock_on_the_wall(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(stage: Stage) -> None:
+        made = await stage.order(auth.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
+        assert await stage.enter(made["token"]) == "day"
+        monkeypatch.setattr(doors, "wall_ms", lambda: made["expires_ms"])
+        with pytest.raises(Unauthorized, match="expired"):
+            await stage.enter(made["token"])
+
+    staged(story)
+
+
+def test_an_address_that_is_refused_often_must_wait() -> None:
+    """Promise: 429 for guesses, while valid tokens from there are still taken."""
+
+    async def story(stage: Stage) -> None:
+        for _ in range(BURST):
+            with pytest.raises(Unauthorized):
+                await stage.enter("vault_guessed")
+        with pytest.raises(Busy):
+            await stage.enter("vault_guessed")
+        assert await stage.enter(ROOT) == "root"
+
+    staged(story)
+
+
+def test_refusals_are_counted_by_address_and_forgotten() -> None:
+    refusals = LoginThrottle()
+    assert [refusals.record_failure("10.0.0.1", 0) for _ in range(BURST + 1)] == [True] * BURST + [False]
+    assert refusals.record_failure("10.0.0.2", 0)
+    assert refusals.record_failure("10.0.0.1", INTERVAL_NS)
+    assert not refusals.record_failure("10.0.0.1", INTERVAL_NS)
+    for last in range(BURST):
+        refusals.record_failure(f"2001:db8::{last + 1:x}", 0)
+    assert not refusals.record_failure("2001:db8::ffff", 0), "whoever has one IPv6 address has all of its network"
+
+
+@pytest.mark.parametrize(
+    ("body", "said"),
+    [
+        (b"", "not JSON"),
+        (b"[]", "the body"),
+        (b'{"read": ["a"]}', "name"),
+        (b'{"name": "a"}', "could do nothing"),
+        (b'{"name": "a", "role": "b", "read": ["c"]}', "its role, or its own"),
+        (b'{"name": "A b", "read": [""]}', "small letters"),
+        (b'{"name": "a", "read": "b"}', "read"),
+        (b'{"name": "a", "may": ["all"]}', "may"),
+        (b'{"name": "a", "read": ["\\ud800"]}', "not JSON"),
+        (b'{"name": "a", "read": ["a"], "ttl_ms": 0}', "ttl_ms"),
+        (b'{"name": "a", "rights": []}', "rights"),
+    ],
+)
+def test_what_no_token_can_be(body: bytes, said: str) -> None:
+    with pytest.raises(BadRequest, match=said):
+        token_table.parse_token_request(body)
+
+
+def test_a_token_has_the_rights_that_its_role_has_now() -> None:
+    """Promise: a change of the role counts for all its tokens at once. Planted bug: they keep those they were made
+    with.
+    """
+
+    async def story(stage: Stage) -> None:
+        async def read(key: bytes) -> bool:
+            headers = {b"authorization": b"Bearer " + made["token"].encode()}
+            return (await stage.door.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
+
+        with pytest.raises(NotFound, match="no role named"):
+            await stage.order(auth.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["a/"]}')
+        made = await stage.order(auth.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        assert (made["role"], made["read"]) == ("trader", ["a/"])
+        assert (await read(b"a/1"), await read(b"b/1")) == (True, False)
+        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        assert (await read(b"a/1"), await read(b"b/1")) == (False, True)
+        with pytest.raises(Conflict, match="ann"):
+            await stage.order(auth.DELETE_ROLE, "trader")
+        await stage.order(auth.REVOKE, "ann")
+        await stage.order(auth.DELETE_ROLE, "trader")
+        assert await stage.order(auth.LIST_ROLES) == {"roles": []}
+
+    staged(story)
+
+
+def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
+    """Promise: clients of Redis' protocol need not log in again. Caught: they got NOAUTH with a valid token."""
+
+    async def story(stage: Stage) -> None:
+        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["a/"]}')
+        made = await stage.order(auth.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        login = RedisLogin(stage.door, "1.2.3.4")
+        await stage.door.refresh()
+        login.authenticate(made["token"].encode())
+        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await stage.door.refresh()
+        assert login.authorized_node() is not None
+        assert login.principal is not None
+        assert login.principal.rights.read == (b"b/",)
+        await stage.order(auth.REVOKE, "ann")
+        await stage.door.refresh()
+        assert login.authorized_node() is None
+
+    staged(story)
+
+
+def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> None:
+    """Promise: others cannot end leases, and with them keys, of which they have read one."""
+
+    async def story(stage: Stage) -> None:
+        granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
+        for command in granted:
+            await write(stage, command)
+        handler = HttpHandler(cast(Node, stage), create_app(FakeService(Store())), ApiCounters(), stage.door)
+        for token, learns in ((await stage.make(), False), (ROOT, True)):
+            await stage.enter(token)
+            request = f"GET /key/a/1 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"
+            with Conversation(handler.handle) as conversation:
+                conversation.say(request.encode())
+                await turns()
+                assert conversation.client.statuses == [200]
+                assert (b"\r\nvaultdb-lease: 7\r\n" in conversation.client.got) == learns
+
+    staged(story)
+
+
+def test_a_role_gives_nothing_that_who_sets_it_lacks() -> None:
+    """Nor does a token that is made with one."""
+
+    async def story(stage: Stage) -> None:
+        await stage.order(auth.SET_ROLE, "all", b'{"read": [""]}')
+        clerk = token_table.AccessToken("clerk", "", Rights(read=(b"a/",), may=frozenset({"tokens"})), 0, 0)
+        for operation, name, body in (
+            (auth.SET_ROLE, "all", b'{"read": ["b/"]}'),
+            (auth.CREATE, "", b'{"name": "friend", "role": "all"}'),
+        ):
+            with pytest.raises(Forbidden):
+                await token_admin.handle_request(stage, clerk, TokenRequest(RequestKind.POST, operation, name), body)
+        await token_admin.handle_request(
+            stage, clerk, TokenRequest(RequestKind.PUT, auth.SET_ROLE, "a"), b'{"read": ["a/b"]}'
+        )
+
+    staged(story)
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "said"),
+    [("A b", b"{}", "the role's name"), ("a", b"", "not JSON"), ("a", b'{"may": ["join"]}', "may")],
+)
+def test_what_no_role_can_be(name: str, body: bytes, said: str) -> None:
+    with pytest.raises(BadRequest, match=said):
+        token_table.parse_role_request(name, body)
+
+
+def test_names_are_taken_once_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(stage: Stage) -> None:
+        await stage.make()
+        with pytest.raises(Conflict):
+            await stage.make()
+        with pytest.raises(Conflict):
+            await stage.make("root")
+        with pytest.raises(NotFound):
+            await stage.order(auth.REVOKE, "nobody")
+        assert [token["name"] for token in (await stage.order(auth.LIST))["tokens"]] == ["desk"]
+        monkeypatch.setattr(limits, "TOKENS_MAX", 1)
+        with pytest.raises(TooMany):
+            await stage.make("second")
+
+    staged(story)

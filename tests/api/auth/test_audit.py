@@ -1,0 +1,96 @@
+"""The audit log tells of orders to the cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from vaultdb.api.auth.admin_audit import AdminAudit
+from vaultdb.api.auth.write_audit import WriteAudit
+from vaultdb.api.gateway.writes import WriteOutcome
+from vaultdb.api.http.endpoints import auth
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.api.model.results import WriteResult
+from vaultdb.config import LoggingSettings
+from vaultdb.errors import Busy, Unknown
+from vaultdb.kv import commands
+from vaultdb.runtime import logs
+
+
+@pytest.fixture(autouse=True)
+def _all_levels(_quiet_logs: None) -> None:
+    logs.configure(LoggingSettings(level="info"))
+
+
+@pytest.mark.parametrize(
+    ("status", "event"),
+    [
+        (201, "token made"),
+        (403, "order refused"),
+        (409, "order refused"),
+        (503, "order refused"),
+        (504, "order with unknown outcome"),
+        (0, "order with unknown outcome"),
+    ],
+)
+def test_an_order_is_said_to_be_done_only_if_it_is(status: int, event: str) -> None:
+    """Promise: who looks for "token made" finds the tokens that there are. Planted bug: refused ones are among them."""
+    plan = TokenRequest(RequestKind.POST, auth.CREATE)
+    with capture_logs() as lines, AdminAudit(plan, b"/auth/tokens", b"{}", b"r1", None, "10.0.0.1") as order:
+        order.status = status
+    (line,) = lines
+    assert (line["event"], line["status"], line["address"]) == (event, status, "10.0.0.1")
+    assert line.get("order", line["event"]) == "token made"
+
+
+def test_the_audit_log_is_written_at_every_level(capfd: pytest.CaptureFixture[str]) -> None:
+    """Caught: a node with `logging.level = "warning"` left no trace of who made tokens."""
+    logs.configure(LoggingSettings(level="error"))
+    logs.logger("api").warning("nothing of this level")
+    plan = TokenRequest(RequestKind.POST, auth.CREATE)
+    with AdminAudit(plan, b"/auth/tokens", b"{}", b"r1", None, "::1") as order:
+        order.status = 201
+    written = capfd.readouterr().err
+    assert '"component": "audit"' in written
+    assert "token made" in written
+    assert "nothing" not in written
+
+
+PUT = commands.put([(b"users/1", b""), (b"other", b"")])
+TXN = commands.txn(
+    [], [commands.op_get(b"users/1"), commands.op_delete(b"users/2")], [commands.op_put(b"users/3", b"")]
+)
+
+
+@pytest.mark.parametrize(
+    ("command", "outcome", "told"),
+    [
+        (PUT, WriteResult(5, 2), {"event": "write", "revision": 5, "keys": ["users/1"], "count": 1}),
+        (PUT, WriteResult(0, 0, queued=True), {"event": "write", "revision": None, "keys": ["users/1"]}),
+        (PUT, WriteResult(5, 2, replayed=True), None),
+        (PUT, Unknown("no answer"), {"event": "write with unknown outcome", "keys": ["users/1"]}),
+        (PUT, Busy("too much"), None),
+        (commands.put([(b"other", b"")]), WriteResult(5, 1), None),
+        (TXN, WriteResult(5, 1, body=[True, []]), {"keys": ["users/2"]}),
+        (TXN, WriteResult(5, 1, body=[False, []]), {"keys": ["users/3"]}),
+        (commands.delete([b"users/1"]), WriteResult(5, 0), None),
+        (commands.increment(b"users/n", 1), WriteResult(5, 1), {"keys": ["users/n"]}),
+        (commands.delete_range(b"a", b""), WriteResult(5, 3), {"start": "a", "end": ""}),
+        (commands.delete_range(b"v", b""), WriteResult(5, 3), None),
+    ],
+    ids=str,
+)
+def test_writes_of_chosen_prefixes_are_named(
+    command: commands.Command, outcome: WriteOutcome, told: dict[str, Any] | None
+) -> None:
+    """Promise: who looks for a key finds what has changed it, and nothing that has not."""
+    ended: list[WriteOutcome] = []
+    with capture_logs() as lines:
+        WriteAudit(["users/"]).wrap_callback([command], "ada", ended.extend)([outcome])
+    assert ended == [outcome]
+    assert len(lines) == (told is not None)
+    if told is not None:
+        assert lines[0].items() >= {"identity": "ada", "component": "audit", **told}.items()

@@ -1,0 +1,74 @@
+"""A token that lets one node join: it is void before that, and good for nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any, cast
+
+import pytest
+
+from vaultdb.api.auth import token_admin, token_table
+from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
+from vaultdb.api.auth.rights import JOIN, MEMBERS, TOKENS, Rights
+from vaultdb.api.auth.token_table import AccessToken, TokenTable
+from vaultdb.api.http.endpoints.cluster import CHANGE, UPGRADE, AdminRequest
+from vaultdb.api.model import node as nodes
+from vaultdb.errors import BadRequest, Forbidden, Unauthorized
+
+ADD = AdminRequest(CHANGE, [{"change": "add"}])
+TOKEN = AccessToken("node5", "ab" * 32, Rights(may=frozenset({JOIN})), 1, 0)
+
+
+class Node:
+    """Remembers what was asked of it."""
+
+    def __init__(self) -> None:
+        self.asked: list[AdminRequest] = []
+
+    async def admin(self, request: AdminRequest) -> dict[str, Any]:
+        self.asked.append(request)
+        return {}
+
+
+def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the node is added first, so two that come at once both get in."""
+    valid, node = TokenTable([TOKEN]), Node()
+
+    async def change(_: object, made: Any) -> int:
+        nonlocal valid
+        valid = made(valid)
+        assert node.asked == [], "the token is void before the node is a member"
+        return 1
+
+    async def admits(_: Principal) -> bool:
+        return True
+
+    monkeypatch.setattr(token_admin, "_update_table", change)
+    guard = AuthorizedNode(cast(nodes.Node, node), Principal(TOKEN), admits)
+    for more in ([{"change": "add"}] * 2, [{"change": "remove"}], [{"change": "add"}, {"change": "promote"}]):
+        with pytest.raises(Forbidden):
+            asyncio.run(guard.admin(AdminRequest(CHANGE, more)))
+    with pytest.raises(Forbidden):
+        asyncio.run(guard.admin(AdminRequest(UPGRADE, None)))
+    asyncio.run(guard.admin(ADD))
+    assert (valid.tokens, node.asked) == ([], [ADD])
+    with pytest.raises(Unauthorized, match="good for one node"):
+        asyncio.run(guard.admin(ADD))
+    assert node.asked == [ADD]
+
+
+def test_it_expires_and_has_no_other_right() -> None:
+    def wanted(**fields: Any) -> token_table.TokenSpec:
+        return token_table.parse_token_request(json.dumps({"name": "node5", "may": ["join"], **fields}).encode())
+
+    assert wanted().ttl_ms == token_table.JOIN_TTL_MS
+    assert wanted(ttl_ms=5).ttl_ms == 5
+    for more in ({"may": ["join", "metrics"]}, {"read": [""]}):
+        with pytest.raises(BadRequest, match="has no other"):
+            wanted(**more)
+
+
+def test_who_may_change_the_members_may_give_it() -> None:
+    assert Rights(may=frozenset({MEMBERS, TOKENS})).covers(TOKEN.rights)
+    assert not Rights(may=frozenset({TOKENS})).covers(TOKEN.rights)

@@ -1,0 +1,236 @@
+"""The ways to the same API: Flask as a WSGI application, and a node's own HTTP. Both over one fake service."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import io
+import json
+import shutil
+import tempfile
+from collections.abc import Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol, cast
+from urllib.parse import unquote_to_bytes
+
+from tests.api.conversation import READ_BYTES, Client, Conversation, turns
+from tests.api.keys import StoreKeys
+from tests.api.siblings import Store
+from vaultdb.api.flask_app import create_app
+from vaultdb.api.gateway.backup import Backup
+from vaultdb.api.http.endpoints import batches
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.batches import BatchItems
+from vaultdb.api.http.endpoints.cluster import AdminRequest
+from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node, write
+from vaultdb.api.model.results import ApiCounters, Digest, ReadResult, WriteResult
+from vaultdb.errors import Conflict, Unavailable
+from vaultdb.kv.commands import Command
+
+
+class Reply(NamedTuple):
+    """A response, header names in lower case."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+    @property
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+    @property
+    def stable_headers(self) -> dict[str, str]:
+        """Without those that belong to the server or the connection."""
+        return {n: v for n, v in self.headers.items() if n not in ("date", "connection", "transfer-encoding")}
+
+
+class Frontend(Protocol):
+    store: Store
+
+    def request(
+        self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b""
+    ) -> Reply: ...
+
+
+class FakeService:
+    """`flask_app.Service` in ten lines."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+
+    def write(self, command: Command, *, queued: bool, once: IdempotencyKey | None = None) -> WriteResult:
+        async def written() -> WriteResult:
+            return await write(StoreKeys(self.store), command, once, queued=queued)
+
+        return asyncio.run(written())
+
+    def batch(self, items: BatchItems, once: IdempotencyKey | None) -> list[str]:
+        return asyncio.run(batches.execute_as_json(StoreKeys(self.store), items, once))
+
+    def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult:
+        if level.needs_consensus:
+            self._fail()
+        return StoreKeys(self.store).values([key], level).result()
+
+    def open(self, plan: RangePlan) -> Any:
+        """Ranges have lanes of their own (tests/api/ranges.py)."""
+        raise Unavailable(f"no ranges here: {plan}")
+
+    def status(self) -> dict[str, Any]:
+        return {"node": "node0"}
+
+    def health(self, token: str) -> dict[str, Any]:
+        return {"serves": True, "findings": [], "token": token}
+
+    def digest(self) -> Digest:
+        return self.store.digest()
+
+    def ready(self) -> None:
+        if self.store.failure is not None:
+            raise Unavailable(str(self.store.failure))
+
+    def admin(self, request: AdminRequest) -> dict[str, Any]:
+        self._fail()
+        return self.store.administer(*request)
+
+    def backup(self, *, is_stale: bool) -> Backup:
+        if not is_stale:
+            self._fail()
+        directory = Path(tempfile.mkdtemp(prefix="vdb"))
+        manifest = self.store.make_checkpoint(directory / "made")
+        return Backup(directory / "made", manifest, partial(shutil.rmtree, directory))
+
+    def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, dict[str, Any]]:
+        raise Conflict(f"no tokens here: {plan}, {body!r}")
+
+    def _fail(self) -> None:
+        if self.store.failure is not None:
+            raise self.store.failure
+
+
+class FakeLoopService(AwaitableKeys, StoreKeys):
+    """`Node` over the same, as far as HTTP needs it."""
+
+    def __init__(self, service: FakeService) -> None:
+        super().__init__(service.store)
+        self.service = service
+
+    async def open(self, plan: RangePlan) -> Any:
+        return self.service.open(plan)
+
+    async def status(self) -> dict[str, Any]:
+        return self.service.status()
+
+    async def health(self, token: str) -> dict[str, Any]:
+        return self.service.health(token)
+
+    async def ready(self) -> None:
+        self.service.ready()
+
+    async def backup(self, *, is_stale: bool) -> Backup:
+        return self.service.backup(is_stale=is_stale)
+
+    async def admin(self, request: AdminRequest) -> dict[str, Any]:
+        return self.service.admin(request)
+
+    async def digest(self) -> Digest:
+        return self.service.digest()
+
+    async def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, dict[str, Any]]:
+        return self.service.tokens(plan, body)
+
+
+class FlaskFrontend:
+    """A WSGI server's part, no more: PATH_INFO decoded, bodies with their length."""
+
+    def __init__(self) -> None:
+        self.store = Store()
+        self.app = create_app(FakeService(self.store))
+
+    def request(
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str] | None = None,
+        body: bytes = b"",
+        environ: Mapping[str, Any] | None = None,
+    ) -> Reply:
+        path, _, query = target.partition("?")
+        full: dict[str, Any] = {
+            "REQUEST_METHOD": method,
+            "SCRIPT_NAME": "",
+            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"),
+            "QUERY_STRING": query,
+            "SERVER_NAME": "127.0.0.1",
+            "SERVER_PORT": "80",
+            "SERVER_PROTOCOL": "HTTP/1.1",
+            "wsgi.version": (1, 0),
+            "wsgi.url_scheme": "http",
+            "wsgi.input": io.BytesIO(body),
+            "wsgi.errors": io.StringIO(),
+            "wsgi.multithread": True,
+            "wsgi.multiprocess": False,
+            "wsgi.run_once": False,
+        }
+        if body:
+            full["CONTENT_LENGTH"] = str(len(body))
+        for name, value in (headers or {}).items():
+            if name.lower() in ("content-length", "content-type"):
+                full[name.upper().replace("-", "_")] = value
+            else:
+                full["HTTP_" + name.upper().replace("-", "_")] = value
+        full.update(environ or {})
+        started: list[Any] = []
+
+        def start_response(status: str, fields: list[tuple[str, str]], _exc_info: Any = None) -> Any:
+            started[:] = [int(status.split()[0]), {name.lower(): value for name, value in fields}]
+            return None
+
+        chunks: Iterable[bytes] = self.app(full, start_response)
+        content = b"".join(chunks)
+        return Reply(started[0], started[1], content)
+
+
+class HttpFrontend:
+    """A node's own HTTP, from the bytes of a connection to the handler, without a socket."""
+
+    def __init__(self) -> None:
+        self.store = Store()
+        service = FakeService(self.store)
+        self.counters = ApiCounters()
+        self.handler = HttpHandler(cast(Node, FakeLoopService(service)), create_app(service), self.counters)
+
+    def request(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Reply:
+        client = Client()
+        sender = http.client.HTTPConnection("127.0.0.1")
+        sender.sock = client.socket
+        sender.request(method, target, body or None, {**(headers or {}), "Connection": "close"})
+        asyncio.run(self._exchange(client))
+        response = sender.getresponse()
+        fields = {name.lower(): value for name, value in response.getheaders()}
+        return Reply(response.status, fields, response.read())
+
+    def send_part(self, request: bytes) -> bytes:
+        """What a client gets that goes away in the middle of its request."""
+
+        async def send() -> bytes:
+            with Conversation(self.handler.handle, self.counters) as conversation:
+                conversation.say(request)
+                await turns()
+                return conversation.client.got
+
+        return asyncio.run(send())
+
+    async def _exchange(self, client: Client) -> None:
+        with Conversation(self.handler.handle, self.counters, client) as conversation:
+            for begin in range(0, len(client.socket.sent), READ_BYTES):
+                if not client.is_closed:
+                    conversation.say(client.socket.sent[begin : begin + READ_BYTES])
+            await asyncio.wait_for(client.ended.wait(), 20)

@@ -1,0 +1,968 @@
+"""The gateway against scripted siblings: no sockets, and no time but what the test says."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import mmap
+from typing import Any
+
+import pytest
+
+from tests.api.links import ME, SETTINGS, Node, ScriptedLink, failure_of, scripted, turn
+from vaultdb import limits
+from vaultdb.api.gateway import writes as writing
+from vaultdb.api.gateway.gateway import DIGESTS_MAX, Gateway
+from vaultdb.api.gateway.ipc import batcher
+from vaultdb.api.gateway.ipc.batcher import BATCH_CALLS_MAX
+from vaultdb.api.gateway.reads import FETCH_RESEND_MS, INDEX_QUERY_WAIT_NS
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.node import read, write, write_all
+from vaultdb.api.model.results import ApiCounters, Digest, ReadResult, ReadValues, WriteResult
+from vaultdb.errors import FAILURES, BadRequest, BrokenInvariant, Busy, NotLeader, Rejected, Unavailable, Unknown
+from vaultdb.kv import commands
+from vaultdb.kv.failures import MESSAGES
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.runtime.supervisor_link import SHARED_BYTES
+from vaultdb.wire import ipc
+from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.codec import pack, unpack
+
+
+@scripted
+async def test_writes_of_one_turn_are_one_message(node: Node) -> None:
+    """Promise: what is done once per message is not done once per request."""
+    futures = [node.write(b"k%d" % i) for i in range(50)]
+    await turn()
+    number, deadline_ns, queued, payload = node.consensus.take(ipc.PROPOSE)
+    assert not queued
+    assert node.gave(5_000, deadline_ns)
+    batch = unpack(payload)
+    assert [command for _, command in batch] == [[commands.PUT, [b"k%d" % i, b"v"]] for i in range(50)]
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 7 + i, 1] for i, (request, _) in enumerate(batch)])
+    assert [(await future) for future in futures] == [WriteResult(7 + i, 1) for i in range(50)]
+    node.consensus.say(ipc.REJECTED, number, "busy", "late", 1)
+    assert node.counters.stray == 1
+
+
+@scripted
+async def test_authors_are_named_where_they_change(node: Node) -> None:
+    for by in ("", "ada", "ada", "bob", ""):
+        node.gateway.propose([commands.delete([b"k"])], lambda _: None, by=by)
+    await turn()
+    *_, payload = node.consensus.take(ipc.PROPOSE)
+    items = [item if type(item) is str else "a request" for item in unpack(payload)]
+    assert items == ["a request", "ada", "a request", "a request", "bob", "a request", "", "a request"]
+    node.storage.say(ipc.RESULTS, [[item[0], ipc.DONE, 1, 1] for item in unpack(payload) if type(item) is list])
+
+
+@scripted
+async def test_queued_writes_travel_apart(node: Node) -> None:
+    plain, queued = node.write(), node.write(queued=True)
+    await turn()
+    first, second = node.consensus.sent
+    node.consensus.sent.clear()
+    assert (first[4], second[4]) == (False, True)
+    node.consensus.say(ipc.QUEUED, second[2], True)
+    assert await queued == WriteResult(0, 0, queued=True)
+    assert not plain.done()
+    node.storage.say(ipc.RESULTS, [[r, ipc.DONE, 1, 1] for m in (first, second) for r in node.requests_of(m[5])])
+    assert await plain == WriteResult(1, 1)
+
+
+@scripted
+async def test_a_full_queue_waits_for_the_commit(node: Node) -> None:
+    """Promise: QUEUED with accepted false leaves the answer to the commit."""
+    future = node.write(queued=True)
+    await turn()
+    number, _, _, payload = node.consensus.take(ipc.PROPOSE)
+    node.consensus.say(ipc.QUEUED, number, False)
+    assert not future.done()
+    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 3, 1]])
+    assert await future == WriteResult(3, 1, queued=False)
+
+
+@scripted
+async def test_large_writes_are_split_below_the_message_limit(node: Node) -> None:
+    """Promise: no PROPOSE carries more than BATCH_BYTES_MAX, and none is lost at the cuts."""
+    pairs = [(b"k%d" % i, b"x" * limits.VALUE_BYTES_MAX) for i in range(11)]
+    futures = [write(node.gateway, commands.put(pairs[i : i + 2])) for i in range(0, 11, 2)]
+    await turn()
+    payloads = [message[5] for message in node.consensus.sent]
+    assert len(payloads) > 1
+    assert all(len(payload) <= limits.BATCH_BYTES_MAX for payload in payloads)
+    requests = [request for payload in payloads for request in node.requests_of(payload)]
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, request, 2] for request in requests])
+    assert len(await asyncio.gather(*futures)) == 6
+
+
+@scripted
+async def test_writes_that_belong_together_are_not_cut_apart(node: Node) -> None:
+    """Promise: they are carried out in their order, or none of them: one message has them all. Planted bug: counting
+    each by its own size.
+    """
+    half = limits.VALUE_BYTES_MAX // 2
+    others = [node.write(value=b"x" * half) for _ in range(8)]
+    together = write_all(node.gateway, [commands.put([(b"%d" % i, b"x" * half)]) for i in range(6)])
+    await turn()
+    first, second = [unpack(message[-1]) for message in node.consensus.sent]
+    assert [len(first), len(second)] == [8, 6]
+    for request, _ in [*first, *second]:
+        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+    assert await together == [WriteResult(1, 1)] * 6
+    assert all(future.done() for future in others)
+    node.consensus.sent.clear()
+
+
+@scripted
+async def test_writes_that_no_message_has_room_for_are_cut_apart(node: Node) -> None:
+    """Promise: a batch of any size is carried out in its order, and told as a whole."""
+    value = b"x" * limits.VALUE_BYTES_MAX
+    together = write_all(node.gateway, [commands.put([(b"%d" % i, value)]) for i in range(9)])
+    await turn()
+    payloads = [message[5] for message in node.consensus.sent]
+    assert [len(unpack(payload)) for payload in payloads] == [4, 4, 1]
+    assert all(len(payload) <= limits.BATCH_BYTES_MAX for payload in payloads)
+    first, second, third = [message[2] for message in node.consensus.sent]
+    node.consensus.sent.clear()
+    node.consensus.say(ipc.REJECTED, second, "busy", "full", 1)
+    requests = [request for payload in (payloads[2], payloads[0]) for request in node.requests_of(payload)]
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, request, 1] for request in requests])
+    outcomes = await together
+    assert [isinstance(outcome, Busy) for outcome in outcomes] == [False] * 4 + [True] * 4 + [False]
+    assert [outcome.revision for outcome in outcomes] == [*sorted(requests)[:4], *[None] * 4, max(requests)]
+    for number in (first, third):
+        node.consensus.say(ipc.REJECTED, number, "busy", "late", 1)
+    assert node.counters.stray == 2
+
+
+@scripted
+async def test_the_log_time_is_asked_for(node: Node) -> None:
+    asked = asyncio.ensure_future(node.gateway.log_time_ms())
+    await turn()
+    [number] = node.consensus.take(ipc.STATUS)
+    node.consensus.say(ipc.STATUS_REPLY, number, {"log_time_ms": 7})
+    assert await asked == 7
+
+
+@scripted
+async def test_reads_of_one_turn_ask_once(node: Node) -> None:
+    """Promise: one READ_INDEX and one READ for all reads of a turn, and another for what had no room in the answer."""
+    count = 20
+    futures = [node.read(b"k%d" % i) for i in range(count)]
+    await turn()
+    number, *_ = node.consensus.take(ipc.READ_INDEX)
+    assert node.storage.sent == []
+    node.consensus.say(ipc.READ_STATE, number, 42)
+    for asked, told in ((count, 15), (5, 5)):
+        fetch_number, min_index, _, _, keys = node.storage.take(ipc.READ)
+        assert (min_index, len(keys)) == (42, asked)
+        values = [None if k == b"k1" else [b"v" + k, 5] for k in keys[:told]]
+        node.storage.say(ipc.VALUES, fetch_number, 50, 9, values)
+    results = [await future for future in futures]
+    assert results[0] == ReadResult(b"vk0", 5, 50, 9, 0)
+    assert results[1] == ReadResult(None, 0, 50, 9, 0)
+    assert results[-1].value == b"vk%d" % (count - 1)
+
+
+@scripted
+async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: Node) -> None:
+    """Promise: linearizable. Catches: a later read joining the batch whose question is already on its way."""
+    early = node.read(b"a")
+    await turn()
+    first, *_ = node.consensus.take(ipc.READ_INDEX)
+    late = node.read(b"b")
+    node.consensus.say(ipc.READ_STATE, first, 10)
+    fetch, min_index, _, _, keys = node.storage.take(ipc.READ)
+    assert (min_index, keys) == (10, [b"a"])
+    node.storage.say(ipc.VALUES, fetch, 10, 1, [None])
+    await early
+    await turn()
+    second, *_ = node.consensus.take(ipc.READ_INDEX)
+    assert second != first
+    node.consensus.say(ipc.READ_STATE, second, 12)
+    fetch, min_index, _, _, keys = node.storage.take(ipc.READ)
+    assert (min_index, keys) == (12, [b"b"])
+    node.storage.say(ipc.VALUES, fetch, 12, 1, [None])
+    await late
+
+
+@scripted
+async def test_stale_reads_ask_storage_alone(node: Node) -> None:
+    """Promise: stale reads go on without consensus."""
+    node.consensus.there = False
+    futures = [node.read(b"k", STALE) for _ in range(3)]
+    await turn()
+    number, min_index, _, _, keys = node.storage.take(ipc.READ)
+    assert (min_index, keys) == (0, [b"k"] * 3)
+    node.storage.say(ipc.VALUES, number, 1, 1, [[b"v", 1]] * 3)
+    assert [(await future).value for future in futures] == [b"v"] * 3
+
+
+@scripted
+async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: Node) -> None:
+    """Promise: rejected is told as raised on the other side; an unknown code counts as unavailable."""
+    for code, kind in (("busy", Busy), ("not_leader", NotLeader), ("too_new", Unavailable)):
+        write, read = node.write(), node.read(b"k")
+        await turn()
+        proposal, question = node.consensus.sent
+        node.consensus.sent.clear()
+        for message in (proposal, question):
+            node.consensus.say(ipc.REJECTED, message[2], code, "because", 3)
+        for future in (write, read):
+            error = await failure_of(future)
+            assert type(error) is kind
+            assert str(error) == "because"
+            assert isinstance(error, Rejected)
+            assert error.retry_after_s == 3
+
+
+@scripted
+async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node: Node) -> None:
+    future = node.write()
+    await turn()
+    payload = node.consensus.take(ipc.PROPOSE)[3]
+    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.REFUSED, 3, 0]])
+    error = await failure_of(future)
+    assert isinstance(error, Rejected)
+    assert "vaultdb cluster upgrade" in str(error)
+
+
+@scripted
+async def test_sent_and_unanswered_is_unknown(node: Node) -> None:
+    """Promise: after PROPOSE went out, a deadline never claims that nothing happened."""
+    future = node.write()
+    await turn()
+    payload = node.consensus.take(ipc.PROPOSE)[3]
+    node.earlier(4_900)
+    assert not future.done()
+    node.later(5_001)
+    assert isinstance(await failure_of(future), Unknown)
+    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+    assert node.counters.stray == 1
+
+
+@scripted
+async def test_never_sent_is_unavailable(node: Node) -> None:
+    """Promise: a write that did not leave this process is rejected, and does not leave it later."""
+    node.consensus.there = False
+    future = node.write()
+    await turn()
+    node.later(5_001)
+    assert isinstance(await failure_of(future), Unavailable)
+    node.consensus.come_back()
+    assert node.consensus.sent == []
+
+
+@scripted
+async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: Node) -> None:
+    """Promise: requests wait for a restarting process within their deadline."""
+    node.consensus.there = False
+    futures = []
+    for i in range(3):
+        futures.append(node.write(b"k%d" % i))
+        await turn()
+    node.consensus.come_back()
+    payloads = [unpack(message[5]) for message in node.consensus.sent]
+    assert [command[1][0] for [(_, command)] in payloads] == [b"k0", b"k1", b"k2"]
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for [(request, _)] in payloads])
+    await asyncio.gather(*futures)
+
+
+@scripted
+async def test_a_proposal_is_never_sent_twice(node: Node) -> None:
+    """Promise: no write is applied twice by us. Catches: resending every open batch when the process is lost."""
+    future = node.write()
+    await turn()
+    node.consensus.take(ipc.PROPOSE)
+    node.consensus.die()
+    node.consensus.come_back()
+    node.earlier(4_000)
+    assert node.consensus.sent == []
+    node.later(5_001)
+    assert isinstance(await failure_of(future), Unknown)
+
+
+@scripted
+async def test_what_died_with_consensus_is_unknown_soon(node: Node) -> None:
+    """Promise: a client need not wait for the whole time-out to send it again under its name."""
+    future = node.write()
+    await turn()
+    node.consensus.take(ipc.PROPOSE)
+    node.consensus.die()
+    node.earlier(1_400)
+    assert not future.done()
+    node.later(1_600)
+    assert isinstance(await failure_of(future), Unknown)
+
+
+@scripted
+async def test_results_may_come_after_consensus_died(node: Node) -> None:
+    """Promise: a committed write is done, whatever became of the process that proposed it."""
+    future = node.write()
+    await turn()
+    payload = node.consensus.take(ipc.PROPOSE)[3]
+    node.consensus.die()
+    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+    assert await future == WriteResult(1, 1)
+
+
+@scripted
+async def test_a_read_survives_the_restart_of_storage(node: Node) -> None:
+    """Promise: reads sent to a storage process that died are asked again, under a fresh number, at the same index."""
+    future = node.read(b"k")
+    await turn()
+    node.consensus.say(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 10)
+    first = node.storage.take(ipc.READ)
+    node.storage.die()
+    assert node.storage.sent == []
+    node.storage.come_back()
+    second = node.storage.take(ipc.READ)
+    assert second[0] != first[0]
+    assert second[1:] == first[1:]
+    node.storage.say(ipc.VALUES, first[0], 9, 1, [[b"old", 1]])
+    assert not future.done()
+    node.storage.say(ipc.VALUES, second[0], 10, 2, [[b"new", 2]])
+    assert (await future).value == b"new"
+    assert (node.counters.resent, node.counters.stray) == (1, 1)
+
+
+@scripted
+async def test_a_question_is_asked_afresh_when_consensus_restarts(node: Node) -> None:
+    """Promise: as above for READ_INDEX, and an answer to the lost question is not used."""
+    future = node.read(b"k")
+    await turn()
+    first, *_ = node.consensus.take(ipc.READ_INDEX)
+    node.consensus.die()
+    node.consensus.come_back()
+    second, *_ = node.consensus.take(ipc.READ_INDEX)
+    node.consensus.say(ipc.READ_STATE, first, 1)
+    assert node.storage.sent == []
+    node.consensus.say(ipc.READ_STATE, second, 5)
+    number, min_index, _, _, _ = node.storage.take(ipc.READ)
+    assert min_index == 5
+    node.storage.say(ipc.VALUES, number, 5, 1, [None])
+    await future
+
+
+@scripted
+async def test_silence_is_asked_again(node: Node) -> None:
+    """Promise: a lost answer costs a second, not the request."""
+    future = node.read(b"k", STALE)
+    await turn()
+    node.storage.take(ipc.READ)
+    node.earlier(FETCH_RESEND_MS // 2)
+    assert node.storage.sent == []
+    node.later(FETCH_RESEND_MS + 1)
+    number = node.storage.take(ipc.READ)[0]
+    node.storage.say(ipc.VALUES, number, 1, 1, [None])
+    await future
+
+
+@scripted
+async def test_a_read_that_waits_for_a_revision_is_asked_once(node: Node) -> None:
+    """Promise: storage keeps one question of it. Planted bug: asked again every second; storage keeps every copy."""
+    future = node.read(b"k", ConsistencyLevel("session", min_revision=9))
+    await turn()
+    node.storage.take(ipc.READ)
+    node.later(FETCH_RESEND_MS + 1)
+    assert node.storage.sent == []
+    node.storage.die()
+    node.storage.come_back()
+    number = node.storage.take(ipc.READ)[0]
+    node.storage.say(ipc.VALUES, number, 9, 9, [None])
+    await future
+
+
+@scripted
+async def test_reads_that_time_out_are_unavailable(node: Node) -> None:
+    """Promise: a failed read is 503 whichever process was silent."""
+    linearizable, stale = node.read(b"k"), node.read(b"k", STALE)
+    node.storage.there = False
+    await turn()
+    node.later(5_001)
+    for future in (linearizable, stale):
+        assert type(await failure_of(future)) is Unavailable
+
+
+@scripted
+async def test_answers_to_a_former_instance_are_ignored(node: Node) -> None:
+    """Promise: request numbers start anew with each process; what belongs to a predecessor is recognised."""
+    write, read = node.write(), node.read(b"k", STALE)
+    await turn()
+    payload = node.consensus.take(ipc.PROPOSE)[3]
+    number = node.storage.take(ipc.READ)[0]
+    request = node.requests_of(payload)[0]
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 99, 1]], instance_id=ME - 1)
+    node.storage.say(ipc.VALUES, number, 1, 1, [[b"old", 1]], instance_id=ME - 1)
+    assert not write.done()
+    assert not read.done()
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+    node.storage.say(ipc.VALUES, number, 1, 1, [[b"new", 1]])
+    assert (await write).revision == 1
+    assert (await read).value == b"new"
+
+
+@pytest.mark.parametrize(
+    "frame", [b"", b"\xc1", pack(7), pack([]), pack([999, ME]), pack([ipc.VALUES]), pack({"a": 1})]
+)
+def test_nonsense_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
+    """Promise: our own processes speak our own protocol; otherwise it is a bug, and bugs crash with their numbers."""
+
+    async def run() -> None:
+        node = Node()
+        with pytest.raises(BrokenInvariant):
+            node.storage.say_bytes(frame)
+
+    asyncio.run(run())
+
+
+def test_operations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: one over API_REQUESTS_MAX is refused as busy; the others are not disturbed."""
+    monkeypatch.setattr(limits, "API_REQUESTS_MAX", 4)
+
+    @scripted
+    async def run(node: Node) -> None:
+        futures: list[asyncio.Future[Any]] = [node.write(), node.write(), node.read(b"k"), node.write()]
+        for request in (node.write, lambda: node.read(b"k")):
+            with pytest.raises(Busy, match="4 operations"):
+                await request()
+        await turn()
+        node.later(5_001)
+        assert len(await asyncio.gather(*futures, return_exceptions=True)) == 4
+        last = node.write()
+        node.gateway.close()
+        await failure_of(last)
+
+    run()
+
+
+@pytest.mark.sources
+def test_a_queue_that_is_not_worked_off_in_time_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: a write is refused at once rather than after seconds, when so many wait before it; but not because there
+    is no leader for a while. Planted bug: a bound by number alone, which a slow machine needs minutes for.
+    """
+    monkeypatch.setattr(limits, "API_ADMITTED_REQUESTS_MIN", 3)
+
+    @scripted
+    async def run(node: Node) -> None:
+        first = node.write()
+        await turn()
+        [request] = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+        writes = [node.write() for _ in range(12)]
+        await turn()
+        requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+        node.later(2_000)
+        writes.append(node.write())
+        monkeypatch.setattr(writing, "monotonic_ns", lambda: monotonic_ns() + 4 * limits.API_WAIT_MS * NS_PER_MS)
+        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+        assert (await first).revision == 1
+        node.later(0)
+        with pytest.raises(Busy, match="more to do"):
+            await node.write()
+        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[2:]])
+        with pytest.raises(Busy, match="more to do"):
+            await node.write()
+        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[:2]])
+        writes.append(node.write())
+        node.gateway.close()
+        await asyncio.gather(*writes, return_exceptions=True)
+
+    run()
+
+
+@scripted
+async def test_several_keys_are_one_operation(node: Node) -> None:
+    """Promise: who reads them is not refused because they are many."""
+    asked = read(node.gateway, [b"k"] * (limits.API_REQUESTS_MAX + 1), STALE)
+    assert node.gateway.operations == 1
+    node.gateway.close()
+    await failure_of(asked)
+
+
+def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: what waits for consensus is bounded in bytes, sent or not, and the room comes back."""
+    monkeypatch.setattr(limits, "API_OUTBOX_BYTES_MAX", 10_000)
+
+    @scripted
+    async def run(node: Node) -> None:
+        first = node.write(value=b"x" * 9_000)
+        with pytest.raises(Busy, match="10000"):
+            await node.write(value=b"x" * 1_000)
+        await turn()
+        payload = node.consensus.take(ipc.PROPOSE)[3]
+        node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+        await first
+        second = node.write(value=b"x" * 9_000)
+        await turn()
+        node.later(5_001)
+        await failure_of(second)
+
+    run()
+
+
+@scripted
+async def test_status_says_null_for_who_is_silent(node: Node) -> None:
+    """Promise: the status page does not hang on a dead process."""
+    node.storage.there = False
+    status = asyncio.ensure_future(node.gateway.process_statuses())
+    await turn()
+    node.consensus.say(ipc.STATUS_REPLY, node.consensus.take(ipc.STATUS)[0], {"role": "follower"})
+    node.later(501)
+    siblings = await status
+    assert siblings == ({"role": "follower"}, None)
+
+
+@scripted
+async def test_digest_and_its_bound(node: Node) -> None:
+    """Promise: at most DIGESTS_MAX scans at once, and one that dies with storage is asked again."""
+    digests = [asyncio.ensure_future(node.gateway.digest()) for _ in range(DIGESTS_MAX)]
+    await turn()
+    assert isinstance(await failure_of(node.gateway.digest()), Busy)
+    node.storage.die()
+    node.storage.sent.clear()
+    node.storage.come_back()
+    for message in node.storage.sent:
+        node.storage.say(ipc.DIGEST_REPLY, message[2], 8, 4, 2, "ab")
+    assert [await digest for digest in digests] == [Digest(8, 4, 2, "ab")] * DIGESTS_MAX
+
+
+@scripted
+async def test_ready_is_a_linearizable_read(node: Node) -> None:
+    ready = asyncio.ensure_future(node.gateway.ready())
+    await turn()
+    node.consensus.say(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 3)
+    number, min_index, _, _, _ = node.storage.take(ipc.READ)
+    assert min_index == 3
+    node.storage.say(ipc.VALUES, number, 3, 1, [None])
+    await ready
+    unready = asyncio.ensure_future(node.gateway.ready())
+    await turn()
+    _, refuse_at_ns, _ = node.consensus.take(ipc.READ_INDEX)
+    assert node.gave(800, refuse_at_ns)  # consensus knows why, so it is to refuse before the second is over
+    node.later(1_001)
+    assert isinstance(await failure_of(unready), Unavailable)
+
+
+@scripted
+async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Node) -> None:
+    """Promise: "no such key" is said by a node that has keys only, and the reason is that of /health/ready.
+
+    Catches: a node that waits to be taken in, and has applied nothing, answers 404.
+    """
+    ready = asyncio.ensure_future(node.gateway.ready())
+    await turn()
+    node.consensus.say(ipc.REJECTED, node.consensus.take(ipc.READ_INDEX)[0], "unavailable", "no data; `add` it", 1)
+    assert str(await failure_of(ready)) == "no data; `add` it"
+    stale = node.read(b"k", STALE)
+    await turn()
+    node.storage.say(ipc.VALUES, node.storage.take(ipc.READ)[0], 0, 0, [None])
+    error = await failure_of(stale)
+    assert (type(error), str(error)) == (
+        Unavailable,
+        "this node has no state yet: no data; `add` it; ask another node",
+    )
+
+
+@scripted
+async def test_close_ends_everything(node: Node) -> None:
+    """Promise: a stopping node leaves nobody waiting, and tells unknown from rejected."""
+    sent = node.write()
+    await turn()
+    node.consensus.there = False
+    unsent, read = node.write(), node.read(b"k")
+    node.gateway.close()
+    assert isinstance(await failure_of(sent), Unknown)
+    assert isinstance(await failure_of(unsent), Unavailable)
+    assert isinstance(await failure_of(read), Unavailable)
+    assert node.consensus.closed
+    assert node.storage.closed
+    for request in (node.write, lambda: node.read(b"k")):
+        with pytest.raises(Unavailable, match="stopping"):
+            await request()
+    assert await node.gateway.process_statuses() == (None, None)
+    with pytest.raises(Unavailable, match="stopping"):
+        await asyncio.wait_for(node.gateway.ready(), 10)
+
+
+@scripted
+async def test_a_client_that_gave_up_disturbs_nobody(node: Node) -> None:
+    """Promise: a cancelled request leaves the others of its batch alone."""
+    gone, stays = node.write(), node.write()
+    read_gone, read_stays = node.read(b"a"), node.read(b"b")
+    await turn()
+    gone.cancel()
+    read_gone.cancel()
+    proposal, question = node.consensus.sent
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(proposal[5])])
+    node.consensus.say(ipc.READ_STATE, question[2], 1)
+    node.storage.say(ipc.VALUES, node.storage.take(ipc.READ)[0], 1, 1, [None, None])
+    assert (await stays).revision == 1
+    assert (await read_stays).value is None
+
+
+def test_every_rejection_code_is_known() -> None:
+    """Promise: what consensus raises arrives as what it was."""
+    for error in (BadRequest, Busy, Unavailable, NotLeader):
+        assert issubclass(error, Rejected)
+
+
+@scripted
+async def test_named_writes_travel_with_their_name(node: Node) -> None:
+    """Promise: the name and the fingerprint of the command stand beside it; another value, another fingerprint."""
+    key, session = IdempotencyKey(key=b"order-1"), IdempotencyKey(session=b"\xab", sequence=7, lowest=5)
+    given = [(b"v", key), (b"w", key), (b"v", session)]
+    futures = [write(node.gateway, commands.put([(b"k", value)]), once) for value, once in given]
+    futures.append(node.write())
+    await turn()
+    batch = unpack(node.consensus.take(ipc.PROPOSE)[3])
+    first, second, third = (item[2] for item in batch[:3])
+    assert (first[:2], second[:2], third[:4]) == ([0, b"order-1"], [0, b"order-1"], [1, b"\xab", 7, 5])
+    assert len(batch[3]) == 2
+    assert first[-1] == third[-1] != second[-1]
+    assert {len(once[-1]) for once in (first, second, third)} == {limits.FINGERPRINT_BYTES}
+    node.storage.say(ipc.RESULTS, [[item[0], ipc.DONE, 3, 1, None, True] for item in batch])
+    assert [await future for future in futures] == [WriteResult(3, 1, replayed=True)] * 4
+
+
+@scripted
+async def test_a_failure_keeps_all_that_was_said_of_it(node: Node) -> None:
+    """Promise: what the state machine answers instead of a change arrives as an error of its own class."""
+    futures = [node.write() for _ in FAILURES]
+    await turn()
+    requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+    said = [
+        [request, ipc.FAILED, 9, 0, [code, f"the {code}", {"key": b"k%d" % i, "min": i}], i % 2 == 1]
+        for i, (request, code) in enumerate(zip(requests, FAILURES, strict=True))
+    ]
+    node.storage.say(ipc.RESULTS, said)
+    for i, (future, code) in enumerate(zip(futures, FAILURES, strict=True)):
+        error = await failure_of(future)
+        assert type(error) is FAILURES[code]
+        assert (str(error), error.code, error.revision, error.replayed) == (f"the {code}", code, 9, i % 2 == 1)
+        assert error.about == {"key": f"k{i}", "min": i}
+
+
+def test_every_failure_of_the_state_machine_is_known() -> None:
+    """Promise: a code that the state machine can answer has its class, and its status."""
+    assert set(FAILURES) == set(MESSAGES)
+    assert {error.http_status for error in FAILURES.values()} == {404, 409, 410, 413, 422, 429, 503}
+
+
+@scripted
+async def test_no_write_is_larger_than_it_was_charged_for(node: Node) -> None:
+    """Promise: the limits on messages and on what waits hold for every kind of command, named or not."""
+    key, once = b"k", IdempotencyKey(key=b"i" * 255)
+    made = [
+        commands.put([(b"%d" % i, b"") for i in range(3_000)]),
+        commands.put([(b"%d" % i, b"") for i in range(300)], ttl_ms=5),
+        commands.delete([b"%d" % i for i in range(3_000)]),
+        commands.txn(
+            [commands.compare_revision(key, 2**62)] * 300,
+            [commands.op_get_revision(key)] * 300,
+            [commands.op_put(key, b"")] * 300,
+        ),
+        commands.increment(key, -(2**63), -(2**63), 2**63 - 1),
+        commands.delete_range(b"", b"", 10_000),
+        commands.lease_grant(2**63 - 1, 5_000),
+        commands.session_open(b"s" * 64, 10_000),
+    ]
+    for command in made:
+        for name in (None, once, IdempotencyKey(session=b"s" * 64, sequence=2**63 - 1, lowest=2**62)):
+            future = write(node.gateway, command, name)
+            charged = node.gateway.stats()["outbox_bytes"]
+            await turn()
+            payload = node.consensus.take(ipc.PROPOSE)[3]
+            assert len(payload) <= charged, command[0]
+            node.storage.say(ipc.RESULTS, [[unpack(payload)[0][0], ipc.DONE, 1, 1]])
+            await future
+
+
+@scripted
+async def test_a_burst_leaves_in_one_message(node: Node) -> None:
+    """Promise: as long as each turn brings more, up to a bound; and what comes alone leaves after one look."""
+
+    def begin(count: int) -> None:
+        for _ in range(count):
+            node.write()
+
+    def proposed() -> int:
+        requests = unpack(node.consensus.take(ipc.PROPOSE)[3])
+        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request, _ in requests])
+        return len(requests)
+
+    begin(1)
+    await turn()
+    assert proposed() == 1
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(batcher, "GATHER_NS", NS_PER_S * 1_000)  # however long this test is held up
+        for _ in range(3):
+            begin(2)
+            await asyncio.sleep(0)
+    assert node.consensus.sent == []
+    await turn()
+    assert proposed() == 6
+    begin(BATCH_CALLS_MAX)
+    await asyncio.sleep(0)
+    assert proposed() == BATCH_CALLS_MAX
+
+
+@scripted
+async def test_a_burst_does_not_wait_for_long_turns(node: Node) -> None:
+    """Promise: who came first waits for company for a moment, however slowly that comes. Planted bug: for
+    BATCH_CALLS_MAX turns of some milliseconds, each of which brings one more.
+    """
+    writes = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(batcher, "GATHER_NS", 0)
+        for request in range(1, 4):
+            writes.append(node.write())
+            await asyncio.sleep(0)
+            assert node.requests_of(node.consensus.take(ipc.PROPOSE)[3]) == [request]
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in range(1, 4)])
+    await asyncio.gather(*writes)
+
+
+@pytest.fixture
+def _slow_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For reads, time passes only when they look at the clock, so that a busy machine ends no wait."""
+    monkeypatch.setattr("vaultdb.api.gateway.reads.monotonic_ns", itertools.count(monotonic_ns(), 50_000).__next__)
+    monkeypatch.setattr("vaultdb.api.gateway.ipc.batcher.GATHER_NS", 0)
+
+
+@pytest.mark.usefixtures("_slow_clock")
+@scripted
+async def test_reads_wait_for_the_question_under_way(node: Node) -> None:
+    """Promise: one question for all that came meanwhile. Where its answer takes long, they are not held up by it."""
+    found: list[tuple[str, Any]] = []
+
+    def ask(name: str) -> None:
+        def then(values: ReadValues | None, fault: Exception | None) -> None:
+            found.append((name, type(fault) if values is None else values.found[0]))
+
+        node.gateway.submit_read([name.encode()], LINEARIZABLE, then)
+
+    ask("a")
+    await turn()
+    (first, _, _) = node.consensus.take(ipc.READ_INDEX)
+    ask("b")
+    ask("c")
+    await turn()
+    assert node.consensus.sent == []
+    node.consensus.say(ipc.READ_STATE, first, 7, 0)
+    number, index, *_, keys = node.storage.take(ipc.READ)
+    assert (index, keys) == (7, [b"a"])
+    node.storage.say(ipc.VALUES, number, 7, 5, [[b"1", 5]])
+    await turn()
+    assert found == [("a", [b"1", 5])]
+    (second, _, _) = node.consensus.take(ipc.READ_INDEX)
+    ask("d")
+    while not node.consensus.sent:  # but not for long
+        await asyncio.sleep(INDEX_QUERY_WAIT_NS / 10**9)
+    (third, _, _) = node.consensus.take(ipc.READ_INDEX)
+    node.consensus.say(ipc.REJECTED, second, "unavailable", "no leader", 1)
+    assert sorted(found[1:]) == [("b", Unavailable), ("c", Unavailable)]
+    ask("e")
+    node.gateway.close()
+    assert sorted(found[3:]) == [("d", Unavailable), ("e", Unavailable)]
+    assert third > second
+
+
+@scripted
+async def test_who_asks_for_all_about_a_key_gets_it_from_storage_or_learns_why_not(node: Node) -> None:
+    found = [node.read(b"k") for _ in range(2)]
+    await turn()
+    (question, _, _) = node.consensus.take(ipc.READ_INDEX)
+    node.consensus.say(ipc.READ_STATE, question, 7, 3)
+    number, index, *_, keys = node.storage.take(ipc.READ)
+    assert (index, keys) == (7, [b"k", b"k"])
+    node.storage.say(ipc.VALUES, number, 8, 5, [[b"1", 4, 77, 9], None])
+    assert [await one for one in found] == [ReadResult(b"1", 4, 8, 5, 3, 77, 9), ReadResult(None, 0, 8, 5, 3)]
+
+
+@scripted
+async def test_reads_that_are_refused_are_counted(node: Node) -> None:
+    """Promise: with each of their keys. They are the slowest ones, and those that a histogram is looked at for."""
+    asked = [read(node.gateway, keys, LINEARIZABLE) for keys in ([b"k"], [b"k", b"l"])]
+    await turn()
+    while node.consensus.sent:
+        _, _, question, *_ = node.consensus.sent.pop()
+        node.consensus.say(ipc.REJECTED, question, "unavailable", "no leader", 1)
+    assert [str(await failure_of(one)) for one in asked] == ["no leader"] * 2
+    assert node.counters.reads == sum(node.counters.read_times["linearizable"].counts) == 3
+
+
+@pytest.mark.parametrize(
+    ("changed", "changed_later", "asked"),
+    [
+        pytest.param([], None, [], id="nothing has changed"),
+        pytest.param([0], None, [[0]], id="one key has changed"),
+        pytest.param([0, 2], [4], [[0, 2]], id="another key changes later"),
+        pytest.param([0], [0], [[0]], id="the key changes again"),
+        pytest.param([0], [1], [[0], [0, 1, 2, 3]], id="a key that was known changes later"),
+        pytest.param([0, 1, 2, 3], [1], [[0, 1, 2, 3]], id="all have changed"),
+    ],
+)
+def test_storage_is_asked_for_the_keys_that_are_not_known(
+    changed: list[int], changed_later: list[int] | None, asked: list[list[int]]
+) -> None:
+    """Promise: all values are of one state, that of the last answer.
+
+    Planted bug: what was known is put beside the values of a later state.
+    """
+
+    async def scenario() -> None:
+        table = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
+        table.begin(5, 5)
+        consensus, storage = ScriptedLink(), ScriptedLink()
+        gateway = Gateway(
+            asyncio.get_running_loop(),
+            consensus,
+            storage,
+            SETTINGS,
+            instance_id=ME,
+            counters=ApiCounters(),
+            applied=table,
+        )
+        names = [b"%d" % number for number in range(5)]
+        state = dict.fromkeys(names, 5)
+
+        def write(keys: list[int], index: int) -> None:
+            table.record_write([names[key] for key in keys], index, index)
+            state.update((names[key], index) for key in keys)
+
+        def answer(expected: list[int]) -> None:
+            number, _, _, _, keys = storage.take(ipc.READ)
+            assert keys == [names[key] for key in expected]
+            storage.say(ipc.VALUES, number, max(state.values()), 7, [[b"v", state[key]] for key in keys])
+
+        first = read(gateway, names, STALE)
+        await turn()
+        answer([0, 1, 2, 3, 4])
+        await first
+        write(changed, 6)
+        found = read(gateway, names[:4], STALE)
+        await turn()
+        if changed_later is not None:
+            write(changed_later, 7)
+        for keys in asked:
+            answer(keys)
+        assert storage.sent == []
+        assert [one and one[1] for one in (await found).found] == [state[name] for name in names[:4]]
+        assert gateway.operations == 0
+
+    asyncio.run(scenario())
+
+
+@scripted
+async def test_single_keys_and_several_share_a_question_of_their_level(node: Node) -> None:
+    levels = (LINEARIZABLE, ConsistencyLevel("bounded", 100), STALE)
+    asked: list[asyncio.Future[Any]] = []
+    for level in levels:
+        asked += [node.read(b"a", level), read(node.gateway, [b"b", b"c"], level)]
+    await turn()
+    assert [message[0] for message in node.consensus.sent] == [ipc.READ_INDEX] * 2
+    for _, _, question, *_ in node.consensus.sent:
+        node.consensus.say(ipc.READ_STATE, question, 5, 0)
+    for _, _, fetch, *_, keys in node.storage.sent:
+        node.storage.say(ipc.VALUES, fetch, 5, 5, [[key, 5] for key in keys])
+    for single, several in zip(asked[::2], asked[1::2], strict=True):
+        assert (await single).value == b"a"
+        assert (await several).found == [[b"b", 5], [b"c", 5]]
+
+
+@scripted
+async def test_several_keys_end_with_what_had_room_or_with_an_error(node: Node) -> None:
+    keys = [b"a", b"b", b"c"]
+    some, refused, late = (
+        read(node.gateway, keys, level) for level in (STALE, LINEARIZABLE, ConsistencyLevel("session", -1, 7))
+    )
+    await turn()
+    (question, _, _) = node.consensus.take(ipc.READ_INDEX)
+    node.consensus.say(ipc.REJECTED, question, "unavailable", "no leader", 1)
+    assert str(await failure_of(refused)) == "no leader"
+    fetches = {min_revision: number for _, _, number, _, min_revision, _, _ in node.storage.sent}
+    node.storage.say(ipc.VALUES, fetches[0], 5, 5, [[b"1", 5], None])
+    assert (await some).found == [[b"1", 5], None]
+    node.later(SETTINGS.request_timeout_ms)
+    assert isinstance(await failure_of(late), Unavailable)
+
+
+@scripted
+async def test_several_keys_of_a_node_without_a_state_are_refused(node: Node) -> None:
+    """Planted bug: none of them is there."""
+    asked = read(node.gateway, [b"a", b"b"], STALE)
+    await turn()
+    number, *_ = node.storage.take(ipc.READ)
+    node.storage.say(ipc.VALUES, number, 0, 0, [None, None])
+    assert "no state yet" in str(await failure_of(asked))
+
+
+def test_consensus_can_see_that_clients_read_here() -> None:
+    """And writes and health checks are no reads: a node that has only these need not be woken for each commit."""
+
+    async def scenario() -> None:
+        applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
+        links = ScriptedLink(), ScriptedLink()
+        gateway = Gateway(
+            asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
+        )
+        long_ns = 1 << 56
+
+        write(gateway, commands.put([(b"k", b"v")]))
+        gateway.readiness.probe()
+        gateway.sweep(long_ns)
+        assert not applied.has_recent_reads(long_ns)
+        gateway.submit_read([b"k"], STALE, lambda *_: None)
+        gateway.sweep(long_ns)
+        assert applied.has_recent_reads(long_ns)
+        long_ns *= 2
+        gateway.sweep(long_ns)
+        assert not applied.has_recent_reads(long_ns)
+
+    asyncio.run(scenario())
+
+
+@scripted
+async def test_a_caller_that_fails_costs_the_others_nothing(node: Node) -> None:
+    """Promise: all others that read or write in the same turn get their answers, and then the loop hears of the fault.
+    Planted bug: the callbacks in a plain loop.
+    """
+    heard: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.append(type(context["exception"])))
+
+    def bad(*_: object) -> None:
+        raise KeyError("a bug")
+
+    for then in (bad, lambda *_: heard.append("read")):
+        node.gateway.submit_read([b"k"], STALE, then)
+    for then in (bad, lambda *_: heard.append("written")):
+        node.gateway.propose([commands.put([(b"k", b"v")])], then)
+    await turn()
+    number, *_ = node.storage.take(ipc.READ)
+    node.storage.say(ipc.VALUES, number, 5, 5, [[b"1", 5], [b"1", 5]])
+    requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
+    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 6, 1] for request in requests])
+    assert heard == ["read", "written"]
+    await turn()
+    assert heard == ["read", "written", KeyError, KeyError]
+
+
+def test_a_read_that_waits_for_a_slow_disk_says_so() -> None:
+    """Storage gets entries only once they are on the disk. Catches: blaming the storage process."""
+
+    async def scenario() -> None:
+        applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
+        links = ScriptedLink(), ScriptedLink()
+        gateway = Gateway(
+            asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
+        )
+        for sync_ms, reason in ((1_200, "the disk of this node takes 1200 ms a sync"), (0, "the storage process")):
+            applied.publish_slow_sync(sync_ms)
+            reading = read(gateway, (b"k",), STALE)
+            await turn()
+            gateway.sweep(monotonic_ns() + SETTINGS.request_timeout_ms * NS_PER_MS)
+            assert reason in str(await failure_of(reading))
+
+    asyncio.run(scenario())

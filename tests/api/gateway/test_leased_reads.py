@@ -1,0 +1,185 @@
+"""At the leader linearizable reads need no question to consensus, as long as its lease lasts."""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+from typing import Any
+
+import pytest
+
+from tests.api.links import ME, SETTINGS, ScriptedLink, read_one, turn
+from vaultdb.api.gateway import reads
+from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.api.gateway.reads import LEASE_RENEWAL_NS
+from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.results import ApiCounters, ReadResult, ReadValues
+from vaultdb.errors import Unavailable
+from vaultdb.kv import commands
+from vaultdb.runtime.clock import NS_PER_US
+from vaultdb.runtime.supervisor_link import SHARED_BYTES
+from vaultdb.wire import ipc
+from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.lease import SharedLeaderLease
+
+KEY = b"k"
+LONG_US = 1 << 50
+
+
+class Leader:
+    """A gateway whose consensus process leads, and whose storage is at index 5; it has read KEY there."""
+
+    def __init__(self, patches: pytest.MonkeyPatch) -> None:
+        self.now_ns = 1_000_000_000
+        patches.setattr(reads, "boot_ns", lambda: self.now_ns)
+        memory = mmap.mmap(-1, SHARED_BYTES)
+        self.table, self.lease = AppliedTable(memory), SharedLeaderLease(memory)
+        self.table.begin(5, 5)
+        self.consensus, self.storage = ScriptedLink(), ScriptedLink()
+        self.gateway = Gateway(
+            asyncio.get_running_loop(),
+            self.consensus,
+            self.storage,
+            SETTINGS,
+            instance_id=ME,
+            counters=ApiCounters(),
+            applied=self.table,
+            lease=SharedLeaderLease(memory),
+        )
+
+    async def begin(self) -> None:
+        """The first read asks consensus and storage."""
+        asked = read_one(self.gateway, KEY)
+        await turn()
+        self.confirm(5)
+        number, *_ = self.storage.take(ipc.READ)
+        self.storage.say(ipc.VALUES, number, 5, 5, [[b"v", 3]])
+        assert (await asked).value == b"v"
+
+    def confirm(self, index: int) -> None:
+        question, *_ = self.consensus.take(ipc.READ_INDEX)
+        self.consensus.say(ipc.READ_STATE, question, index, 0)
+
+
+@pytest.fixture
+def at_leader(monkeypatch: pytest.MonkeyPatch) -> Any:
+    def run(test: Any) -> None:
+        async def whole() -> None:
+            leader = Leader(monkeypatch)
+            await leader.begin()
+            await test(leader)
+            assert leader.gateway.operations == 0
+
+        asyncio.run(whole())
+
+    return run
+
+
+def test_reads_ask_nobody_while_the_lease_lasts(at_leader: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        gateway = leader.gateway
+        assert gateway.read_cached([KEY], LINEARIZABLE) is None
+        leader.lease.publish(leader.now_ns // NS_PER_US + 50, 5)
+        bounded = ConsistencyLevel("bounded", 10)
+        for level in (LINEARIZABLE, bounded):
+            assert gateway.read_cached([KEY], level) == ReadValues([(b"v", 3)], 5, 5, 0)
+        leader.now_ns += 50 * NS_PER_US
+        assert gateway.read_cached([KEY], LINEARIZABLE) is None
+
+    at_leader(scenario)
+
+
+def test_a_commit_that_storage_has_not_applied_is_waited_for(at_leader: Any) -> None:
+    """Planted bug: the index of the lease is not looked at."""
+
+    async def scenario(leader: Leader) -> None:
+        gateway = leader.gateway
+        leader.lease.publish(LONG_US, 6)
+        assert gateway.read_cached([KEY], LINEARIZABLE) is None
+        asked = read_one(gateway, KEY)
+        await turn()
+        assert leader.consensus.sent == []
+        number, index, *_ = leader.storage.take(ipc.READ)
+        assert index == 6
+        leader.storage.say(ipc.VALUES, number, 6, 6, [[b"new", 6]])
+        assert (await asked).value == b"new"
+
+    at_leader(scenario)
+
+
+def test_a_bounded_read_does_not_wait_for_the_newest_commit(at_leader: Any) -> None:
+    """Caught: it got the index of the lease, which storage had not reached, where an older one would do."""
+
+    async def scenario(leader: Leader) -> None:
+        leader.lease.publish(LONG_US, 6)
+        asked = read_one(leader.gateway, KEY, ConsistencyLevel("bounded", 5_000))
+        await turn()
+        question, *_ = leader.consensus.take(ipc.READ_INDEX)
+        leader.consensus.say(ipc.READ_STATE, question, 5, 70)
+        assert await asked == ReadResult(b"v", 3, 5, 5, 70)
+        assert leader.storage.sent == []
+
+    at_leader(scenario)
+
+
+def test_consensus_hears_that_reads_come_in(at_leader: Any) -> None:
+    """Else it would let the lease run out."""
+
+    async def scenario(leader: Leader) -> None:
+        gateway = leader.gateway
+        found: list[Any] = []
+        leader.lease.publish(LONG_US, 5)
+        for _ in range(3):
+            assert gateway.read_cached([KEY], LINEARIZABLE) is not None
+            leader.now_ns += LEASE_RENEWAL_NS
+            assert gateway.read_cached([KEY], LINEARIZABLE) is None
+            gateway.submit_read([KEY], LINEARIZABLE, lambda *end: found.append(end))
+            await turn()
+            leader.confirm(5)
+            assert found.pop() == (ReadValues([(b"v", 3)], 5, 5, 0), None)
+
+    at_leader(scenario)
+
+
+def test_a_caller_that_fails_on_a_known_value_keeps_nobody_from_the_others(at_leader: Any) -> None:
+    """Promise: reads whose values are not known are still asked for. Planted bug: the fault comes before that."""
+
+    async def test(leader: Leader) -> None:
+        faults: list[object] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: faults.append(context["exception"]))
+
+        def bad(*_: object) -> None:
+            raise KeyError("a bug")
+
+        leader.lease.publish(LONG_US, 5)
+        leader.gateway.submit_read((KEY,), LINEARIZABLE, bad)
+        other = read_one(leader.gateway, b"other")
+        await turn()
+        await turn()
+        number, *_ = leader.storage.take(ipc.READ)
+        leader.storage.say(ipc.VALUES, number, 5, 5, [None])
+        assert (await other).value is None
+        assert len(faults) == 1
+
+    at_leader(test)
+
+
+def test_a_caller_that_asks_for_more_while_the_node_stops_is_refused(at_leader: Any) -> None:
+    """Promise: a stopping node leaves nobody waiting. Planted bug: what is proposed while the last reads are answered
+    is neither sent nor refused.
+    """
+
+    async def test(leader: Leader) -> None:
+        ends: list[Any] = []
+
+        def go_on(*_: object) -> None:
+            leader.gateway.propose([commands.put([(KEY, b"w")])], ends.extend)
+            leader.gateway.submit_read((KEY,), LINEARIZABLE, lambda *end: ends.append(end[1]))
+
+        leader.lease.publish(LONG_US, 5)
+        leader.gateway.submit_read((KEY,), LINEARIZABLE, go_on)
+        leader.gateway.close()
+        await turn()
+        assert [type(end) for end in ends] == [Unavailable, Unavailable]
+
+    at_leader(test)

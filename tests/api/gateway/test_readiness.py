@@ -1,0 +1,129 @@
+"""Does the node serve? What a read that goes the whole way tells, and what raises a doubt. No time passes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from vaultdb.api.gateway.readiness import Readiness
+from vaultdb.api.model.results import ProcessStatuses
+from vaultdb.api.status import report
+from vaultdb.errors import Unavailable
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+
+WELL = ProcessStatuses({"role": "follower", "leader": 1}, {"applied_index": 7})
+
+
+class Reads:
+    """The reads that were asked for; the test ends them."""
+
+    def __init__(self) -> None:
+        self.asked: list[asyncio.Future[Any]] = []
+        self.failures = 0
+        self.readiness = Readiness(self._ask, lambda: self.failures)
+
+    def _ask(self) -> asyncio.Future[Any]:
+        self.asked.append(asyncio.get_running_loop().create_future())
+        return self.asked[-1]
+
+    async def end(self, error: str | None = None) -> None:
+        if error is None:
+            self.asked[-1].set_result(None)
+        else:
+            self.asked[-1].set_exception(Unavailable(error))
+        await asyncio.sleep(0)
+
+    def reason(self) -> str | None:
+        unready = self.readiness.not_ready()
+        return None if unready is None else unready.reason
+
+    def in_seconds(self, seconds: int) -> None:
+        self.readiness.sweep(monotonic_ns() + seconds * NS_PER_S)
+
+
+def scripted(test: Callable[[Reads], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+    async def run() -> None:
+        await test(Reads())
+
+    def wrapper() -> None:
+        asyncio.run(run())
+
+    wrapper.__name__, wrapper.__doc__ = test.__name__, test.__doc__
+    return wrapper
+
+
+@scripted
+async def test_it_serves_once_a_read_has_succeeded(reads: Reads) -> None:
+    assert reads.reason() == "this node has just started"
+    reads.in_seconds(0)
+    reads.in_seconds(0)
+    assert len(reads.asked) == 1
+    await reads.end()
+    assert (reads.reason(), reads.readiness.has_result) == (None, True)
+
+
+@scripted
+async def test_a_node_that_is_cut_off_finds_out_by_itself(reads: Reads) -> None:
+    """Promise: /status tells, whoever asks it and whatever the node believes of its leader."""
+    reads.readiness.probe()
+    await reads.end()
+    reads.in_seconds(1)
+    assert len(reads.asked) == 1  # seldom: each makes the leader ask for promises
+    reads.in_seconds(60)
+    await reads.end("no leader confirmed the read in time")
+    assert reads.reason() == "no leader confirmed the read in time"
+    reads.in_seconds(1)
+    assert len(reads.asked) == 3
+    await reads.end()
+    assert reads.reason() is None
+
+
+@scripted
+async def test_a_client_whose_read_fails_is_a_reason_to_look(reads: Reads) -> None:
+    reads.readiness.probe()
+    await reads.end()
+    reads.failures += 1
+    reads.in_seconds(1)
+    assert len(reads.asked) == 2
+    await reads.end()
+
+
+@scripted
+async def test_the_time_counts_from_the_first_failure(reads: Reads) -> None:
+    """Promise: since when. Catches: a time that begins anew with each read that fails."""
+    reads.readiness.probe()
+    await reads.end("first")
+    since_ns = reads.readiness._since_ns
+    for reason in ("second", "third"):
+        reads.readiness.probe()
+        await reads.end(reason)
+    assert (reads.reason(), reads.readiness._since_ns) == ("third", since_ns)
+
+
+@scripted
+async def test_what_the_processes_say_counts_at_once(reads: Reads) -> None:
+    reads.readiness.probe()
+    await reads.end()
+    reads.readiness.mark_not_ready("no leader is known")
+    assert reads.reason() == "no leader is known"
+    reads.in_seconds(0)
+    assert len(reads.asked) == 2
+    await reads.end()
+    assert reads.reason() is None
+
+
+def test_what_speaks_against_it() -> None:
+    consensus = dict(WELL.consensus or {})
+    assert report.unready_reason(WELL) is None
+    assert report.unready_reason(ProcessStatuses(None, {})) == "the consensus process of this node does not answer"
+    assert report.unready_reason(ProcessStatuses(consensus, None)) == "the storage process of this node does not answer"
+    assert report.unready_reason(ProcessStatuses(consensus | {"leader": -1}, {})) == "no leader is known"
+    peers = [{"id": 1, "connected": False}, {"id": 2, "connected": True}]
+    assert report.unready_reason(ProcessStatuses(consensus | {"leader": 2, "peers": peers}, {})) is None
+    cut_off = "this node has no connection to the leader, node 1"
+    assert report.unready_reason(ProcessStatuses(consensus | {"peers": peers}, {})) == cut_off
+    assert (
+        report.unready_reason(ProcessStatuses(consensus | {"notice": "its disk is an old copy"}, {}))
+        == "its disk is an old copy"
+    )

@@ -1,0 +1,285 @@
+"""Scans over a node in memory: views are shared, kept and given back, and what is under way is bounded."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from tests.api.links import read_one
+from tests.api.ranges import World, in_world
+from vaultdb.api.gateway.scans import scanner, views
+from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
+from vaultdb.api.http.endpoints.scans import ScanSpec
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.errors import Busy, CursorExpired, Unavailable
+from vaultdb.wire import ipc
+
+
+def fill(world: World, count: int) -> None:
+    for number in range(count):
+        world.write((b"k%05d" % number, b"v"))
+
+
+async def page(world: World, plan: ScanSpec) -> dict[str, Any]:
+    response = await world.gateway.open(plan)
+    assert isinstance(response, HttpResponse)
+    found: dict[str, Any] = json.loads(response.body)
+    return found
+
+
+async def following(world: World, cursor: str, limit: int = 10) -> dict[str, Any]:
+    return await page(world, ScanSpec(cursor=cursor, limit=limit))
+
+
+@in_world
+async def test_the_same_page_can_be_read_again(world: World) -> None:
+    """Promise: a client whose answer was lost asks again, also while another request uses the view."""
+    fill(world, 50)
+    first = await page(world, ScanSpec(limit=10))
+    one, two = await asyncio.gather(following(world, first["cursor"]), following(world, first["cursor"]))
+    assert one["keys"] == two["keys"]
+    assert (await following(world, first["cursor"]))["keys"] == one["keys"]
+    assert len(world.memory.views) == 1
+
+
+@in_world
+async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: World) -> None:
+    """Promise: clients that take only the first page do not keep others from reading."""
+    fill(world, 50)
+    pages = [await page(world, ScanSpec(limit=10)) for _ in range(views.CURSORS_MAX)]
+    await following(world, pages[0]["cursor"])
+    pages.append(await page(world, ScanSpec(limit=10)))
+    await asyncio.sleep(0)
+    assert len(world.memory.views) == views.CURSORS_MAX
+    with pytest.raises(CursorExpired):
+        await following(world, pages[1]["cursor"])
+    assert (await following(world, pages[0]["cursor"]))["revision"] == 50
+
+
+@in_world
+async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: World) -> None:
+    """Promise: one state over all pages. Planted bug that this catches: a view known by its number alone."""
+    fill(world, 50)
+    first = await page(world, ScanSpec(limit=10))
+    decode = world.gateway.scans.cursors.decode
+    number = decode(first["cursor"]).view
+    world.storage.restart()
+    world.write((b"new", b"v"))
+    world.memory.next_view = number
+    second = await page(world, ScanSpec(limit=10))
+    assert decode(second["cursor"]).view == number
+    with pytest.raises(CursorExpired):
+        await following(world, first["cursor"])
+
+
+@in_world
+async def test_a_page_outlives_a_restart_of_storage(world: World) -> None:
+    """Promise: a question that was on its way is asked again; nothing of it was seen yet."""
+    fill(world, 50)
+    world.storage.held = True
+    asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
+    await asyncio.sleep(0.01)
+    world.storage.held = False
+    world.storage.restart()
+    assert len((await asked)["keys"]) == 10
+
+
+@in_world
+async def test_a_view_that_comes_for_nobody_is_given_back(world: World) -> None:
+    """Promise: a client that gave up leaves no view behind."""
+    fill(world, 50)
+    world.storage.held = True
+    asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
+    await asyncio.sleep(0.01)
+    asked.cancel()
+    await asyncio.sleep(0)
+    number = world.storage.sent[-1][2]
+    world.storage.say(ipc.PAGE, number, *world.memory.scan(0, b"", b"", 10, ipc.KEEP, 0))
+    await asyncio.sleep(0.01)
+    assert not world.memory.views
+
+
+@in_world
+async def test_the_rest_is_never_read_from_another_state(world: World) -> None:
+    """Planted bug: a page with more and without a view; the next one takes a new view, and shows another state."""
+    world.storage.held = True
+    asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
+    await asyncio.sleep(0.01)
+    world.storage.say(ipc.PAGE, world.storage.sent[-1][2], 1, 1, 0, [[b"a", b"v", 1]], True, 1, b"a\0")
+    with pytest.raises(CursorExpired):
+        await asked
+
+
+@in_world
+async def test_streams_and_counts_are_bounded(world: World) -> None:
+    fill(world, 5_000)
+    streams = [await world.gateway.open(ScanSpec(streamed=True)) for _ in range(scanner.STREAMS_MAX)]
+    for plan in (ScanSpec(streamed=True), ScanSpec(counted=True)):
+        with pytest.raises(Busy, match="under way"):
+            await world.gateway.open(plan)
+    assert (await page(world, ScanSpec(limit=10)))["more"]
+    for stream in streams:
+        assert not isinstance(stream, HttpResponse)
+        stream.close()
+        stream.close()
+    await asyncio.sleep(0.01)
+    assert (await page(world, ScanSpec(counted=True)))["count"] == 5_000
+    assert len(world.memory.views) == 1  # the cursor's
+
+
+@in_world
+async def test_a_count_that_nobody_waits_for_holds_its_slot(world: World) -> None:
+    """Promise: so many counts, and no more, keep storage busy. Planted bug: the slot of a client that went away is free
+    while storage goes on counting.
+    """
+    world.storage.held = True
+    plan = ScanSpec(counted=True, level=STALE)
+    asked = [asyncio.ensure_future(page(world, plan)) for _ in range(scanner.STREAMS_MAX)]
+    await asyncio.sleep(0.01)
+    for one in asked:
+        one.cancel()
+    await asyncio.gather(*asked, return_exceptions=True)
+    with pytest.raises(Busy):
+        await page(world, plan)
+    world.storage.say(ipc.PAGE, world.storage.sent[-1][2], 1, 1, 0, [], False, 7, b"")
+    await asyncio.sleep(0.01)
+    assert world.gateway.scans.streams == scanner.STREAMS_MAX - 1
+    world.later(scanner.COUNT_TIMEOUT_MS + 1)
+    await asyncio.sleep(0.01)
+    assert world.gateway.scans.streams == 0
+
+
+@in_world
+async def test_a_page_has_one_deadline_over_all_its_questions(world: World) -> None:
+    """Promise: a page comes, or is refused, within request_timeout_ms. Planted bug: a deadline for each question."""
+    fill(world, 500)
+    assert len((await page(world, ScanSpec(limit=450, level=STALE)))["keys"]) == 450
+    questions = [message for message in world.storage.sent if message[0] == ipc.SCAN]
+    assert len(questions) == 5
+    assert len({question[5] for question in questions}) == 1
+
+
+def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: a page comes in time though storage has found nothing yet, and the cursor goes on from there. Planted
+    bug: the cursor begins behind the last row, so the same keys are looked at again for ever.
+    """
+    monkeypatch.setattr(scanner, "ms_until", lambda _: 0)
+
+    @in_world
+    async def rare(world: World) -> None:
+        fill(world, 350)
+        found = await page(world, ScanSpec(revision_at_least=350))
+        assert (found["keys"], found["more"]) == ([], True)
+        for _ in range(2):
+            found = await following(world, found["cursor"], 1_000)
+            assert (found["keys"], found["more"]) == ([], True)
+        found = await following(world, found["cursor"], 1_000)
+        assert ([row["key"] for row in found["keys"]], found["more"]) == (["k00349"], False)
+
+    rare()
+
+
+@in_world
+async def test_a_page_that_waits_for_a_revision_says_so(world: World) -> None:
+    world.storage.held = True
+    asked = asyncio.ensure_future(page(world, ScanSpec(level=ConsistencyLevel("session", min_revision=9))))
+    await asyncio.sleep(0.01)
+    world.later(6_000)
+    with pytest.raises(Unavailable, match="did not reach revision 9"):
+        await asked
+
+
+@in_world
+async def test_pages_under_way_are_bounded(world: World) -> None:
+    fill(world, 50)
+    world.storage.held = True
+    asked = [asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE))) for _ in range(scanner.PAGES_MAX)]
+    await asyncio.sleep(0.01)
+    with pytest.raises(Busy):
+        await page(world, ScanSpec(limit=10))
+    world.storage.held = False
+    world.storage.restart()
+    await asyncio.gather(*asked)
+
+
+@in_world
+async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: World) -> None:
+    """Promise: memory of a stream is flat. Planted bug that this catches: pages that are read as fast as they come."""
+    fill(world, 5_000)
+    world.storage.sent.clear()
+    stream = await world.gateway.open(ScanSpec(streamed=True, level=STALE))
+    assert not isinstance(stream, HttpResponse)
+    chunks = stream.chunks()
+    for _ in range(2):
+        await anext(chunks)
+    await asyncio.sleep(0.05)
+    assert len(world.storage.sent) == 2
+    stream.close()
+
+
+@in_world
+async def test_a_stop_ends_a_stream_and_says_so(world: World) -> None:
+    fill(world, 5_000)
+    stream = await world.gateway.open(ScanSpec(streamed=True))
+    assert not isinstance(stream, HttpResponse)
+    chunks = stream.chunks()
+    body = await anext(chunks)
+    world.gateway.stop_streams()
+    async for chunk in chunks:
+        body += chunk
+    assert json.loads(body.splitlines()[-1])["error"]["code"] == "unavailable"
+    stream.close()
+    with pytest.raises(Unavailable):
+        await world.gateway.open(ScanSpec(streamed=True))
+
+
+@in_world
+async def test_too_many_views_is_busy(world: World) -> None:
+    fill(world, 500)
+    for _ in range(64):
+        world.memory.scan(0, b"", b"", 10, ipc.KEEP, 0)
+    with pytest.raises(Busy):
+        await page(world, ScanSpec(limit=10))
+
+
+@in_world
+async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: World) -> None:
+    """Promise: a read of a revision that is far away does not hold up the others. Planted bug that this catches: one
+    question to storage for all levels.
+    """
+    fill(world, 3)
+    far = read_one(world.gateway, b"k00000", ConsistencyLevel("session", min_revision=9))
+    others = [
+        read_one(world.gateway, b"k00000", level) for level in (LINEARIZABLE, STALE, ConsistencyLevel("bounded", 50))
+    ]
+    results = [await asyncio.wait_for(other, 1) for other in others]
+    assert [result.staleness_ms for result in results] == [0, None, 0]
+    assert not far.done()
+    world.later(6_000)
+    with pytest.raises(Unavailable, match="revision 9"):
+        await far
+
+
+@in_world
+async def test_a_cursor_that_another_made_is_not_ours(world: World) -> None:
+    """Promise: no client names a view or flags that no page gave it. Planted bug: a digest without a secret."""
+    fill(world, 50)
+    first = await page(world, ScanSpec(limit=10))
+    cursor = world.gateway.scans.cursors.decode(first["cursor"])
+    for forged in (cursor, cursor._replace(flags=ipc.COUNT_ONLY)):
+        with pytest.raises(CursorExpired):
+            await following(world, CursorCodec().encode(forged))
+    assert (await following(world, first["cursor"]))["keys"]
+
+
+def test_a_cursor_comes_back_as_it_was() -> None:
+    cursors = CursorCodec()
+    cursor = ScanCursor(7, 1 << 50, 1 << 50, b"\x00\xff" * 2_000, b"", 9, 3, "stale")
+    text = cursors.encode(cursor)
+    assert cursors.decode(text) == cursor
+    assert text.isascii()
+    assert set(text).isdisjoint("+/=&?#%")

@@ -1,0 +1,753 @@
+"""Watches over a node in memory: what is promised to a subscriber, and what may not cost the others anything."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import Any, cast
+
+import pytest
+
+from tests.api.ranges import Watcher, World, events_of, in_world
+from vaultdb import limits
+from vaultdb.api.gateway.watches import changes as watch_history
+from vaultdb.api.gateway.watches import hub as watches
+from vaultdb.api.gateway.watches import ring as watch_tail
+from vaultdb.api.gateway.watches import stream as watch_stream
+from vaultdb.api.gateway.watches.channel import ChannelIndex, WatchFilter
+from vaultdb.api.http.endpoints.scans import WatchSpec
+from vaultdb.api.model.ranges import Range
+from vaultdb.errors import BadRequest, Busy, Unavailable
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.wire import ipc
+
+ALL = Range()
+
+
+async def watch(world: World, plan: WatchSpec) -> Watcher:
+    stream = await world.gateway.watches.open(plan)
+    return Watcher(stream)
+
+
+def has(watcher: Watcher, changes: int) -> Callable[[], bool]:
+    return lambda: bool(watcher.events) and len(watcher.changes) >= changes
+
+
+def reached(watcher: Watcher, revision: int) -> Callable[[], bool]:
+    return lambda: watcher.revisions[-1:] == [revision]
+
+
+def ended(watcher: Watcher) -> Callable[[], bool]:
+    return lambda: watcher.ended
+
+
+def check_chain(watcher: Watcher, position: int) -> None:
+    """Ordered, unique, each with the change before it; no mark of progress ahead of a change."""
+    previous = reached = position
+    for event in watcher.events:
+        if event.kind == "change":
+            assert event.data["previous"] == previous, event
+            assert event.id is not None
+            assert event.data["revision"] == event.id
+            assert event.id > reached, f"{event} came behind revision {reached} had been reached"
+            previous = reached = event.id
+        elif event.kind == "progress":
+            assert event.id is not None
+            assert event.id == event.data["revision"] >= reached
+            assert event.data["previous"] == previous
+            reached = event.id
+
+
+@pytest.mark.parametrize("back", [0, 1, 499, 500, 501, 3_000])
+def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytest.MonkeyPatch, back: int) -> None:
+    """Promise: nothing missing, double or out of order, on the way from pages of the past over the ring to being in
+    step, while writes go on. Planted bugs that this catches: a watch that joins without what came while it read its
+    last page; one that takes a page from its position instead of behind it; a position that runs ahead of what did not
+    fit a chunk.
+    """
+    monkeypatch.setattr(watches, "BEGIN_BACK", 500)
+    monkeypatch.setattr(watch_history, "PAGE_BYTES", 4_000)
+    monkeypatch.setattr(watch_stream, "CHUNK_BYTES", 300)
+
+    @in_world
+    async def run(world: World) -> None:
+        rng = random.Random(7)
+
+        def write() -> None:
+            world.write((b"%c%d" % (rng.choice(b"abc"), rng.randrange(9)), b"v"), (b"d", b""))
+
+        for _ in range(3_000):
+            write()
+        begin = 3_000 - back
+        everything = await watch(world, WatchSpec(ALL, begin))
+        some = await watch(world, WatchSpec(Range(b"a", b"b"), begin))
+        for _ in range(500):
+            write()
+            if rng.random() < 0.3:
+                await asyncio.sleep(0)
+        last = world.write((b"a0", b"last"))
+        for watcher in (everything, some):
+            await watcher.until(reached(watcher, last))
+            check_chain(watcher, begin)
+        assert everything.revisions == list(range(begin + 1, last + 1))
+        matching = [r for r in range(begin + 1, last + 1) if world.memory.events[r][2][0][:1] == b"a"]
+        assert some.revisions == matching
+        for watcher in (everything, some):
+            await watcher.close()
+
+    run()
+
+
+@in_world
+async def test_one_question_and_one_serialisation_serve_all(world: World) -> None:
+    """Promise: what is done once per range is not done once per watch. Planted bug that this catches: a text that is
+    made and not kept.
+    """
+    watchers = [await watch(world, WatchSpec(ALL)) for _ in range(50)]
+    await asyncio.sleep(0.01)
+    world.storage.sent.clear()
+    world.write((b"k", b"v"))
+    for watcher in watchers:
+        await watcher.until(has(watcher, 1))
+    await asyncio.sleep(0.01)
+    assert len(world.storage.sent) == 1  # for what comes next
+    (channel,) = world.gateway.watches._channels
+    (frame,) = channel.since(channel.first)
+    assert frame.encoded is not None
+    assert world.gateway.watches.encoded.encode(frame) is frame.encoded
+    for watcher in watchers:
+        await watcher.close()
+    assert not list(world.gateway.watches._channels)
+
+
+@in_world
+async def test_progress_is_told_when_nothing_matches_and_is_true(world: World) -> None:
+    """Promise: a mark R is sent only when everything up to R that matches was sent. Planted bug that this catches: a
+    mark of where the ring is, sent while a change waits for its turn.
+    """
+    watcher = await watch(world, WatchSpec(Range(b"a", b"b")))
+    await watcher.until(lambda: watcher.events)
+    for _ in range(20):
+        world.write((b"x", b"v"))
+    await asyncio.sleep(0.05)
+    watcher.stream.sent_ns = 0
+    world.later(0)
+    await watcher.until(lambda: watcher.events[-1].id == 20, "mark of progress")
+    watcher.stream.sent_ns = 0
+    stream = watcher.stream
+    for number in range(21, 30):
+        world.write((b"a", b"%d" % number))
+    while world.gateway.watches.ring.position < 29:
+        await asyncio.sleep(0)
+    stream.sent_ns = 0
+    world.later(1_000)
+    await watcher.until(lambda: watcher.revisions and watcher.revisions[-1] == 29)
+    check_chain(watcher, 0)
+    await watcher.close()
+
+
+def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: progress is told, and true, on the way too. Planted bug that this catches: a mark of where the ring is,
+    while the watch is behind it.
+    """
+    monkeypatch.setattr(watches, "BEGIN_BACK", 100)
+    monkeypatch.setattr(watch_stream, "PROGRESS_S", 0)
+
+    @in_world
+    async def run(world: World) -> None:
+        for number in range(1, 5_001):
+            world.write((b"a" if number % 1_700 == 0 else b"x", b"v"))
+        watcher = await watch(world, WatchSpec(Range(b"a", b"b"), 0))
+        await watcher.until(lambda: watcher.events and watcher.events[-1].id == 5_000)
+        check_chain(watcher, 0)
+        assert watcher.revisions == [1_700, 3_400]
+        assert len(watcher.events) > 5
+        await watcher.close()
+
+    run()
+
+
+@in_world
+async def test_a_revision_is_one_event(world: World) -> None:
+    """Promise: atomic. Planted bug that this catches: an event for each key."""
+    watcher = await watch(world, WatchSpec(Range(b"k", b"l")))
+    world.write(*((b"k%d" % number, b"v") for number in range(2_000)), (b"z", b"v"))
+    await watcher.until(lambda: watcher.changes)
+    assert [len(change.data["changes"]) for change in watcher.changes] == [2_000]
+    await watcher.close()
+
+
+@in_world
+async def test_previous_is_of_this_watch(world: World) -> None:
+    """Promise: a subscriber of one prefix detects a gap. Planted bug that this catches: the revision before, of the
+    store or of another watch of the same range.
+    """
+    early = await watch(world, WatchSpec(Range(b"a", b"b")))
+    await early.until(lambda: early.events)
+    world.write((b"a", b"1"))
+    world.write((b"x", b"2"))
+    await early.until(lambda: early.changes)
+    late = await watch(world, WatchSpec(Range(b"a", b"b")))
+    await late.until(lambda: late.events)
+    world.write((b"x", b"3"))
+    world.write((b"a", b"4"))
+    await late.until(lambda: late.changes)
+    await early.until(lambda: len(early.changes) == 2)
+    assert [change.data["previous"] for change in early.changes] == [0, 1]
+    assert [change.data["previous"] for change in late.changes] == [2]
+    await early.close()
+    await late.close()
+
+
+@in_world
+async def test_storage_restarts(world: World) -> None:
+    """Promise: a restart of storage is a delay for a watch, and no more; also when it comes back at an older state and
+    applies the same entries again.
+    """
+    watcher = await watch(world, WatchSpec(ALL))
+    for _ in range(5):
+        world.write((b"k", b"v"))
+    await watcher.until(lambda: len(watcher.changes) == 5)
+    memory = world.memory
+    memory.revision, later = 3, {revision: memory.events.pop(revision) for revision in (4, 5)}
+    world.storage.restart()
+    await asyncio.sleep(0.02)
+    for revision, event in later.items():
+        memory.revision, memory.events[revision] = revision, event
+        world.storage.tell()
+    world.write((b"k", b"after"))
+    await watcher.until(lambda: len(watcher.changes) == 6)
+    check_chain(watcher, 0)
+    assert watcher.revisions == [1, 2, 3, 4, 5, 6]
+    await watcher.close()
+
+
+@in_world
+async def test_what_was_told_before_is_not_told_again(world: World) -> None:
+    """Promise: unique. Planted bug that this catches: the ring begun anew at an event of the past."""
+    watcher = await watch(world, WatchSpec(ALL))
+    world.write((b"k", b"1"))
+    await watcher.until(has(watcher, 1))
+    world.storage.overlap = 1
+    for _ in range(3):
+        world.write((b"k", b"v"))
+        await asyncio.sleep(0.01)
+    await watcher.until(has(watcher, 4))
+    check_chain(watcher, 0)
+    assert world.gateway.watches.ring.first == 1
+    await watcher.close()
+
+
+@in_world
+async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: World) -> None:
+    """Promise: after a snapshot was installed, `compacted`, and never silently the events behind it."""
+    watcher = await watch(world, WatchSpec(ALL))
+    world.write((b"k", b"v"))
+    await watcher.until(lambda: watcher.changes)
+    world.storage.waiting.clear()
+    world.memory.revision = 100
+    world.memory.trim_below(101)
+    world.storage.restart()
+    await watcher.until(lambda: watcher.ended)
+    assert [event.kind for event in watcher.events] == ["progress", "change", "compacted"]
+    assert watcher.events[-1].data["oldest_revision"] == 101
+    fresh = await watch(world, WatchSpec(ALL))
+    world.write((b"k", b"v"))
+    await fresh.until(lambda: fresh.changes)
+    assert fresh.revisions == [101]
+    await watcher.close()
+    await fresh.close()
+
+
+def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: a reader slower than the ring gets everything all the same, and the ring is bounded."""
+    monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 50)
+
+    @in_world
+    async def run(world: World) -> None:
+        stream = await world.gateway.watches.open(WatchSpec(ALL))
+        slow = stream.chunks()
+        events = events_of(await anext(slow))
+        world.write((b"k", b"v"))
+        events += events_of(await anext(slow))
+        for _ in range(1_000):
+            world.write((b"k", b"v"))
+            await asyncio.sleep(0)
+        tail = world.gateway.watches.ring
+        while tail.position < 1_001:
+            await asyncio.sleep(0)
+        assert len(tail._events) <= 50
+        (channel,) = world.gateway.watches._channels
+        assert len(list(channel.since(channel.first))) <= 50
+        while events[-1].id != 1_001:
+            events += events_of(await anext(slow))
+        assert [event.id for event in events] == list(range(1_002))
+        stream.close()
+
+    run()
+
+
+@pytest.mark.parametrize("back", [0, 900])
+def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pytest.MonkeyPatch, back: int) -> None:
+    """Promise: whoever reads one event has the state of its revision, as far as it changed behind the one before."""
+    monkeypatch.setattr(watches, "BEGIN_BACK", 10)
+
+    @in_world
+    async def run(world: World) -> None:
+        for number in range(1_000):
+            world.write((b"k%d" % (number % 3), b"%d" % number))
+        stream = await world.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True))
+        slow = stream.chunks()
+        events = events_of(await anext(slow))
+        if not back:
+            world.write((b"k0", b"single"))
+            events += events_of(await anext(slow))
+            assert "conflated" not in events[-1].data
+        for number in range(500):
+            world.write((b"k%d" % (number % 3), b"%d" % number))
+        world.write((b"k1", None))
+        last = world.write((b"k2", b"end"))
+        await asyncio.sleep(0.05)
+        seen: dict[str, str | None] = {}
+        while events[-1].id != last:
+            before = events[-1]
+            events += events_of(await anext(slow))
+            data = events[-1].data
+            assert data["previous"] == before.id
+            assert before.id < data.get("from_revision", data["revision"]) <= data["revision"]
+            names = [change["key"] for change in data["changes"]]
+            assert len(names) == len(set(names))
+        for event in events:
+            for change in event.data.get("changes", ()):
+                seen[change["key"]] = change.get("value")
+        assert seen.get("k1") is None
+        assert seen["k2"] == "end"
+        assert seen["k0"] == "498"
+        assert len(events) < 20
+        assert events[-1].data["conflated"] is True
+        stream.close()
+
+    run()
+
+
+def test_one_that_never_gets_into_step_is_dropped_with_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch_stream, "BEHIND_S", -1)
+    monkeypatch.setattr(watches, "BEGIN_BACK", 10)
+
+    @in_world
+    async def run(world: World) -> None:
+        for _ in range(2_000):
+            world.write((b"k", b"v"))
+        watcher = await watch(world, WatchSpec(ALL, 0))
+        await watcher.until(lambda: watcher.ended)
+        assert watcher.events[-1].kind == "dropped"
+        assert "too slow" in watcher.events[-1].data["reason"]
+        check_chain(watcher, 0)
+        await watcher.close()
+
+    run()
+
+
+def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "WATCHES_MAX", 3)
+
+    @in_world
+    async def run(world: World) -> None:
+        opened = [await world.gateway.watches.open(WatchSpec(ALL)) for _ in range(3)]
+        with pytest.raises(Busy, match="3 watches"):
+            await world.gateway.watches.open(WatchSpec(ALL))
+        opened.pop().close()
+        opened.append(await world.gateway.watches.open(WatchSpec(ALL)))
+        for stream in opened:
+            stream.close()
+
+    run()
+
+
+def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: thousands of overlapping ranges do not multiply what is kept."""
+    monkeypatch.setattr(watch_tail, "FRAMES_MAX", 100)
+
+    @in_world
+    async def run(world: World) -> None:
+        watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(30)]
+        for watcher in watchers:
+            await watcher.until(has(watcher, 0))
+        for _ in range(200):
+            world.write((b"k", b"v"))
+            await asyncio.sleep(0)
+        for watcher in watchers:
+            await watcher.until(has(watcher, 200))
+            check_chain(watcher, 0)
+        assert world.gateway.watches.ring._frames <= 100
+        for watcher in watchers:
+            await watcher.close()
+
+    run()
+
+
+@in_world
+async def test_the_fan_out_leaves_turns_to_others(world: World) -> None:
+    """Promise: however many watches there are, what else the loop has to do is not held up by all of them at once."""
+    watchers = [await watch(world, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
+    await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
+    world.write((b"k", b"v"))
+    steps = []
+    while not all(watcher.changes for watcher in watchers):
+        steps.append(sum(bool(watcher.changes) for watcher in watchers))
+        await asyncio.sleep(0)
+    steps.append(len(watchers))
+    growth = [after - before for before, after in itertools.pairwise(steps)]
+    assert max(growth) <= watches.WAKES_PER_SLICE
+    for watcher in watchers:
+        await watcher.close()
+
+
+def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: watches do not stand still. Planted bug that this catches: a rest of four times what a slice took, when
+    a minute of that was a stop of the whole process.
+    """
+    minutes = itertools.count(0, 60 * NS_PER_S)
+    monkeypatch.setattr(watches, "monotonic_ns", lambda: next(minutes))
+
+    @in_world
+    async def run(world: World) -> None:
+        world.gateway.watches._is_busy = lambda: True
+        watchers = [await watch(world, WatchSpec(ALL)) for _ in range(2 * watches.WAKES_PER_SLICE)]
+        await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
+        world.write((b"k", b"v"))
+        for watcher in watchers:
+            await watcher.until(has(watcher, 1))
+            await watcher.close()
+
+    run()
+
+
+def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: a mark of progress every so often, also of a watch that is behind, and however many wait for a page.
+    Planted bug that this catches: waiting for the page alone.
+    """
+    monkeypatch.setattr(watches, "BEGIN_BACK", 10)
+    monkeypatch.setattr(watch_stream, "PROGRESS_S", 0.05)
+    monkeypatch.setattr(watch_stream, "PAGE_S", 0.05)
+
+    def marked(watcher: Watcher) -> bool:
+        return len(watcher.events) > 3
+
+    @in_world
+    async def run(world: World) -> None:
+        for _ in range(1_000):
+            world.write((b"k", b"v"))
+        streams = [await world.gateway.watches.open(WatchSpec(ALL, 0)) for _ in range(3 * watch_history.FETCHES_MAX)]
+        world.storage.held = True
+        watchers = [Watcher(stream) for stream in streams]
+        for watcher in watchers:
+            await watcher.until(partial(marked, watcher), "marks")
+            assert {(event.kind, event.id) for event in watcher.events} == {("progress", 0)}
+        world.storage.held = False
+        world.storage.restart()
+        for watcher in watchers:
+            await watcher.until(reached(watcher, 1_000))
+            check_chain(watcher, 0)
+            await watcher.close()
+
+    run()
+
+
+@in_world
+async def test_nobody_left_means_that_nobody_reads(world: World) -> None:
+    """Promise: without a watch, storage is not asked. Planted bug that this catches: looking whether a watch is left
+    only when one leaves, while another is being opened that fails then.
+    """
+    hub = world.gateway.watches
+    last = await watch(world, WatchSpec(ALL))
+    await last.until(lambda: last.events)
+    failing = asyncio.ensure_future(hub.open(WatchSpec(ALL, 1_000)))
+    await asyncio.sleep(0)
+    assert hub._opening == 1
+    await last.close()
+    with pytest.raises(BadRequest, match="not there yet"):
+        await failing
+    assert not hub.ring.is_running
+
+
+@in_world
+async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: World) -> None:
+    """Promise: whatever storage answers, it is asked a few times a second. Planted bug that this catches: asking again
+    at once after an answer with nothing.
+    """
+    watcher = await watch(world, WatchSpec(ALL))
+    await watcher.until(lambda: watcher.events and world.storage.waiting)
+    storage = world.storage
+    turns = 20
+    for _ in range(turns):
+        waiting, storage.waiting = storage.waiting, []
+        for number, *_ in waiting:
+            storage.say(ipc.CHANGES, number, 0, 1, [])
+        await asyncio.sleep(0.005)
+    assert [kind for kind, *_ in storage.sent].count(ipc.POLL_CHANGES) < turns // 2
+    world.write((b"k", b"v"))
+    await watcher.until(has(watcher, 1))
+    await watcher.close()
+
+
+@pytest.mark.parametrize("last", [b"~", None])
+def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> None:
+    """Promise: what a write costs is not its keys times the watches. Planted bug that this catches: every key of the
+    event compared with every range, or a copy of the matching part for each (some 10,000,000 here).
+    """
+    channels = ChannelIndex()
+    keys = [b"%05d" % number for number in range(10_000)]
+    for start in keys[:2_000]:
+        channels.get_or_create(WatchFilter(Range(start, start + b"\x00" if last is None else last), False))
+    looks = 0
+
+    class Key(bytes):
+        def __lt__(self, other: bytes) -> bool:
+            nonlocal looks
+            looks += 1
+            return bytes(self) < other
+
+        def __ge__(self, other: bytes) -> bool:
+            return not self < other
+
+    flat: list[bytes | None] = [part for key in keys for part in (Key(key), b"v")]
+    event = (1, 0, flat, None)
+    taken = channels.publish(event)
+    assert len(taken) == 2_000
+    assert looks <= 2_000 * 2 * 15
+    assert all(frame.event is event for channel in taken for frame in channel.since(0))
+    number = 1_234
+    (frame,) = channels.get_or_create(WatchFilter(Range(keys[number], last or keys[number] + b"\x00"), False)).since(0)
+    assert frame.flat[::2] == (keys[number : number + 1] if last is None else keys[number:])
+
+
+@in_world
+async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: World) -> None:
+    """Promise: complete. Planted bug that this catches: looking for a range in keys that are in no order."""
+    watcher = await watch(world, WatchSpec(Range(b"b", b"d")))
+    await watcher.until(lambda: watcher.events)
+    world.write((b"c2", b"1"), (b"z", b"2"), (b"b", None), (b"a", b"4"), (b"c1", b"5"))
+    await watcher.until(has(watcher, 1))
+    assert watcher.changes[0].data["changes"] == [
+        {"key": "b", "deleted": True}, {"key": "c1", "value": "5"}, {"key": "c2", "value": "1"},
+    ]  # fmt: skip
+    await watcher.close()
+
+
+@in_world
+async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: World) -> None:
+    watcher = await watch(world, WatchSpec(Range()))
+    await watcher.until(lambda: watcher.events)
+    world.write((limits.KEYS_END + b"own", b"1"))
+    world.write((limits.KEYS_END + b"own", b"1"), (b"a", b"2"), (limits.KEYS_END + b"more", b"3"))
+    world.write((limits.KEYS_END + b"own", None), (limits.KEYS_END + b"more", None))
+    world.write((b"a", b"4"))
+    await watcher.until(has(watcher, 2))
+    assert [change.data["changes"] for change in watcher.changes] == [
+        [{"key": "a", "value": "2"}], [{"key": "a", "value": "4"}],
+    ]  # fmt: skip
+    await watcher.close()
+
+
+def text_bytes(hub: watches.WatchHub) -> tuple[int, int]:
+    """The bytes that the frames of the ring really hold, and those that are accounted for."""
+    frames = {frame for channel in hub._channels for frame in channel.since(channel.first)}
+    frames |= {watch._borrowed for watch in hub._watches if watch._borrowed is not None}
+    return sum(len(frame.encoded or b"") for frame in frames), hub.encoded.cached_bytes + hub.encoded.borrowed_bytes
+
+
+def test_what_is_serialised_is_bounded_over_all_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: memory does not grow with the ranges that a large value matches. Planted bugs that this catches: every
+    channel keeping its own; an account that is not settled when a frame leaves the ring.
+    """
+    monkeypatch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 500_000)
+    monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 5)
+
+    @in_world
+    async def run(world: World) -> None:
+        hub = world.gateway.watches
+        sizes = (300, 10_000, 100_000)
+        watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(20)]
+        for number in range(1, 31):
+            world.write((b"k", b"x" * sizes[number % 3]))
+            for watcher in watchers:
+                await watcher.until(has(watcher, number))
+                held, counted = text_bytes(hub)
+                assert held == counted <= 500_000
+        for watcher in watchers:
+            check_chain(watcher, 0)
+            assert [len(change.data["changes"][0]["value"]) for change in watcher.changes[:3]] == [10_000, 100_000, 300]
+            await watcher.close()
+        assert text_bytes(hub) == (0, 0)
+
+    run()
+
+
+@pytest.mark.parametrize("conflate", [False, True])
+def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
+    monkeypatch: pytest.MonkeyPatch, conflate: bool
+) -> None:
+    """Promise: readers that stall do not fill the memory, and nobody waits for them for ever. Planted bugs that this
+    catches: a chunk of any size; a copy for each watch; room that is not given back when a watch goes; one that waits
+    for room and is not woken.
+    """
+    monkeypatch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 2_500_000)
+
+    @in_world
+    async def run(world: World) -> None:
+        hub = world.gateway.watches
+        stalled = [await hub.open(WatchSpec(Range(b"", b"z%d" % number), conflate=conflate)) for number in range(3)]
+        readers = [stream.chunks() for stream in stalled]
+        for reader in readers:
+            await anext(reader)
+        same = [await watch(world, WatchSpec(Range(b"", b"z0"), conflate=conflate)) for _ in range(20)]
+        await same[0].until(lambda: all(watcher.events for watcher in same))
+        world.write((b"k", b"x" * 1_000_000))
+        for reader in readers[:2]:
+            assert len(await anext(reader)) < 200
+            assert len(await anext(reader)) == watch_stream.CHUNK_BYTES
+        for watcher in same:
+            await watcher.until(has(watcher, 1))
+            assert watcher.pieces > 15
+        other = await watch(world, WatchSpec(Range(b"a", b"zz"), 0, conflate=conflate))
+        await other.until(lambda: hub.encoded.has_waiters)
+        assert not other.changes, "there was no room"
+        assert 2_000_000 < hub.encoded.borrowed_bytes < 2_500_000
+        stalled[1].close()
+        await other.until(has(other, 1))
+        for stream in stalled:
+            stream.close()
+        for watcher in (other, *same):
+            check_chain(watcher, 0)
+            await watcher.close()
+        assert hub.encoded.borrowed_bytes == 0
+
+    run()
+
+
+@in_world
+async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: World) -> None:
+    """Promise: an event that a client counts is whole, and room for large ones comes free. Planted bug that this
+    catches: a slow reader that holds the room for as long as it takes a little.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 1)
+        patch.setattr(watch_stream, "LENT_S", -1)
+        stream = await world.gateway.watches.open(WatchSpec(ALL))
+        slow = stream.chunks()
+        await anext(slow)
+        world.write((b"k", b"x" * 1_000_000))
+        text = await anext(slow) + await anext(slow)
+        text += await anext(slow)
+        other = await watch(world, WatchSpec(Range(b"a"), 0))
+        await other.until(lambda: world.gateway.watches.encoded.has_waiters)
+        assert [piece async for piece in slow] == []
+        assert b"\n\n" not in text
+        stream.close()
+        await other.until(has(other, 1))
+        await other.close()
+
+
+def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: no watch stands still for good because of a bug; the process ends, and is started again. Planted bug
+    that this catches: a task whose exception nobody looks at.
+    """
+
+    def fail(*_: object) -> list[object]:
+        raise ArithmeticError("a bug")
+
+    @in_world
+    async def run(world: World) -> None:
+        told: list[dict[str, object]] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        watcher = await watch(world, WatchSpec(ALL))
+        await watcher.until(lambda: watcher.events)
+        monkeypatch.setattr(ChannelIndex, "publish", fail)
+        world.write((b"k", b"v"))
+        await watcher.until(lambda: told, "report")
+        assert isinstance(told[0]["exception"], ArithmeticError)
+        assert not told[0].keys() & {"task", "future"}, "which the process takes for a connection's trouble"
+        await watcher.close()
+
+    run()
+
+
+@in_world
+async def test_a_stop_ends_every_watch_at_once(world: World) -> None:
+    """Promise: a stopping node is not held up by its watches, also not by those that wait for a page of the past."""
+    for _ in range(3_000):
+        world.write((b"k", b"v"))
+    live = await watch(world, WatchSpec(ALL))
+    await live.until(lambda: live.events)
+    world.storage.held = True
+    behind = await watch_at(world, 0)
+    await behind.until(lambda: behind.events)
+    world.gateway.stop_streams()
+    for watcher in (live, behind):
+        await asyncio.wait_for(watcher.until(ended(watcher)), 1)
+        assert watcher.events[-1].kind == "dropped"
+        assert "stopping" in watcher.events[-1].data["reason"]
+        await watcher.close()
+    with pytest.raises(Unavailable, match="stopping"):
+        await world.gateway.watches.open(WatchSpec(ALL))
+
+
+async def watch_at(world: World, position: int) -> Watcher:
+    """Without asking storage for the present revision."""
+    hub = world.gateway.watches
+    stream = watch_stream.WatchStream(hub, WatchFilter(ALL, False), position, conflates=False)
+    hub._watches.add(stream)
+    return Watcher(stream)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
+    """Promise: the index finds exactly what a look at every channel would."""
+    rng = random.Random(seed)
+
+    def key(shortest: int = 0) -> bytes:
+        return bytes(rng.choice(b"ab\xff") for _ in range(rng.randint(shortest, 3)))
+
+    channels = ChannelIndex()
+    subjects = []
+    for _ in range(60):
+        start = key()
+        ranges = [Range(start, start + b"\x00"), Range(start, end_of_prefix(start)), Range(start, start + key(1))]
+        subject = WatchFilter(rng.choice(ranges), rng.random() < 0.5)
+        subjects.append(subject)
+        channels.get_or_create(subject)
+    for subject in rng.sample(sorted(set(subjects)), len(set(subjects)) // 2):
+        channels.remove(channels.get_or_create(subject))
+    for revision in range(200):
+        keys = {key(1) for _ in range(rng.randint(1, 3))}
+        flat: list[bytes | None] = [part for one in sorted(keys) for part in (one, b"v")]
+        found = {channel.watch_filter for channel in channels.publish((revision, 0, flat, None))}
+        assert found == {c.watch_filter for c in channels if any(c.watch_filter.matches(one) for one in keys)}
+    for channel in list(channels):
+        channels.remove(channel)
+    assert (channels._by_key, channels._by_prefix, channels._others) == ({}, {}, [])
+
+
+def test_pages_of_the_past_are_forgotten_where_a_purge_may_have_been_missed() -> None:
+    """Storage got a snapshot, so the event of the purge never came. Planted bug: a watch is told the purged value."""
+    answers = [(9, 1, [[1, 0, [b"a", b"hunter2"]]]), (90, 80, []), (90, 80, [])]
+
+    class Storage:
+        def submit(self, question: Any) -> None:
+            question.answer(*answers.pop(0))
+
+    async def scenario() -> None:
+        history = watch_history.ChangeReader(cast(Any, Storage()))
+        for _ in range(2):
+            page = await history.page(1)
+            assert page is not None
+            assert page.events, "kept"
+        assert await history.fetch(10) == (90, 80, [], False)
+        assert await history.page(1) == (90, 80, [], False)
+
+    asyncio.run(scenario())

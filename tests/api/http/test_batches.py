@@ -1,0 +1,192 @@
+"""How a batch is carried out: what is under way at once, and what ends it early."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from itertools import takewhile
+from typing import Any
+
+import pytest
+
+from tests.api.keys import StoreKeys
+from vaultdb import limits
+from vaultdb.api.gateway.reads import OnValues
+from vaultdb.api.http.endpoints import batches
+from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.results import ReadValues, Versioned
+from vaultdb.errors import Busy, Forbidden, Rejected, Unavailable, VaultError
+
+LARGE = b"x" * limits.VALUE_BYTES_MAX
+ROOM_BYTES = limits.MESSAGE_BYTES_MAX - limits.MIB
+
+
+class Node(StoreKeys):
+    """`value_of` tells what is under a key; a message has room for ROOM_BYTES."""
+
+    def __init__(self, value_of: Callable[[bytes], bytes | Exception | None]) -> None:
+        super().__init__()
+        self._value_of = value_of
+
+    def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+        first = self._value_of(keys[0])
+        self.refusal = first if isinstance(first, VaultError) else None
+        super().submit_read(
+            [*takewhile(lambda key: not isinstance(self._value_of(key), Exception), keys)], level, callback
+        )
+
+    def values(self, keys: Sequence[bytes], _level: ConsistencyLevel) -> ReadValues:
+        found: list[Versioned | None] = []
+        size_bytes = 0
+        for key in keys:
+            value = self._value_of(key)
+            assert not isinstance(value, Exception)
+            size_bytes += len(value or b"")
+            if found and size_bytes > ROOM_BYTES:
+                break
+            found.append(None if value is None else [value, 1])
+        return ReadValues(found, 7, 7, 0)
+
+
+def perform(node: Node, *operations: dict[str, Any]) -> list[dict[str, Any]]:
+    async def run() -> list[dict[str, Any]]:
+        items = batches.parse_items(json.dumps({"operations": operations}).encode(), None)
+        return [json.loads(told) for told in await batches.execute_as_json(node, items, None)]
+
+    return asyncio.run(run())
+
+
+def gets(count: int) -> list[dict[str, Any]]:
+    return [{"get": f"{number}"} for number in range(count)]
+
+
+def test_large_values_that_cannot_be_told_are_not_read() -> None:
+    """Promise: memory of a batch is bounded. Planted bug: all gets begun at once; 1,000 of 1 MiB took 1.4 GB."""
+    node = Node(lambda _: LARGE)
+    results = perform(node, *gets(1_000))
+    assert [result["status"] for result in results] == [200] * 7 + [413] * 993
+    assert len(node.messages) == 1
+
+
+def test_what_has_no_room_in_a_message_is_read_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As new as the first values, which the leader has confirmed."""
+    node = Node(lambda key: b"x" * (ROOM_BYTES // 2 - 1) + key if int(key) < 3 else key)
+    monkeypatch.setattr(limits, "BATCH_ANSWER_BYTES_MAX", 4 * ROOM_BYTES)
+    results = perform(node, *gets(5))
+    assert [result["value"][-1] for result in results] == ["0", "1", "2", "3", "4"]
+    assert node.levels == [LINEARIZABLE, ConsistencyLevel("session", min_revision=7)]
+
+
+def test_writes_do_not_wait_for_gets_nor_need_room() -> None:
+    """Promise: a write that is committed is told as done. Planted bug: the room of the values charged for it too."""
+    node = Node(lambda _: LARGE)
+    operations = [*gets(9), {"put": "a", "value": "1"}, {"increment": "n"}, {"delete": "a"}]
+    results = perform(node, *operations)
+    assert [result["status"] for result in results] == [200] * 7 + [413] * 2 + [200] * 3
+    assert node.messages == [("write", 3), ("read", 9)]
+
+
+@pytest.mark.parametrize(("refusal", "status"), [(Unavailable("no leader"), 503), (Busy("full"), 429)])
+def test_a_node_that_refuses_is_not_asked_on_and_on(refusal: Exception, status: int) -> None:
+    """Promise: a batch ends in time without a leader. Planted bug: each get waits for its own refusal."""
+    node = Node(lambda _: refusal)
+    results = perform(node, *gets(999), {"put": "a", "value": "1"})
+    assert [(result["status"], result.get("detail")) for result in results[:999]] == [(status, str(refusal))] * 999
+    assert results[-1]["status"] == 200
+    assert node.messages == [("write", 1)]
+    assert len(node.levels) == 1
+
+
+def test_a_key_that_may_not_be_read_keeps_nobody_from_the_others() -> None:
+    """Planted bug: all gets behind it fail as well, with its name."""
+    node = Node(lambda key: Forbidden(key.decode()) if key in (b"0", b"50") else key)
+    results = perform(node, *gets(100))
+    assert [result.get("value") or result["detail"] for result in results] == [str(number) for number in range(100)]
+    assert [place for place, result in enumerate(results) if result["status"] == 403] == [0, 50]
+
+
+def test_keys_that_may_not_be_read_give_the_others_no_more_room() -> None:
+    """Promise: memory of a batch is bounded, whatever its token may read. Planted bug: each part between two forbidden
+    keys with the room of a whole answer.
+    """
+    node = Node(lambda key: Forbidden(key.decode()) if int(key) % 2 else LARGE)
+    results = perform(node, *gets(1_000))
+    assert [result["status"] for result in results] == [200, 403] * 7 + [413] * 986
+    assert len(node.messages) == 8
+
+
+def test_gets_that_are_slow_end_the_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: many keys that may not be read, each of which ends a message, do not keep a client for minutes."""
+    monkeypatch.setattr(batches, "GETS_TIMEOUT_MS", 0)
+    results = perform(Node(lambda key: key), *gets(2))
+    assert [result["status"] for result in results] == [503] * 2
+    assert "was not read" in results[-1]["detail"]
+
+
+BODIES = [
+    b'{"operations": [{"get": "a"}, {"get": "\xc3\xa9"}]}',
+    b'{"operations":[{"put":"a","value":""},{"put":"a","value":"\\u0000\\n"}]}',
+    b'{"operations": [{"get": "a"}, {"put": "b", "value": "c"}]}',
+    b'{"operations": [{"value": "a", "put": "b"}]}',
+    b'{"operations": [{"put": "a", "value_base64": "AA=="}, {"put": "a", "value_base64": "AA=="}]}',
+    b'{"operations": [{"put": "a", "ttl_ms": 5}]}',
+    b'{"operations": [{"get": "a", "if_revision": 1}]}',
+    b'{"operations": [{"get": "a", "get": "b"}]}',
+    b'{"operations": [{"get": ""}]}',
+    b'{"operations": [{"get": 1}]}',
+    b'{"operations": [{"get": null}, {"get": "a"}]}',
+    b'{"operations": [{"get": "\\ud800"}]}',
+    b'{"operations": [[["get", "a"]]]}',
+    b'{"operations": [[["put", "a"], ["value", "b"]]]}',
+    b'{"operations": [{}, {}]}',
+    b'{"operations": [{"get": "a"}, 1]}',
+    b'{"operations": []}',
+    b'{"operations": {"get": "a"}}',
+    b'{"operations": [{"get": "a"}], "operations": [{"get": "b"}]}',
+    b'{"others": [{"get": "a"}]}',
+    b'[["operations", [{"get": "a"}]]]',
+    b"[]",
+    b'{"operations": [{"put": "' + b"k" * 4097 + b'", "value": ""}]}',
+    b'{"operations": [' + b",".join([b'{"get": "a"}'] * 1_001) + b"]}",
+]
+
+
+@pytest.mark.parametrize("body", BODIES, ids=range(len(BODIES)))
+def test_a_plain_batch_is_what_it_is_without_the_short_way(body: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its operations, or the sentence that refuses it."""
+
+    def said() -> object:
+        try:
+            return batches.parse_items(body, None)
+        except Rejected as error:
+            return type(error), str(error), error.about
+
+    short = said()
+    monkeypatch.setattr(batches, "_plain", lambda _: None)
+    assert short == said()
+
+
+def test_the_short_way_of_plain_batches_tells_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Of values, missing keys, bytes that are no text, refusals, and writes."""
+    values: dict[bytes, bytes | Exception | None] = {b"none": None, b"raw": b"\xff", b"bad": Forbidden("not yours")}
+
+    def told() -> list[list[dict[str, Any]]]:
+        return [
+            perform(Node(lambda key: values.get(key, key)), *operations)
+            for operations in (
+                [{"get": "a"}, {"get": "a"}],
+                [{"get": "a"}, {"get": "none"}, {"get": "raw"}, {"get": "bad"}],
+                [{"put": "a", "value": "1"}, {"put": "b", "value": ""}],
+            )
+        ]
+
+    short = told()
+    assert [result["status"] for result in short[1]] == [200, 404, 200, 403]
+    assert (short[1][1]["key"], short[1][1]["operation"], short[1][2]["value_base64"]) == (
+        "none",
+        "operations[1]",
+        "/w==",
+    )
+    monkeypatch.setattr(batches, "_plain", lambda _: None)
+    assert short == told()

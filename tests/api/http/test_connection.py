@@ -1,0 +1,423 @@
+"""One HTTP connection: the bytes of its answers, their order, and how it ends."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import tracemalloc
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import Executor
+from contextlib import contextmanager
+from typing import Any, cast
+
+import pytest
+
+from tests.api.conversation import Client, Conversation, turns
+from tests.api.keys import StoreKeys
+from vaultdb import limits
+from vaultdb.api.http.endpoints.writes import BatchPlan
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX
+from vaultdb.api.http.server.connections import HttpConnections
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.server.request import HttpRequest
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import ApiCounters
+from vaultdb.config import ApiSettings
+from vaultdb.errors import Unavailable
+from vaultdb.kv import commands
+
+GET = b"GET /key/a HTTP/1.1\r\nHost: x\r\n\r\n"
+STALE = GET.replace(b"/key/a", b"/key/a?consistency=stale")
+PUT = b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv"
+OK = HttpResponse(200, [(b"content-length", b"2")], b"ok")
+
+
+class Asked:
+    """Notes the requests, and answers those whose turn has come when it is told to."""
+
+    def __init__(self) -> None:
+        self.requests: list[HttpRequest] = []
+
+    def __call__(self, request: HttpRequest) -> None:
+        self.requests.append(request)
+
+    def answer(self) -> None:
+        request = self.requests.pop(0)
+        request.connection.reply(request, OK)
+
+
+class HalfClosed(Client):
+    """It notes the end of the answers apart from the end of the connection."""
+
+    has_all = False
+
+    def write_eof(self) -> None:
+        self.has_all = True
+
+
+@pytest.mark.parametrize(
+    ("request_", "body", "closes"),
+    [
+        (GET, b"ok", False),
+        (GET.replace(b"GET", b"HEAD"), b"", False),
+        (PUT, b"ok", False),
+        (GET.replace(b"Host", b"Connection: close\r\nHost"), b"ok", True),
+        (GET.replace(b"1.1", b"1.0"), b"ok", True),
+    ],
+)
+def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, body: bytes, closes: bool) -> None:
+    async def story() -> None:
+        with Conversation(lambda _: OK) as conversation:
+            conversation.say(request_)
+            got = conversation.client.got
+            assert got.startswith(b"HTTP/1.1 200 OK\r\ndate: ")
+            close = b"connection: close\r\n" if closes else b""
+            assert got.endswith(b" GMT\r\n" + close + b"content-length: 2\r\n\r\n" + body)
+            assert conversation.client.is_closed == closes
+
+    asyncio.run(story())
+
+
+def test_a_client_that_takes_nothing_gets_no_more_to_take() -> None:
+    """Promise: what is written and not taken is bounded, and no request is lost."""
+
+    async def story() -> None:
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.connection.pause_writing()
+            conversation.say(GET)
+            assert (asked.requests, conversation.client.got) == ([], b"")
+            conversation.connection.resume_writing()
+            asked.answer()
+            assert conversation.client.statuses == [200]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("behind", [b"", b"nonsense\r\n\r\n"])
+def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) -> None:
+    """Catches: connections that are never closed, because their client hung up or was refused during a stream."""
+
+    async def story() -> None:
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.say(GET)
+            (request,) = asked.requests
+
+            async def chunks() -> AsyncIterator[bytes]:
+                yield b"a"
+                if behind:
+                    conversation.say(behind)
+                else:
+                    assert conversation.connection.eof_received()
+
+            await request.connection.send(request, [], chunks())
+            assert conversation.client.got.endswith(b"a\r\n0\r\n\r\n")
+            assert conversation.client.is_closed
+
+    asyncio.run(story())
+
+
+def bytes_held_for_a_chunked_body() -> int:
+    async def story() -> int:
+        head = PUT.replace(b"Content-Length: 1", b"Transfer-Encoding: chunked")[:-1]
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.say(head)
+            (request,) = asked.requests
+            request.connection.receive(request, BatchPlan(None))
+            chunks, trailers = b"2\r\nab\r\n" * 50_000, b"a:b\r\n" * 50_000
+            tracemalloc.start()
+            try:
+                conversation.say(chunks)
+                conversation.say(b"0\r\n" + trailers)
+                held_bytes, _ = tracemalloc.get_traced_memory()
+            finally:
+                tracemalloc.stop()
+            conversation.say(b"\r\n")
+            assert request.body == b"ab" * 50_000
+            return held_bytes
+
+    return asyncio.run(story())
+
+
+def test_a_body_takes_no_more_memory_than_it_has_bytes(fresh_process: Executor) -> None:
+    """Catches: an object for each chunk, and trailers that nobody asks for."""
+    assert fresh_process.submit(bytes_held_for_a_chunked_body).result() < 4 * 100_000
+
+
+def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:
+    """Catches: a close with unread requests, which the kernel makes a reset that overtakes the answers."""
+
+    async def story() -> None:
+        asked = Asked()
+        client = HalfClosed()
+        with Conversation(asked, client=client) as conversation:
+            conversation.say(GET + GET)
+            conversation.connections.begin_shutdown()
+            asked.answer()
+            conversation.say(GET)
+            asked.answer()
+            asked.answer()
+            assert (client.statuses, client.is_closed) == ([200] * 3, True)
+        client = HalfClosed()
+        with Conversation(lambda _: OK, client=client) as conversation:
+            conversation.connections.begin_shutdown()
+            conversation.connection.pause_writing()
+            conversation.say(GET + GET)
+            assert not client.is_read
+            conversation.connection.resume_writing()
+            assert (client.statuses, client.is_closed) == ([200, 200], False)
+            assert (client.has_all, client.is_read) == (True, True)
+
+    asyncio.run(story())
+
+
+def test_a_client_that_hung_up_is_written_nothing() -> None:
+    """Catches: a warning in the log for each client that pipelines and resets."""
+
+    async def story() -> None:
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.say(GET)
+            (request,) = asked.requests
+            conversation.client.is_closed = True
+            asked.answer()
+            conversation.connection.connection_lost(None)
+            request.connection.reply(request, OK)
+            assert conversation.client.got == b""
+
+    asyncio.run(story())
+
+
+def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
+    async def story() -> None:
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.say(GET + GET)
+            conversation.connections.begin_shutdown()
+            asked.answer()
+            assert not conversation.client.is_closed
+            asked.answer()
+            assert conversation.client.statuses == [200, 200]
+            assert conversation.client.got.count(b"\r\nconnection: close\r\n") == 1
+            assert conversation.client.is_closed
+
+    asyncio.run(story())
+
+
+def test_a_client_that_sends_ahead_is_read_no_further() -> None:
+    """Promise: requests wait in the client and not in the node. Planted bug: reading that is never resumed."""
+
+    async def story() -> None:
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.say(GET)
+            assert conversation.client.is_read, "nobody would notice that the client goes away"
+            conversation.say(GET)
+            assert not conversation.client.is_read
+            asked.answer()
+            assert conversation.client.is_read
+            asked.answer()
+            assert conversation.client.statuses == [200, 200]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("replies", ["by returning", "within the call", "later"])
+def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
+    """Each batch has its own turn of the event loop, and the socket is not read before the last one."""
+    bodies = [b"%04d" % number for number in range(2_000)]
+    handled: list[bytes] = []
+
+    def handle(request: HttpRequest) -> HttpResponse | None:
+        if not request.is_complete:
+            request.connection.receive(request, BatchPlan(None))
+            return None
+        handled.append(request.body)
+        if replies == "within the call":
+            request.connection.reply(request, OK)
+        elif replies == "later":
+            asyncio.get_running_loop().call_soon(request.connection.reply, request, OK)
+        return OK if replies == "by returning" else None
+
+    async def story() -> None:
+        batch_max = PIPELINED_MAX + PIECE_BYTES // len(PUT)
+        with Conversation(handle) as conversation:
+            conversation.say(b"".join(PUT.replace(b"1\r\n\r\nv", b"4\r\n\r\n" + body) for body in bodies))
+            assert len(handled) <= batch_max
+            for _ in range(2 * len(bodies)):
+                assert len(conversation.connection._requests) <= batch_max
+                assert not conversation.client.is_read or len(handled) >= len(bodies) - 1
+                await asyncio.sleep(0)
+            assert handled == bodies
+            assert conversation.client.statuses == [200] * len(bodies)
+            assert (conversation.client.is_read, conversation.client.is_closed) == (True, False)
+
+    asyncio.run(story())
+
+
+def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
+    async def story() -> None:
+        handled: list[HttpRequest] = []
+
+        def handle(request: HttpRequest) -> HttpResponse:
+            handled.append(request)
+            return OK
+
+        with Conversation(handle) as conversation:
+            conversation.say(GET * 500 + GET.replace(b"Host", b"Connection: close\r\nHost") + PUT * 500)
+            await turns()
+            assert conversation.client.statuses == [200] * len(handled) == [200] * 501
+            assert conversation.client.is_closed
+
+    asyncio.run(story())
+
+
+def test_a_body_is_read_once_the_handler_wants_it() -> None:
+    """Promise: so it is when a token has to be looked up first. Planted bug: reading that stays paused."""
+
+    async def story() -> None:
+        asked = Asked()
+        with Conversation(asked) as conversation:
+            conversation.say(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
+            assert not conversation.client.is_read
+            (request,) = asked.requests
+            request.connection.receive(request, BatchPlan(None))
+            assert conversation.client.is_read
+            assert conversation.client.statuses == [100]
+            conversation.say(b"v")
+            assert asked.requests == [request, request]
+            assert (request.is_complete, request.body) == (True, b"v")
+
+    asyncio.run(story())
+
+
+class Keys(StoreKeys):
+    """A node with one key, whose answers wait."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.store.apply([[1, commands.put([(b"a", b"1")])]])
+        self.is_slow = True
+
+
+@contextmanager
+def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[Conversation]:
+    def no_flask(*_: Any) -> Any:
+        raise AssertionError("not for Flask")
+
+    handler = HttpHandler(cast(Node, node), no_flask, counters)
+    settings = ApiSettings(connections_max=100, body_timeout_ms=60_000, idle_timeout_ms=60_000)
+    connections = HttpConnections(handler.handle, settings, counters, None, handler.request_cache)
+    with Conversation(handler.handle, connections=connections) as conversation:
+        yield conversation
+
+
+def test_a_request_behind_a_pending_one_is_answered_behind_it() -> None:
+    async def story() -> None:
+        node = Keys()
+        with conversation_with(node, ApiCounters()) as conversation:
+            conversation.say(GET)
+            conversation.say(GET.replace(b"/key/a", b"/health/live"))
+            await turns()
+            assert (conversation.client.statuses, len(node.levels)) == ([], 1)
+            node.answer()
+            await turns()
+            assert conversation.client.statuses == [200, 200]
+            assert conversation.client.got.endswith(b'{"live": true}')
+
+    asyncio.run(story())
+
+
+def test_an_answer_that_is_known_leaves_at_once() -> None:
+    """Promise: no task, and no turn of the loop, for what this process knows by itself."""
+
+    async def story() -> None:
+        node, counters = Keys(), ApiCounters()
+        node.cache = {b"a": b"1"}
+        with conversation_with(node, counters) as conversation:
+            conversation.say(STALE)
+            conversation.say(STALE + STALE)
+            assert conversation.client.statuses == [200] * 3
+            assert counters.done == 3
+
+    asyncio.run(story())
+
+
+def test_a_refusal_is_an_answer_and_is_counted() -> None:
+    async def story() -> None:
+        node, counters = Keys(), ApiCounters()
+        node.refusal = Unavailable("no leader")
+        with conversation_with(node, counters) as conversation:
+            conversation.say(PUT)
+            node.answer()
+            assert conversation.client.statuses == [503]
+            assert (counters.rejected, counters.refused) == (1, 0)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("request_", [GET, PUT, GET.replace(b"GET", b"DELETE")])
+def test_a_key_over_the_limit_is_refused_however_well_its_request_is_known(request_: bytes) -> None:
+    async def story() -> None:
+        node = Keys()
+        node.is_slow = False
+        with conversation_with(node, ApiCounters()) as conversation:
+            for key in (b"a", b"b", b"k" * limits.KEY_BYTES_MAX, b"k" * (limits.KEY_BYTES_MAX + 1)):
+                conversation.say(request_.replace(b"/a ", b"/%b " % key))
+                await turns()
+            *others, last = conversation.client.statuses
+            assert last == 413
+            assert 413 not in others
+
+    asyncio.run(story())
+
+
+def post(path: str, body: str) -> bytes:
+    return f"POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        pytest.param([post("/key", f'{{"{key}": "{key}"}}') for key in "bcb"], id="post"),
+        pytest.param([post(f"/key/{key}/increment", f'{{"by": {by}}}') for key, by in ("b1", "c2", "b3")], id="add"),
+        pytest.param([post(f"/key{key}/increment", '{"by": 1}') for key in ("/b", "")], id="no key"),
+        pytest.param([post("/txn", f'{{"then": [{{"get": "{key}"}}]}}') for key in "aba"], id="transactions"),
+        pytest.param([post("/key", '{"b": 1}'), post("/key", '{"b": x}'), post("/key", '{"b":""}')], id="refused"),
+    ],
+)
+def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(requests: list[bytes]) -> None:
+    """Planted bug: the key or the body of the earlier request is used again."""
+
+    async def answers(*, are_known: bool) -> bytes:
+        node = Keys()
+        node.is_slow = False
+        with conversation_with(node, ApiCounters()) as conversation:
+            known = conversation.connections.request_cache
+            for request in requests:
+                if not are_known:
+                    known._plans.clear()
+                conversation.say(request)
+                await turns()
+            assert len(known._plans) <= 1
+            return re.sub(b"date: .*", b"", conversation.client.got)
+
+    assert asyncio.run(answers(are_known=True)) == asyncio.run(answers(are_known=False))
+
+
+def test_a_node_without_memory_does_not_blame_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: 400, "this is not HTTP/1.1", which no client tries at another node."""
+
+    def no_memory(*_: object) -> None:
+        raise MemoryError
+
+    async def story() -> None:
+        with Conversation(lambda _: OK) as conversation:
+            conversation.say(PUT)
+            assert conversation.client.got.startswith(b"HTTP/1.1 503 ")
+
+    monkeypatch.setattr("vaultdb.api.http.server.connection.HttpConnection.on_body", no_memory)
+    asyncio.run(story())

@@ -1,0 +1,118 @@
+"""A node's own HTTP bounds what it asks other processes, and keeps nothing of what has ended."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections.abc import Callable
+from typing import Any, cast
+
+import pytest
+
+from tests.api.conversation import Conversation, turns
+from tests.api.frontends import FakeLoopService, FakeService
+from tests.api.siblings import Store
+from vaultdb.api.flask_app import create_app
+from vaultdb.api.http.server.handler import INFO_REQUESTS_MAX, HttpHandler
+from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import ApiCounters, Digest
+from vaultdb.errors import Busy
+
+
+class SlowService(FakeLoopService):
+    """Its status, ready and digest take until `go_on`."""
+
+    def __init__(self) -> None:
+        super().__init__(FakeService(Store()))
+        self.go_on = asyncio.Event()
+
+    async def status(self) -> dict[str, Any]:
+        await self.go_on.wait()
+        return await super().status()
+
+    async def ready(self) -> None:
+        await self.go_on.wait()
+        await super().ready()
+
+    async def digest(self) -> Digest:
+        await self.go_on.wait()
+        return await super().digest()
+
+
+def handler_of(service: FakeLoopService) -> HttpHandler:
+    return HttpHandler(cast(Node, service), create_app(service.service), ApiCounters())
+
+
+async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
+    """The status of the answer."""
+    with Conversation(handler.handle) as conversation:
+        conversation.say(f"{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        await asyncio.wait_for(conversation.client.ended.wait(), 20)
+        (status,) = conversation.client.statuses
+        return status
+
+
+@pytest.mark.parametrize("path", ["/status", "/health/ready", "/digest"])
+def test_inquiries_under_way_are_bounded(path: str) -> None:
+    """Promise: questions to the other processes are bounded by path, which holds up no other, and the room comes
+    back.
+    """
+
+    async def main() -> None:
+        service = SlowService()
+        other = "/status" if path == "/health/ready" else "/health/ready"
+        handler = handler_of(service)
+        waiting = [asyncio.create_task(get(handler, path)) for _ in range(INFO_REQUESTS_MAX)]
+        await turns()
+        assert await get(handler, path) == 429
+        waiting.append(asyncio.create_task(get(handler, other)))
+        await turns()
+        service.go_on.set()
+        assert await asyncio.gather(*waiting) == [200] * len(waiting)
+        assert await get(handler, path) == 200
+
+    asyncio.run(main())
+
+
+def test_a_refused_write_does_not_stay_in_memory() -> None:
+    """Planted bug: the refusal is raised, so it refers to the request, whose value stays until the garbage collector
+    comes round. Under overload, a gigabyte came together in three seconds.
+    """
+    requests: list[weakref.ref[HttpRequest]] = []
+
+    async def main() -> None:
+        service = SlowService()
+        handler = handler_of(service)
+        with Conversation(noted) as conversation:
+            noting.append(handler.handle)
+            service.refusal = Busy("too much")
+            conversation.say(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")
+            await asyncio.wait_for(conversation.client.ended.wait(), 20)
+            assert conversation.client.statuses == [429]
+
+    noting: list[Callable[[HttpRequest], HttpAnswer | None]] = []
+
+    def noted(request: HttpRequest) -> HttpAnswer | None:
+        requests.append(weakref.ref(request))
+        return noting[0](request)
+
+    gc.disable()
+    try:
+        asyncio.run(main())
+        assert [request() for request in requests] == [None]
+    finally:
+        gc.enable()
+
+
+def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
+    """Catches: every path that was asked for with OPTIONS, which needs no token, stayed in memory."""
+
+    async def main() -> None:
+        handler = handler_of(SlowService())
+        for number in range(5):
+            assert await get(handler, f"/key/{number}", "OPTIONS") == 204
+        assert not handler._info_limits
+
+    asyncio.run(main())

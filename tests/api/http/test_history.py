@@ -1,0 +1,316 @@
+"""GET /key/<key>?revision=, /history and /diff, as a client sees them: each test runs against Flask and a node's own
+HTTP, over the real history of a storage process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, cast
+from urllib.parse import quote
+
+import pytest
+
+from tests.api.frontends import Reply
+from tests.api.ranges import WorldFrontend
+from tests.storage.db.test_event_history import settings
+from tests.storage.history.test_search import Desk, switch_times
+from vaultdb import limits
+from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
+from vaultdb.api.auth.rights import Rights
+from vaultdb.api.auth.token_table import AccessToken
+from vaultdb.api.gateway.history import QUERIES_MAX
+from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
+from vaultdb.api.http.endpoints.scans import HistorySpec
+from vaultdb.api.http.protocol import responses
+from vaultdb.api.http.routing import routes
+from vaultdb.api.model.node import Node
+from vaultdb.errors import BadRequest, Forbidden
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.history.reader import parse_query
+from vaultdb.wire import ipc
+
+
+class Stage:
+    """A lane whose storage has a past. `waited_for`: the index that the last question had to wait for."""
+
+    def __init__(self, lane: WorldFrontend, desk: Desk) -> None:
+        self.lane = lane
+        self.desk = desk
+        self.waited_for = -1
+        self._take = lane.world.storage.take
+        lane.world.storage.take = self.take  # type: ignore[method-assign]
+
+    def take(self, kind: int, _instance_id: int, *fields: Any) -> None:
+        if kind != ipc.HISTORY_QUERY:
+            self._take(kind, _instance_id, *fields)
+            return
+        question = parse_query(b"api", [kind, 7, *fields])
+        assert question is not None
+        self.waited_for = question.min_index
+        self.desk.past.begin(question)
+        while self.desk.past.busy:
+            self.desk.past.advance(0)
+        self.lane.world.storage.say(ipc.HISTORY_REPLY, *self.desk.answers.pop())
+
+    def get(self, target: str, **headers: str) -> Reply:
+        return self.lane.request("GET", target, headers)
+
+
+@pytest.fixture(params=["flask", "http"])
+def stage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Stage]:
+    engine = Engine(tmp_path / "db", settings(revisions=20))
+    lane = WorldFrontend(request.param)
+    yield Stage(lane, Desk(engine))
+    lane.close()
+    engine.close()
+
+
+def test_a_key_is_read_as_it_was(stage: Stage) -> None:
+    stage.desk.write({b"a": b"1"})
+    stage.desk.write({b"a": b"\xff"})
+    stage.desk.write({b"a": None})
+    reply = stage.get("/key/a?revision=1")
+    assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"a": "1"}, '"1"')
+    assert reply.headers["vaultdb-revision"] == "3"
+    assert reply.headers["vaultdb-consistency"] == "linearizable"
+    assert stage.get("/key/a?revision=1", Accept="application/octet-stream").body == b"1"
+    assert stage.get("/key/a?revision=2").body == b"\xff"
+    assert stage.get("/key/a?revision=1", **{"If-None-Match": '"1"'}).status == 304
+    for revision in (0, 3):
+        gone = stage.get(f"/key/a?revision={revision}")
+        assert (gone.status, gone.json["detail"]) == (404, f'there was no key "a" at revision {revision}')
+
+
+def test_a_read_of_the_past_waits_as_every_other_one(stage: Stage) -> None:
+    """Planted bug: storage is asked without an index, and tells a node's own past."""
+    stage.desk.write({b"a": b"1"})
+    for _ in range(3):
+        stage.lane.write((b"b", b"1"))
+    for target in ("/key/a?revision=1", "/history?key=a", "/diff?from_revision=1"):
+        assert stage.get(target).status == 200
+        assert stage.waited_for == 3
+        assert stage.get(target + "&consistency=stale").status == 200
+        assert stage.waited_for == 0
+
+
+def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: Stage) -> None:
+    for number in range(50):
+        stage.desk.write({b"loud": b"%d" % number})
+    changed = stage.desk.write({b"loud": b"x", b"quiet": b"1"})
+    oldest = stage.desk.engine.history.extent.oldest
+    for target in ("/key/loud?revision=5", "/history?key=loud&revision=5", "/diff?from_revision=5"):
+        reply = stage.get(target)
+        assert (reply.status, reply.json["code"], reply.json["oldest_revision"]) == (410, "compacted", oldest - 1)
+    for target in (f"/key/quiet?revision={changed - 1}", f"/history?key=quiet&revision={changed - 1}"):
+        reply = stage.get(target)
+        assert (reply.status, reply.json["oldest_revision"]) == (410, changed), "it may have been there before"
+    assert stage.get(f"/key/none?revision={oldest}").status == 404
+    assert stage.get(f"/history?key=none&revision={oldest}").json["changes"] == []
+
+
+def test_the_history_of_a_key(stage: Stage) -> None:
+    stage.desk.write({b"a": b"1"})
+    stage.desk.write({b"b": b"1"})
+    stage.desk.write({b"a": None})
+    stage.desk.write({b"a": b"\xff"})
+    assert stage.get("/history?key=a&limit=2").json == {
+        "key": "a",
+        "changes": [
+            {"revision": 4, "time_ms": 1004, "value_base64": "/w=="},
+            {"revision": 3, "time_ms": 1003, "deleted": True},
+        ],
+        "revision": 4,
+        "oldest_revision": 0,
+        "more": True,
+        "next_revision": 1,
+        "purges": [],
+    }
+    rest = stage.get("/history?key=a&revision=1").json
+    assert rest["changes"] == [{"revision": 1, "time_ms": 1001, "value": "1"}]
+    assert not rest["more"]
+
+
+def test_a_time_of_day_takes_the_place_of_a_revision(stage: Stage) -> None:
+    """1767225600 is the new year of 2026; log time is 1000 ms and the revision here."""
+    stage.desk.write({b"a": b"0"})
+    assert "knows no times" in stage.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
+    switch_times(stage.desk, 1_767_225_600_000, 0)
+    stage.desk.write({b"a": b"1"})
+    stage.desk.write({b"a": b"2"})
+    assert stage.get("/key/a?at=2026-01-01T00:00:01.002Z").json == {"a": "1"}
+    assert stage.get("/key/a?at=2026-01-01T02:00:01.002%2B02:00").json == {"a": "1"}
+    assert stage.get("/key/a?at=2026-06-01T00:00:00Z").json == {"a": "2"}
+    assert stage.get("/key/a?at=0001-01-01T00:00:00%2B01:00").status == 410
+    gone = stage.get("/history?key=a&at=2026-01-01T00:00:00Z")
+    assert (gone.status, gone.json["code"], gone.json["oldest_revision"]) == (410, "compacted", 2)
+    assert gone.json["oldest_time"] == "2026-01-01T00:00:01.002Z"
+    then = stage.get("/keys?at=2026-01-01T00:00:01.002Z").json
+    assert (then["revision"], then["keys"]) == (2, [{"key": "a", "value": "1", "revision": 2}])
+    (change,) = stage.get("/history?key=a&at=2026-01-01T00:00:01.002Z&limit=1").json["changes"]
+    assert change == {"revision": 2, "time": "2026-01-01T00:00:01.002Z", "time_ms": 1002, "value": "1"}
+    told = stage.get("/diff?from=2026-01-01T00:00:01.002Z&to=2026-01-01T00:00:01.003Z").json
+    assert (told["from_revision"], told["to_revision"], len(told["keys"])) == (2, 3, 1)
+
+
+def test_the_differences_of_a_range_page_by_page(stage: Stage) -> None:
+    stage.desk.write({b"r/a": b"1", b"r/b": b"1", b"r/c": b"same", b"s": b"1"})
+    stage.desk.write({b"r/a": b"2", b"r/b": None, b"r/c": b"same", b"r/\xff": b"new", b"s": b"2"})
+    query = "/diff?prefix=r/&from_revision=1&limit=1"
+    found, reply = [], stage.get(query).json
+    stage.desk.write({b"r/b": b"later"})
+    while True:
+        assert (reply["from_revision"], reply["to_revision"]) == (1, 2)
+        found += reply["keys"]
+        if not reply["more"]:
+            break
+        reply = stage.get(f"{query}&to_revision=2&cursor={reply['cursor']}").json
+    assert found == [
+        {"key": "r/a", "before": {"value": "1", "revision": 1}, "after": {"value": "2", "revision": 2}},
+        {"key": "r/b", "before": {"value": "1", "revision": 1}, "after": None},
+        {"key_base64": "ci//", "before": None, "after": {"value": "new", "revision": 2}},
+    ]
+
+
+def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: Stage) -> None:
+    """Planted bugs: the rest of a page that storage gave at once is lost; the next page is of the current state."""
+    stage.desk.write({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
+    stage.desk.write({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
+    found, page = [], stage.get("/keys?prefix=r/&at_revision=1&limit=1").json
+    while True:
+        assert page["revision"] == 1
+        found += page["keys"]
+        if not page["more"]:
+            break
+        stage.desk.write({b"r/b": b"later"})
+        assert CursorCodec().decode(page["cursor"]).revision == 1, "another node does not know it"
+        page = stage.get(f"/keys?limit=1&cursor={page['cursor']}").json
+    assert found == [
+        {"key": "r/a", "value": "1", "revision": 1},
+        {"key": "r/b", "value": "1", "revision": 1},
+        {"key_base64": "ci//", "value": "1", "revision": 1},
+    ]
+    first, *rows, last = stage.get(
+        "/keys?at_revision=2&keys_only=true", Accept="application/x-ndjson"
+    ).body.splitlines()
+    assert json.loads(first) == {"revision": 2}
+    assert [json.loads(row).get("key") for row in rows] == ["r/a", "r/c", None, "s"]
+    assert json.loads(last) == {"count": 4, "more": False, "cursor": None}
+
+
+def test_a_range_is_refused_if_one_key_is_not_known(stage: Stage) -> None:
+    stage.desk.write({b"a": b"1", b"b": b"1"})
+    for _ in range(30):
+        stage.desk.write({b"other": b"x"})
+    changed = stage.desk.write({b"b": b"2"})
+    assert len(stage.get(f"/keys?prefix=a&at_revision={changed - 1}").json["keys"]) == 1
+    refused = stage.get(f"/keys?at_revision={changed - 1}")
+    assert (refused.status, refused.json["code"], refused.json["oldest_revision"]) == (410, "compacted", changed)
+    assert len(stage.get(f"/keys?at_revision={changed}").json["keys"]) == 3
+
+
+def test_a_cursor_that_somebody_made_up_is_refused() -> None:
+    """Anybody can compute the checksum of a cursor without a view. Planted bug: its fields are taken as they are."""
+    cursors, cursor = CursorCodec(), ScanCursor(0, 5, 7, b"a", b"b", ipc.KEYS_ONLY, 0, "linearizable")
+    assert cursors.decode(CursorCodec().encode(cursor)) == cursor
+    for forged in (
+        {"revision": -1},
+        {"start": 5},
+        {"end": limits.TOKENS_KEY + b"\0"},
+        {"flags": ipc.REVERSE},
+        {"consistency": "none"},
+        {"revision": None},
+    ):
+        with pytest.raises(BadRequest):
+            cursors.decode(CursorCodec().encode(cursor._replace(**forged)))
+
+
+@pytest.mark.parametrize(
+    ("target", "named"),
+    [
+        ("/key/a?revision=-1", "revision"),
+        ("/key/a?revision=9", "no revision 9 yet; the store is at 1"),
+        ("/key/a?revision=1&x=1", "x"),
+        ("/key/a?revision=1&consistency=bounded", "max_staleness_ms"),
+        ("/key/a?at=yesterday", "is no time"),
+        ("/key/a?at=2026-01-01T00:00:00", "is no time"),
+        ("/key/a?at=2026-01-01T00:00:00Z&revision=1", "exclude each other"),
+        ("/keys?at_revision=9", "no revision 9 yet"),
+        ("/keys?at_revision=1&at=2026-01-01T00:00:00Z", "exclude each other"),
+        ("/keys?at_revision=1&count=true", "count= does not go with an earlier revision"),
+        ("/keys?at_revision=1&reverse=true", "reverse= does not go with an earlier revision"),
+        ("/history", "key= is missing"),
+        ("/history?key=", "key"),
+        ("/history?key=a&limit=0", "limit"),
+        ("/history?key=a&revision=2", "no revision 2 yet"),
+        ("/diff?prefix=a", "from_revision= is missing"),
+        ("/diff?from_revision=1&to_revision=0", "after to_revision"),
+        ("/diff?from_revision=0&to_revision=2", "no revision 2 yet"),
+        ("/diff?from_revision=0&cursor=%25", "cursor"),
+        ("/diff?from_revision=0&prefix=b&cursor=YQ", "another range"),
+    ],
+)
+def test_bad_questions_are_refused_by_name(stage: Stage, target: str, named: str) -> None:
+    stage.desk.write({b"a": b"1"})
+    reply = stage.get(target)
+    assert reply.status == 400
+    assert named in reply.json["detail"]
+
+
+def test_if_match_does_not_go_with_a_revision(stage: Stage) -> None:
+    assert stage.get("/key/a?revision=0", **{"If-Match": '"1"'}).status == 400
+
+
+def test_questions_are_bounded(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stage.lane.world.gateway._history._limit, "in_flight", QUERIES_MAX)
+    assert stage.get("/history?key=a").status == 429
+
+
+async def _admits(_: Principal) -> bool:
+    return True
+
+
+@pytest.mark.parametrize(
+    ("target", "may"),
+    [
+        ("/key/a/1?revision=0", True),
+        ("/key/b?revision=0", False),
+        ("/history?key=a/1", True),
+        ("/history?key=b", False),
+        ("/diff?prefix=a/&from_revision=0", True),
+        ("/diff?prefix=a&from_revision=0", False),
+        ("/diff?from_revision=0", False),
+        (f"/diff?start=a/1&end={quote('b')}&from_revision=0", False),
+    ],
+)
+def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> None:
+    """Planted bug: a question about the past that is not checked."""
+    asked = []
+
+    class Inner:
+        async def open(self, plan: Any) -> Any:
+            asked.append(plan)
+            return responses.empty(204)
+
+    visitor = Principal(AccessToken("desk", "", Rights((b"a/",), (b"",)), 0, 0))
+    guard = AuthorizedNode(cast(Node, Inner()), visitor, _admits)
+    path, _, query = target.partition("?")
+    plan = routes.plan("GET", path.encode(), query.encode(), {})
+    assert isinstance(plan, HistorySpec)
+    if may:
+        asyncio.run(guard.open(plan))
+    else:
+        with pytest.raises(Forbidden):
+            asyncio.run(guard.open(plan))
+    assert bool(asked) == may
+
+
+def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: Stage) -> None:
+    switch_times(stage.desk, 10_000, 0)
+    stage.desk.write({b"a": b"1"}, {b"a": b"2"})
+    assert stage.get("/key/a?at=1970-01-01t00:00:11.0019z").json == {"a": "1"}
+    assert stage.get("/key/a?at=1970-01-01T00:00:60Z").json == {"a": "2"}
+    future = stage.get("/key/a?at=9999-12-31T23:59:59-23:00")
+    assert (future.status, "in the future" in future.json["detail"]) == (400, True)

@@ -1,0 +1,153 @@
+"""Bodies that are no JSON: what shells, forms, editors and libraries send instead, to every route that takes JSON."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.api.frontends import Frontend
+from tests.api.http.test_contract import problem
+from vaultdb import limits
+from vaultdb.api.http.endpoints import cluster, transactions
+from vaultdb.api.http.endpoints.writes import parse_pairs
+from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.api.http.protocol.json_body import parse_members
+from vaultdb.errors import BadRequest
+
+ROUTES = {
+    "/key": ('{"a": "\u00e9"}', 'a JSON object of keys and string values, such as {"price": "100.50"}'),
+    "/txn": ('{"then": [{"put": "a", "value": "\u00e9"}]}', "a JSON object whose fields are compare, then, else"),
+    "/batch": ('{"operations": [{"put": "a", "value": "\u00e9"}]}', "a JSON object whose fields are operations"),
+    "/key/n/increment": ('{"by": 2}', "a JSON object whose fields are by, min, max"),
+    "/lease": ('{"ttl_ms": 5000}', "a JSON object whose fields are ttl_ms"),
+    "/session": ('{"ttl_ms": 10000}', "a JSON object whose fields are ttl_ms"),
+    "/cluster/members": ('{"change": "remove", "id": 3}', 'a JSON object such as {"change": "promote", "id": 5}'),
+    "/cluster/leader": ('{"id": 2}', "a JSON object whose fields are id"),
+}
+"""A body that each takes, and what it says that it wants."""
+CHANGE = cluster.AdminPlan(RequestKind.POST, cluster.CHANGE)
+
+OTHERS = {
+    "an empty body": (b"", "it is empty"),
+    "white space": (b" \r\n", "it is empty"),
+    "curl -d a=b": (b"a=b", "it is a form"),
+    "a form": (b"a=b&c%5B%5D=d+e", "it is a form"),
+    "a form with text": (b"price=100 %", "it is a form"),
+    "JSON in a form": (b'data={"a": "b"}', "it is a form"),
+    "curl -F": (
+        b"--x\r\nContent-Disposition: form-data\r\n\r\nb\r\n--x--\r\n",
+        "it is a form in parts, as curl -F sends it",
+    ),
+    "curl --data-urlencode": (b"%7B%22a%22%3A%22b%22%7D", "it is percent-encoded"),
+    "XML": (b'<?xml version="1.0"?><a/>', "it is XML or HTML"),
+}
+WITH_OTHER_QUOTES = {
+    "cmd.exe": (b"'{a:b}'", 0),
+    "cmd.exe, cut at a space": (b"'{a:", 0),
+    "PowerShell": (b"{a: b}", 1),
+    "PowerShell, with a slash in a name": (b"{order/7:1.5}", 1),
+    "Python's repr": (b"{'a': 'b'}", 1),
+}
+
+
+@pytest.mark.parametrize("target", ROUTES)
+def test_every_route_says_what_came_and_what_to_send(lane: Frontend, target: str) -> None:
+    """Promise: whoever sent no JSON at all reads what it was, and what the route takes."""
+    detail = problem(lane.request("POST", target, body=b"a=b"), 400, "bad_request")
+    assert detail == f"the body is not JSON: it is a form; send {ROUTES[target][1]}"
+    assert (lane.store.applied, lane.store.administered) == (0, [])
+
+
+def refused(body: bytes) -> str:
+    """The sentence, which is the same for each of the readers but for what they want."""
+    details = []
+    for read in (parse_pairs, transactions.parse_transaction, lambda sent: cluster.parse_request(CHANGE, sent)):
+        with pytest.raises(BadRequest) as raised:
+            read(body)
+        details.append(str(raised.value).partition("; send ")[0])
+    assert len(set(details)) == 1
+    return details[0]
+
+
+@pytest.mark.parametrize("kind", OTHERS)
+def test_what_came_is_named(kind: str) -> None:
+    body, what = OTHERS[kind]
+    assert refused(body) == f"the body is not JSON: {what}"
+
+
+@pytest.mark.parametrize("kind", WITH_OTHER_QUOTES)
+def test_quotes_that_a_shell_has_changed(kind: str) -> None:
+    """Promise: on Windows, the answer to what works elsewhere says how to write it there."""
+    body, position = WITH_OTHER_QUOTES[kind]
+    detail = refused(body)
+    assert detail.startswith(f"the body is not JSON: a double quote is missing at character {position}, where ")
+    assert "a Windows shell takes it away" in detail
+
+
+@pytest.mark.parametrize("target", ROUTES)
+def test_a_byte_order_mark_is_taken(lane: Frontend, target: str) -> None:
+    """Promise: a file that Notepad or PowerShell saved as UTF-8 is read like any other."""
+    assert lane.request("POST", target, body=ROUTES[target][0].encode("utf-8-sig")).status in (200, 201)
+    if "\u00e9" in ROUTES[target][0]:
+        assert lane.store.data == {b"a": ("\u00e9".encode(), 1)}
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_other_encodings_are_named(encoding: str) -> None:
+    detail = refused('{"a": "b"}'.encode(encoding))
+    assert detail == f"the body is not UTF-8: it looks like {encoding.upper()}; save or send it as UTF-8"
+
+
+@pytest.mark.parametrize(
+    ("body", "phrase"),
+    [
+        (b'{"a": "b"} {"a": "c"}', 'Extra data at character 11, where "{'),
+        (b'{"a": "b",}', 'double quotes at character 10, where "}" stands'),
+        (b'{"a": "b"', "at character 9, where the body ends"),
+        (b'{"a": True}', 'Expecting value at character 6, where "True}" stands'),
+        (b'{"a":\xc2\xa0"b"}', 'Expecting value at character 5, where "\\u00a0'),
+        ("{\u201ca\u201d: \u201cb\u201d}".encode(), 'a quotation mark is not the plain " at character 1'),
+        (b"nonsense", 'Expecting value at character 0, where "nonsense" stands'),
+        (b"{", "Expecting property name enclosed in double quotes at character 1, where the body ends"),
+        (b"{ 7", 'Expecting property name enclosed in double quotes at character 2, where "7" stands'),
+        (b'{"a" "b"}', "Expecting ':' delimiter at character 5, where"),
+        (b'{"a": "b" 7}', "Expecting ',' delimiter at character 10, where \"7}\" stands"),
+    ],
+)
+def test_within_json_the_place_and_what_stands_there_are_named(body: bytes, phrase: str) -> None:
+    with pytest.raises(BadRequest) as raised:
+        parse_pairs(body)
+    assert phrase in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("target", "body", "about"),
+    [
+        ("/key", b'{"a": "1", "b": 2}', {"key": "b"}),
+        ("/key", b'{"a": "1", "a": "2"}', {"key": "a"}),
+        ("/key", b'{"a": "1", "b": "%s"}' % (b"x" * (limits.VALUE_BYTES_MAX + 1)), {"key": "b"}),
+        ("/key", b'{"a": "1", "%s": "2"}' % (b"k" * 5_000), {"key": "k" * limits.KEY_BYTES_MAX}),
+        ("/txn", b'{"then": [{"get": "a"}, {"put": "b", "value": 1}]}', {"operation": "then[1]", "field": "value"}),
+        ("/txn", b'{"then": [{"get": "a"}, 7]}', {"operation": "then[1]"}),
+        ("/txn", b'{"compare": [{"key": "a", "exist": true}]}', {"operation": "compare[0]", "field": "exist"}),
+        ("/txn", b'{"when": []}', {"field": "when"}),
+        ("/txn", b'{"\\ud800": []}', {"field": "\ud800"}),
+        ("/batch", b'{"operations": [{"get": "a"}, {"get": ""}]}', {"operation": "operations[1]"}),
+        ("/cluster/members", b'{"changes": [{"change": "remove"}]}', {"operation": "changes[0]", "field": "id"}),
+    ],
+)
+def test_programs_are_told_which_one_it_is(lane: Frontend, target: str, body: bytes, about: dict[str, Any]) -> None:
+    """Promise: the one item among many that is refused stands beside the sentence, so that nobody has to parse that."""
+    reply = lane.request("POST", target, body=body)
+    problem(reply, *((413, "too_large") if len(body) > limits.KEY_BYTES_MAX else (400, "bad_request")))
+    known = ("type", "title", "status", "detail", "code", "outcome")
+    assert {name: told for name, told in reply.json.items() if name not in known} == about
+
+
+def test_a_long_number_before_an_error_is_no_bug_of_the_node() -> None:
+    """Planted bug: bad JSON is expected when a body is read first, and not when it is read again for numbers with
+    thousands of digits.
+    """
+    with pytest.raises(BadRequest):
+        parse_members(b'{"id": ' + b"7" * 5_000 + b' "change": 1}', "a JSON object")

@@ -1,0 +1,265 @@
+"""/openapi.json is compared with the server's parsers and with the responses of a real node. Schemathesis also explores
+the requests that follow from it.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import schemathesis
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from schemathesis.specs.openapi.checks import (
+    content_type_conformance,
+    response_schema_conformance,
+    status_code_conformance,
+)
+
+from bench.harness.cluster import LocalCluster
+from tests.api.described import DOCUMENT, DescribedNode, check, resolved
+from tests.api.frontends import FlaskFrontend
+from tests.api.server import ApiServer
+from tests.processes import wait_until
+from vaultdb.api.auth.token_table import RoleSpec, TokenSpec
+from vaultdb.api.http.endpoints import batches, transactions
+from vaultdb.api.http.endpoints import cluster as cluster_requests
+from vaultdb.api.http.routing.route import JSON
+from vaultdb.api.http.routing.routes import ROUTES
+from vaultdb.api.http.schemas import bodies as schemas
+from vaultdb.api.model import operations as single
+from vaultdb.errors import NotImplementedYet, Rejected
+from vaultdb.net import tokens
+
+SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
+CHECKS = (status_code_conformance, content_type_conformance, response_schema_conformance)
+ENDLESS = "/watch"
+INVENTED = ("/status", "/cluster/")
+"""The stand-ins of `server` make up these documents. test_a_real_node_answers_as_described checks the real ones."""
+EXAMPLES = 25
+OPERATIONS = [
+    (path, method.lower()) for path, operations in DOCUMENT["paths"].items() for method in operations if path != ENDLESS
+]
+
+
+def test_every_route_is_described() -> None:
+    """Promise: a route is in the description, on the page for people and on the index page as soon as it is there."""
+    lane = FlaskFrontend()
+    paths = lane.request("GET", "/openapi.json").json["paths"]
+    page = lane.request("GET", "/docs").body.decode()
+    for route in ROUTES:
+        for method, operation in route.operations.items():
+            path = route.path.replace("<", "{").replace(">", "}")
+            if operation.summary:
+                assert paths[path][method.lower()]["summary"] == operation.summary
+                assert f"<b>{method}</b> {route.path.replace('<', '&lt;').replace('>', '&gt;')}<" in page
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("path", "method"), OPERATIONS)
+def test_the_server_is_as_described(server: ApiServer, path: str, method: str) -> None:
+    operation = SCHEMA[path][method]
+
+    @settings(
+        max_examples=EXAMPLES, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck)
+    )
+    @given(data=st.data())
+    def explore(data: Any) -> None:
+        case = data.draw(operation.as_strategy())
+        response = case.call(base_url=f"http://127.0.0.1:{server.port}", timeout=30)
+        assert response.status_code != 500, response.text
+        case.validate_response(response, checks=CHECKS[:2] if path.startswith(INVENTED) else CHECKS)
+
+    explore()
+
+
+def fields_of(schema: Any) -> set[str]:
+    """The fields of an object, in all its variants."""
+    schema = resolved(schema)
+    return {*schema.get("properties", ())}.union(*map(fields_of, schema.get("oneOf", ())))
+
+
+def test_every_field_that_the_server_parses_is_described() -> None:
+    parsed = {
+        "Transaction": {*transactions._SECTIONS},
+        "Comparison": {*transactions._COMPARE_FIELDS},
+        "Operation": {*single.FIELDS},
+        "Batch": {*batches._FIELDS},
+        "BatchOperation": {*batches._OPERATION_FIELDS},
+        "MemberChange": cluster_requests._TYPES.keys() - {"level"},
+        "NewToken": {field.name for field in dataclasses.fields(TokenSpec)},
+        "NewRole": {field.name for field in dataclasses.fields(RoleSpec)},
+    }
+    assert {name: fields_of(schemas.REQUESTS[name]) for name in parsed} == parsed
+
+
+def test_every_field_that_an_error_can_have_is_described() -> None:
+    """Some errors are hard to provoke, so the source is searched for the calls that add fields."""
+    source = Path(tokens.__file__).parent
+    added = {
+        keyword.arg
+        for part in ("api", "kv")
+        for path in (source / part).rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Call) and ast.unparse(node.func).endswith((".naming", "Failed"))
+        for keyword in node.keywords
+        if keyword.arg
+    }
+    assert {"key", "lease"} <= added <= fields_of(schemas.RESPONSES["Problem"])
+
+
+def test_a_write_accepts_exactly_the_headers_that_are_described() -> None:
+    values = {
+        "Idempotency-Key": b"a",
+        "Vaultdb-Session": b"01; seq=1; lowest=1",
+        "If-Match": b"*",
+        "If-None-Match": b"*",
+    }
+    for operation in (one for route in ROUTES for one in route.documented.values() if one.method != "GET"):
+        for name, value in values.items():
+            is_accepted = True
+            try:
+                operation.plan(b"10", b"", {name.lower().encode(): value})
+            except Rejected as error:
+                is_accepted = not isinstance(error, NotImplementedYet)
+            assert is_accepted == (name in operation.headers.request), (operation.method, operation.path, name)
+
+
+def test_the_examples_fit_their_schemas() -> None:
+    operations = [operation for path in DOCUMENT["paths"].values() for operation in path.values()]
+    bodies = [body for one in operations for body in (one.get("requestBody", {}), *one["responses"].values())]
+    examples = [content for body in bodies if "example" in (content := body.get("content", {}).get(JSON, {}))]
+    assert len(examples) > 30
+    for content in examples:
+        check(content["example"], content["schema"])
+
+
+def test_an_undescribed_field_is_noticed() -> None:
+    history = {"key": "a", "revision": 1, "oldest_revision": 0, "more": False, "next_revision": None, "purges": []}
+    check({**history, "changes": [{"revision": 1, "value": "a"}]}, schemas.RESPONSES["History"])
+    with pytest.raises(AssertionError, match="colour"):
+        check({**history, "changes": [{"revision": 1, "colour": "a"}]}, schemas.RESPONSES["History"])
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[DescribedNode]:
+    root = tokens.generate()
+    with tokens.new_file(tmp_path / "root.token") as file:
+        file.write(root)
+    settings = {
+        "security.tokens": "true",
+        "security.root_token_sha256": tokens.digest_of(root),
+        "security.token_file": str(tmp_path / "root.token"),
+        "backup.target_dir": str(tmp_path),
+    }
+    with LocalCluster(1, settings=settings) as cluster:
+        yield DescribedNode(cluster, root)
+
+
+@pytest.mark.system
+def test_a_real_node_answers_as_described(node: DescribedNode) -> None:
+    """Every operation succeeds once, and nothing in any request or response is missing from the description."""
+    for story in (_keys, _transactions, _ranges_and_history, _tokens, _cluster):
+        story(node)
+    assert node.succeeded == {(path, method) for path, methods in DOCUMENT["paths"].items() for method in methods}
+    assert DOCUMENT["components"]["headers"].keys() - node.headers_seen == {"Allow", "Retry-After"}
+
+
+def _keys(ask: DescribedNode) -> None:
+    lease = ask("POST /lease", {"ttl_ms": 600_000}, status=201)["lease"]
+    session = ask("POST /session", {"ttl_ms": 600_000}, status=201)["session"]
+    for _ in range(2):
+        ask("PUT /key/a", b"1", {"Idempotency-Key": "a", "If-None-Match": "*", "X-Request-Id": "mine"})
+        ask("POST /key/n/increment", {"by": 5}, {"Vaultdb-Session": f"{session}; seq=1; lowest=1"})
+        ask("POST /key/n/increment", {"max": 5}, {"Idempotency-Key": "n"}, status=409)
+    ask("PUT /key/a", b"2", {"If-Match": '"999"'}, status=412)
+    ask("PUT /key/bytes?ttl_ms=600000", b"\xff")
+    ask("PUT /key/b?lease=1", b"1", status=404)
+    ask("PUT /key/queued?ack=queued", b"1", status=202)
+    ask(f"POST /key?lease={lease}", {"leased": "1"})
+    for key in ("a", "bytes", "leased", "a?consistency=bounded&max_staleness_ms=1000"):
+        ask(f"GET /key/{key}")
+    ask("GET /key/a", None, {"If-None-Match": "*"}, status=304)
+    ask("GET /key/missing", status=404)
+    ask("GET /key/bytes", None, {"Accept": JSON}, status=406)
+    ask("DELETE /key/a", None, {"If-Match": "*"})
+    ask(f"POST /lease/{lease}/keepalive")
+    ask(f"DELETE /lease/{lease}")
+    ask(f"POST /session/{session}/keepalive")
+    ask(f"DELETE /session/{session}")
+
+
+def _transactions(ask: DescribedNode) -> None:
+    operations: list[dict[str, Any]] = [
+        {"put": "t", "value": "1", "ttl_ms": 600_000},
+        {"put": "u", "value_base64": "/w=="},
+        {"increment": "n", "by": -1, "min": 0},
+        {"delete": "queued"},
+        *({"get": key} for key in ("n", "bytes", "missing")),
+    ]
+    compare = [
+        {"key": "n", "exists": True},
+        {"key": "n", "number": "500.25", "relation": "<"},
+        {"key": "n", "number": 5},
+        {"key": "n", "revision": 0, "relation": ">"},
+        {"key": "n", "value": "x", "relation": "!="},
+        {"key": "bytes", "value_base64": "/w=="},
+    ]
+    assert ask("POST /txn", {"compare": compare, "then": operations, "else": []})["succeeded"]
+    assert ask("POST /txn", {"then": [{"increment": "n", "min": 99}]}, status=409)["min"] == 99
+    assert ask("POST /txn", json.dumps({"then": [{"colour": 1}]}).encode(), status=400)["field"] == "colour"
+    failing = [{"increment": "n", "max": 0}, {"delete": "n", "if_revision": 0}, {"put": "l", "value": "", "lease": "1"}]
+    for _ in range(2):
+        ask("POST /batch", {"operations": [*operations, *failing]}, {"Idempotency-Key": "batch"})
+
+
+def _ranges_and_history(ask: DescribedNode) -> None:
+    cursor = ask("GET /keys?limit=1")["cursor"]
+    for query in (f"cursor={cursor}", "keys_only=true", "count=true", "at_revision=5"):
+        ask(f"GET /keys?{query}")
+    assert len(ask("GET /keys", None, {"Accept": "application/x-ndjson"})) > 3
+    assert any("cause" in event for event in ask("GET /watch?from_revision=1"))
+    ask("GET /watch", None, {"Last-Event-ID": "-1"}, status=204)
+    for key in ("a", "bytes", "leased", "n&limit=1"):
+        assert ask(f"GET /history?key={key}")["changes"]
+    ask("GET /key/n?at=2001-01-01T00:00:00Z", status=410)
+    ask("GET /diff?from_revision=2")
+    ask("GET /diff?from_revision=0&limit=1")
+    ask("PUT /retention?prefix=a&count=5")
+    ask("GET /retention")
+    ask("DELETE /history?key=n")
+    assert ask("GET /history?key=n")["purges"]
+    ask("GET /diff?from_revision=2")
+    ask("DELETE /retention?prefix=a")
+    ask("DELETE /keys?prefix=t")
+
+
+def _tokens(ask: DescribedNode) -> None:
+    ask("PUT /auth/roles/desk", {"read": ["a"], "write": ["a"], "purge": ["a"], "may": ["metrics"]})
+    made = ask("POST /auth/tokens", {"name": "one", "role": "desk", "ttl_ms": 600_000}, status=201)
+    ask("PUT /key/n", b"1", tokens.headers(made["token"]), status=403)
+    ask("GET /key/n", None, tokens.headers(tokens.generate()), status=401)
+    for path in ("tokens", "roles", "self"):
+        ask(f"GET /auth/{path}")
+    ask("DELETE /auth/tokens/one")
+    ask("DELETE /auth/roles/desk")
+
+
+def _cluster(ask: DescribedNode) -> None:
+    ask("PUT /log-level", {"level": "info"})
+    ask("POST /cluster/leader", {"id": 0})
+    ask("POST /cluster/version", {})
+    ask("POST /cluster/backup")
+    ports = {f"{kind}_port": port for kind, port in ask.cluster.ports(1).items()}
+    ask("POST /cluster/members", {"change": "add", "name": "node1", "host": "127.0.0.1", "id": 1, **ports})
+    wait_until(lambda: ask("GET /cluster/health")["findings"], "the new member is found to be down")
+    for path in ("", "openapi.json", "docs", "status", "metrics", "digest", "health/live", "health/ready"):
+        ask(f"GET /{path}")
+    for path in ("members", "members?consistency=stale", "version"):
+        ask(f"GET /cluster/{path}")
+    ask("DELETE /cluster/members/1")

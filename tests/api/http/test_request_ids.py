@@ -1,0 +1,209 @@
+"""Requests that can be followed: their ids in answers, and the log of those that take long."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, cast
+
+import pytest
+from structlog.testing import capture_logs
+
+from tests.api.conversation import Conversation, turns
+from tests.api.frontends import FlaskFrontend
+from tests.api.http.test_connection import GET, PUT, STALE, Keys
+from tests.api.links import Node as ScriptedNode
+from tests.api.links import scripted, turn
+from vaultdb.api.gateway import reads, stages, writes
+from vaultdb.api.http.server import slow_log
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.server.slow_log import LINES_MAX
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import ApiCounters
+from vaultdb.config import LoggingSettings
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.wire import ipc
+
+
+@pytest.fixture(autouse=True)
+def _all_levels(_quiet_logs: None) -> None:
+    logs.configure(LoggingSettings(level="info"))
+
+
+@contextmanager
+def conversation_with(node: object, slow_ms: int = 0) -> Iterator[Conversation]:
+    counters = ApiCounters()
+    handler = HttpHandler(cast(Node, node), lambda *_: [], counters, slow_ms=slow_ms)
+    with Conversation(handler.handle, counters) as conversation:
+        conversation.connections.request_cache = handler.request_cache
+        yield conversation
+
+
+def named(request: bytes, name: bytes) -> bytes:
+    return request.replace(b"Host: x\r\n", b"Host: x\r\nX-Request-ID: %b\r\n" % name)
+
+
+def ids(answers: bytes) -> list[bytes]:
+    """Those of the answers in their order, empty for one without."""
+    heads = answers.split(b"HTTP/1.1 ")[1:]
+    return [b",".join(re.findall(rb"\r\nx-request-id: ([^\r]*)\r\n", head)) for head in heads]
+
+
+@pytest.mark.parametrize(
+    "request_", [GET, STALE, PUT, GET.replace(b"/key/a", b"/nothing"), GET.replace(b"GET", b"PATCH")]
+)
+def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
+    """Promise: also if the same request came before, with another id or without. Planted bugs: a request is known by
+    its id; an answer without a task has none.
+    """
+
+    async def story() -> None:
+        node = Keys()
+        node.is_slow = False
+        node.cache = {b"a": b"1"}
+        with conversation_with(node) as conversation:
+            for name in (b"one", b"one", b"", b"two", b"", b"one"):
+                conversation.say(named(request_, name) if name else request_)
+                await turns()
+            assert ids(conversation.client.got) == [b"one", b"one", b"", b"two", b"", b"one"]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        GET.replace(b"Host: x", b"Host: x\r\nHost: y"),
+        PUT.replace(b"Content-Length: 1", b"Content-Length: 99999999"),
+        PUT.replace(b"Content-Length: 1\r\n\r\nv", b"Transfer-Encoding: chunked\r\n\r\nnonsense\r\n"),
+        GET.replace(b"\r\n\r\n", b"\r\nX: " + b"x" * 40_000 + b"\r\n\r\n"),
+    ],
+    ids=["host", "size", "chunks", "headers"],
+)
+def test_a_refusal_has_the_id_too(request_: bytes) -> None:
+    async def story() -> None:
+        with conversation_with(Keys()) as conversation:
+            conversation.say(request_.replace(b"HTTP/1.1\r\n", b"HTTP/1.1\r\nX-Request-Id: r1\r\n"))
+            await turns()
+            assert conversation.client.statuses[0] >= 400
+            assert ids(conversation.client.got) == [b"r1"]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("name", [b"", b"x" * 65, b"a b", b"caf\xc3\xa9", b"a\tb"])
+def test_an_id_that_is_not_safe_is_replaced(name: bytes) -> None:
+    async def story() -> None:
+        with conversation_with(Keys()) as conversation:
+            conversation.say(named(GET.replace(b"/key/a", b"/nothing"), name))
+            (given,) = ids(conversation.client.got)
+            assert re.fullmatch(b"[0-9a-f]{16}", given)
+
+    asyncio.run(story())
+    reply = FlaskFrontend().request("GET", "/nothing", {"X-Request-Id": name.decode("latin-1")})
+    assert re.fullmatch("[0-9a-f]{16}", reply.headers["x-request-id"])
+
+
+class Clock:
+    now_ns = 10**12
+
+    def __call__(self) -> int:
+        return self.now_ns
+
+    def pass_ms(self, ms: int) -> int:
+        self.now_ns += ms * NS_PER_MS
+        return self.now_ns
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    clock = Clock()
+    for module in (slow_log, stages, reads, writes):
+        monkeypatch.setattr(module, "monotonic_ns", clock)
+    return clock
+
+
+def slow_ones(lines: list[Any]) -> list[dict[str, Any]]:
+    return [line for line in lines if line["event"] == "a request was slow"]
+
+
+@pytest.mark.sources
+def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Clock) -> None:
+    """Planted bugs: the time of one stage counts for another; the key or the value is in the log."""
+
+    @scripted
+    async def story(node: ScriptedNode) -> None:
+        with conversation_with(node.gateway, slow_ms=1_000) as conversation, capture_logs() as lines:
+            for name, consensus_ms in ((b"quick", 699), (b"slow", 700), (b"", 700)):
+                request = PUT.replace(b"/key/a", b"/key/secret").replace(b"\r\n\r\nv", b"\r\n\r\ns")
+                conversation.say(named(request, name) if name else request)
+                clock.pass_ms(100)
+                await turn()
+                *_, payload = node.consensus.take(ipc.PROPOSE)
+                came_ns = clock.pass_ms(consensus_ms)
+                clock.pass_ms(200)
+                node.storage.say(
+                    ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)], came_ns
+                )
+            assert conversation.client.statuses == [200] * 3
+        first, second = slow_ones(lines)
+        assert "secret" not in str(lines)
+        assert (first["route"], first["request_id"], first["status"]) == ("PUT /key/<key>", "slow", 200)
+        assert (first["ms"], first["api_ms"], first["consensus_ms"], first["storage_ms"]) == (1_000, 100, 700, 200)
+        assert second["request_id"] is None
+
+    story()
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("path", ["/key/a", "/keys?prefix=a"])
+def test_a_slow_read_is_logged_with_its_stages(clock: Clock, path: str) -> None:
+    """Promise: so are requests that are answered by a task."""
+
+    @scripted
+    async def story(node: ScriptedNode) -> None:
+        with conversation_with(node.gateway, slow_ms=1) as conversation, capture_logs() as lines:
+            conversation.say(GET.replace(b"/key/a", path.encode()))
+            await turns()
+            number, *_ = node.consensus.take(ipc.READ_INDEX)
+            clock.pass_ms(30)
+            node.consensus.say(ipc.READ_STATE, number, 5, 0)
+            await turns()
+            kind, _, number, *_ = node.storage.sent.pop()
+            clock.pass_ms(4)
+            if kind == ipc.READ:
+                node.storage.say(ipc.VALUES, number, 5, 5, [[b"v", 5]])
+            else:
+                node.storage.say(ipc.PAGE, number, 5, 5, 0, [], False, 0, b"")
+            await turns()
+            assert conversation.client.statuses == [200]
+        (line,) = slow_ones(lines)
+        assert (line["api_ms"], line["consensus_ms"], line["storage_ms"]) == (0, 30, 4)
+
+    story()
+
+
+@pytest.mark.sources
+def test_a_flood_of_slow_requests_is_counted_and_not_logged(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: a cluster without a leader fills the disks with its log."""
+    monkeypatch.setattr(slow_log, "PERIOD_S", 0)
+
+    async def story() -> None:
+        node = Keys()
+        with conversation_with(node, slow_ms=1) as conversation, capture_logs() as lines:
+            conversation.say(PUT)
+            for _ in range(LINES_MAX + 3):
+                clock.pass_ms(1)
+                node.answer()
+                conversation.say(PUT)
+            assert len(slow_ones(lines)) == LINES_MAX
+            await asyncio.sleep(0.01)
+            assert [line["left_out"] for line in lines if "left_out" in line] == [3]
+            clock.pass_ms(1)
+            node.answer()
+            assert len(slow_ones(lines)) == LINES_MAX + 1
+
+    asyncio.run(story())

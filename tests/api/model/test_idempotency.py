@@ -1,0 +1,15 @@
+"""The names of writes: a retry is known by them, also in the next release."""
+
+from __future__ import annotations
+
+import hashlib
+
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.kv import commands
+from vaultdb.wire.codec import pack
+
+
+def test_a_range_without_an_end_has_the_fingerprint_of_the_first_release() -> None:
+    """It was sent before the upgrade, and again after it. Planted bug: 422, another command came under this name."""
+    released = hashlib.blake2b(pack([5, b"a", b"", 10_000]), digest_size=16).digest()
+    assert IdempotencyKey(key=b"k").encode(commands.delete_range(b"a", b"", 10_000)) == [0, b"k", released]

@@ -1,0 +1,69 @@
+"""GET /cluster/health: one node asks the others, and judges all."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from typing import cast
+
+import pytest
+
+from tests.api.frontends import FakeLoopService, FakeService
+from tests.api.siblings import Store
+from tests.monitor.fakes import FakeCluster, configuration, status
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.routing import dispatch, routes
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import Fields
+from vaultdb.api.status import cluster_health
+from vaultdb.config import NodeConfig
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
+    monkeypatch.setattr(cluster_health, "TIMEOUT_MS", 30_000)
+    made = FakeCluster()
+    yield made
+    made.stop()
+
+
+def examined(cluster: FakeCluster, *, token: str = "") -> Fields:
+    """By node 1."""
+    config = configuration(cluster.http_ports)
+    return asyncio.run(cluster_health.check_cluster(NodeConfig(config, config.nodes[1]), status(1), token))
+
+
+def test_any_node_judges_the_whole_cluster(cluster: FakeCluster) -> None:
+    assert examined(cluster) == {"observer": "node1", "serves": True, "leader": "node0", "findings": []}
+    sync = {"typical_ms": 300, "since_ms": 1}
+    cluster.nodes[3].update(consensus=status(3)["consensus"] | {"sync": sync})
+    (finding,) = examined(cluster)["findings"]
+    assert (finding["code"], finding["node"], finding["severity"]) == ("slow_disk", "node3", "warning")
+    assert finding["sentence"].startswith("The disk of node3 takes 300 ms a sync")
+
+
+@pytest.mark.parametrize(("shown", "token"), [(b"Bearer vault_a", "vault_a"), (b"Basic vault_a", ""), (None, "")])
+def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
+    planned = routes.plan("GET", b"/cluster/health", b"", {} if shown is None else {b"authorization": shown})
+    answer = asyncio.run(dispatch.execute(cast(Node, FakeLoopService(FakeService(Store()))), planned, b""))
+    assert isinstance(answer, HttpResponse)
+    assert json.loads(answer.body)["token"] == token
+
+
+def test_it_needs_no_leader(cluster: FakeCluster) -> None:
+    """Nor is the node that is asked believed, if it has not noticed yet that its leader stepped down."""
+    cluster.elect(None, 4)
+    told = examined(cluster)
+    assert (told["serves"], told["leader"]) == (False, None)
+    assert [one["code"] for one in told["findings"]] == ["no_leader"]
+
+
+def test_the_others_are_asked_with_the_token_of_the_client(cluster: FakeCluster) -> None:
+    """Planted: a client with a certificate and no token reads that four nodes do not report their state."""
+    for node in cluster.nodes:
+        node.token = "vault_a"
+    assert examined(cluster, token="vault_a")["findings"] == []
+    assert [one["code"] for one in examined(cluster, token="vault_b")["findings"]] == ["no_report"] * 4
+    alone = examined(cluster)
+    assert (alone["leader"], alone["findings"]) == ("node0", [])

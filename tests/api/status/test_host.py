@@ -1,0 +1,60 @@
+"""What a node observes of its machine: slow writes, the trend of its disk."""
+
+from __future__ import annotations
+
+import pytest
+
+from vaultdb.api.status.host import DiskTrend, SlowWrites
+from vaultdb.limits import GIB, MIB
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.histograms import Histogram
+
+
+def test_the_slowest_hundredth_of_the_writes() -> None:
+    """Only those of the last minute count, and only if there were enough."""
+    writes, times = SlowWrites(), Histogram()
+
+    def observed(now_ms: int) -> tuple[float | None, int | None]:
+        writes.observe(times.counts, now_ms)
+        return writes.p99_ms, writes.since_ms
+
+    observed(0)
+    times.observe(3 * NS_PER_S)
+    times.observe(1_000, 98)
+    assert observed(10_000) == (None, None)
+    times.observe(1_000)
+    assert observed(20_000) == (2_500, 20_000)
+    times.observe(1_000)
+    assert observed(30_000) == (0, None)
+
+
+def full_in_s(trend: DiskTrend, free: list[int]) -> float | None:
+    """After looks every 10 s."""
+    for at, free_bytes in enumerate(free):
+        trend.observe(free_bytes, 10 * at * NS_PER_S)
+    return trend.full_in_s
+
+
+def test_a_disk_that_fills() -> None:
+    """92 MiB were left, and nobody said anything until they were gone."""
+    told = full_in_s(DiskTrend(64 * MIB), [(192 - at) * MIB for at in range(101)])
+    assert told == pytest.approx(10 * (92 - 64))
+
+
+def test_a_minute_says_nothing_about_tomorrow() -> None:
+    """The disk lasts for 7 hours; that is told after 20 minutes and more."""
+    free = [25 * GIB - at * 10 * MIB for at in range(360)]
+    assert full_in_s(DiskTrend(64 * MIB), free[:60]) is None
+    assert full_in_s(DiskTrend(64 * MIB), free) == pytest.approx(22_000, rel=0.02)
+
+
+def test_a_forecast_ends_when_somebody_makes_room() -> None:
+    """Planted: half an hour in which the disk still seems to be filling."""
+    filling = [(1_000 - at) * MIB for at in range(100)]
+    assert full_in_s(DiskTrend(64 * MIB), filling) is not None
+    assert full_in_s(DiskTrend(64 * MIB), [*filling, 990 * MIB]) is None
+
+
+def test_files_that_come_and_go_fill_no_disk() -> None:
+    saw = [10 * GIB - (at % 12) * 100 * MIB for at in range(360)]
+    assert full_in_s(DiskTrend(64 * MIB), saw) is None

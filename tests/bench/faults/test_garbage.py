@@ -1,0 +1,33 @@
+"""`python -m bench.faults.garbage` in a short form, and what it would notice."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from bench.faults.garbage import _names_address, campaign
+from bench.load.messages import SENDER, peer_frames
+from bench.load.mutations import mutate
+from vaultdb.consensus.peers import format as peers
+
+
+@pytest.mark.system
+@pytest.mark.long
+def test_nobody_notices_garbage() -> None:
+    found = campaign(cases=400, megabytes=8, connections=200, seed=1)
+    assert not found.faults
+    assert found.figures["plain_cases"] + found.figures["encrypted_cases"] == 400
+    for name in ("plain", "encrypted"):
+        assert found.figures[f"{name}_load_requests"] > 50
+        assert found.figures[f"{name}_answers"] > 0, "so it has come to those who parse it"
+
+
+def test_no_frame_that_names_an_address_is_thrown() -> None:
+    """A node might connect to it."""
+    assert _names_address(peers.encode(SENDER, 1, [peers.Hello("192.0.2.1", 1)]))
+    rng = random.Random(1)
+    frames = [frame for frame in peer_frames() if not _names_address(frame)]
+    assert len(frames) == len(peer_frames()) - 2, "the one with HELLO, and the one with all"
+    thrown = [frame for _ in range(500) if not _names_address(frame := mutate(rng, frames))]
+    assert thrown

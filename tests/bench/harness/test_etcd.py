@@ -1,0 +1,36 @@
+"""etcd with the verbs of VaultDB's clusters: bench/harness/etcd.py."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from bench.harness.etcd import EtcdCluster, missing_requirement
+
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.skipif(missing_requirement() is not None, reason=str(missing_requirement())),
+]
+
+
+def test_it_is_asked_like_vaultdb() -> None:
+    """What a harness reads from one member must be what it wrote to another, in VaultDB's own terms."""
+    with EtcdCluster(3) as cluster:
+
+        async def ask() -> list[tuple[int, bytes]]:
+            first, second = cluster.connection(0, 10), cluster.connection(1, 10)
+            written = await first.request("PUT", "/key/a/1", b"one")
+            found = [await second.request("GET", f"/key/{key}") for key in ("a/1", "a/2")]
+            first.close()
+            second.close()
+            return [(written.status, b""), *((response.status, response.body) for response in found)]
+
+        assert asyncio.run(ask()) == [(200, b""), (200, b"one"), (404, b"")]
+        leader = cluster.leader()
+        cluster.kill(leader)
+        other = cluster.leader(but=leader)
+        cluster.put(other, "b", "two")
+        cluster.restart(leader)
+        assert cluster.get(leader, "b") == "two"
+        assert cluster.digests()["revision"] == 3

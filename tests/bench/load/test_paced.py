@@ -1,0 +1,96 @@
+"""Requests at a steady rate: every one is answered and counted, also by a server that answers late and in pieces."""
+
+from __future__ import annotations
+
+import socketserver
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+from bench.load import paced
+from bench.load.paced import DONE, PacedClients, RepeatedRequest
+
+_REQUEST = b"how are you?"
+
+
+class _Answering(socketserver.BaseRequestHandler):
+    def handle(self) -> None:
+        asked = b""
+        while data := self.request.recv(4096):
+            asked += data
+            if asked.startswith(b"hello "):
+                asked = asked[6:]
+                self.request.sendall(b"hello")
+            while asked.startswith(_REQUEST):
+                asked = asked[len(_REQUEST) :]
+                if self.server.left == 0:  # type: ignore[attr-defined]
+                    return
+                self.server.left -= 1  # type: ignore[attr-defined]
+                for piece in (b"very ", b"well"):
+                    self.request.sendall(piece)
+
+
+@pytest.fixture
+def server() -> Iterator[socketserver.ThreadingTCPServer]:
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Answering) as running:
+        running.daemon_threads = True
+        running.left = 1_000_000  # type: ignore[attr-defined]
+        threading.Thread(target=running.serve_forever, daemon=True).start()
+        yield running
+        running.shutdown()
+
+
+def test_each_request_of_the_rate_is_answered(server: socketserver.ThreadingTCPServer) -> None:
+    """Promise: as many as are due, however late they are. Catches: a client that waits for the server."""
+    found = paced.measure(RepeatedRequest(server.server_address[1], _REQUEST, b"hello "), 1_000, 0.3, 3)
+    assert server.left == 1_000_000 - 300 - 1  # type: ignore[attr-defined]  # the first tells how long answers are
+    assert 0 < found.p50_ms <= found.p99_ms
+
+
+def test_a_server_that_hangs_up_is_no_figure(server: socketserver.ThreadingTCPServer) -> None:
+    server.left = 10  # type: ignore[attr-defined]
+    with pytest.raises(ConnectionError):
+        paced.measure(RepeatedRequest(server.server_address[1], _REQUEST), 1_000, 0.3, 3)
+
+
+def test_a_request_without_a_free_connection_is_told(server: socketserver.ThreadingTCPServer) -> None:
+    """Promise: nothing that was due is left out, whether the server hangs or hangs up."""
+    server.left = 3  # type: ignore[attr-defined]
+    with PacedClients([server.server_address[1]], 2, lambda answer: DONE if answer == b"never" else None) as clients:
+        clients.timeout_s = 0.1
+        tally = clients.offer([_REQUEST], 100, 0.2)
+    assert tally.not_started + sum(tally.counts().values()) == 20
+    assert tally.counts().keys() <= {paced.NO_ANSWER, paced.HUNG_UP}
+
+
+@pytest.mark.parametrize(
+    ("answer", "verdict"),
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", DONE),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{", None),
+        (b"HTTP/1.1 200 OK\r\nContent-Le", None),
+        (b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", DONE),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n", DONE),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n", None),
+        (b"HTTP/1.1 429 Too Many Requests\r\nretry-after: 1\r\ncontent-length: 0\r\n\r\n", "429"),
+        (b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\n\r\n", "429 without Retry-After"),
+    ],
+)
+def test_answers_of_http_are_told_apart(answer: bytes, verdict: str | None) -> None:
+    assert paced.classify_http(answer) == verdict
+
+
+@pytest.mark.parametrize(
+    ("answer", "verdict"),
+    [
+        (b"+OK\r\n", DONE),
+        (b"+OK", None),
+        (b"$-1\r\n", DONE),
+        (b"$4\r\na\r\nb\r\n", DONE),
+        (b"$4\r\na\r\n", None),
+        (b"-TRYAGAIN later\r\n", "TRYAGAIN"),
+    ],
+)
+def test_answers_of_redis_are_told_apart(answer: bytes, verdict: str | None) -> None:
+    assert paced.classify_redis(answer) == verdict

@@ -1,0 +1,140 @@
+"""Prepared requests: each is sent, each answer is judged, and times are told by kind."""
+
+from __future__ import annotations
+
+import shutil
+import socketserver
+import subprocess
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.harness.cluster import ROOT
+from bench.load.player import RequestTape, TapeRequest, compile_player
+
+pytestmark = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
+
+
+class Server(socketserver.ThreadingTCPServer):
+    """Answers each line with what `answers` has for it, in two pieces."""
+
+    daemon_threads = True
+
+    def __init__(self, answers: dict[bytes, bytes]) -> None:
+        super().__init__(("127.0.0.1", 0), _Answering)
+        self.answers = answers
+        self.asked: list[list[bytes]] = []
+        """By connection."""
+
+
+class _Answering(socketserver.StreamRequestHandler):
+    disable_nagle_algorithm = True
+    server: Server
+
+    def handle(self) -> None:
+        own: list[bytes] = []
+        self.server.asked.append(own)
+        for line in self.rfile:
+            own.append(line.strip())
+            answer = self.server.answers[line.strip()]
+            for piece in (answer[:3], answer[3:]):
+                self.wfile.write(piece)
+
+
+@pytest.fixture
+def server() -> Iterator[Server]:
+    answers = {
+        b"get": b"$5\r\nvalue\r\n",
+        b"many": b"*2\r\n$1\r\na\r\n*1\r\n:7\r\n",
+        b"put": b"+OK\r\n",
+        b"missing": b"$-1\r\n",
+        b"refused": b"-CLUSTERDOWN no leader\r\n",
+        b"http": b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nvalue",
+        b"chunks": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nvalue\r\n0\r\n\r\n",
+        b"503": b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n",
+    }
+    with Server(answers) as running:
+        threading.Thread(target=running.serve_forever, daemon=True).start()
+        yield running
+        running.shutdown()
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return compile_player(tmp_path_factory.mktemp("player"))
+
+
+def tape(program: Path, protocol: str, *lines: str, connections: int = 1, pipeline: int = 1) -> RequestTape:
+    made = [TapeRequest(number, f"{line}\r\n".encode()) for number, line in enumerate(lines)]
+    return RequestTape(program, protocol, made, connections=connections, pipeline=pipeline)
+
+
+@pytest.mark.parametrize("pipeline", [1, 2, 16])
+def test_each_request_is_sent_once_and_its_kind_told(program: Path, server: Server, pipeline: int) -> None:
+    port = server.server_address[1]
+    played = tape(program, "redis", "get", "many", "put", connections=1, pipeline=pipeline).play([port])
+    assert server.asked == [[b"get", b"many", b"put"]]
+    assert played.faults == []
+    assert played.kinds.keys() == {0, 1, 2}
+    assert all(times.answered == 1 and 0 < times.p50_ms <= times.p99_ms for times in played.kinds.values())
+
+
+def test_connections_have_parts_of_their_own(program: Path, server: Server) -> None:
+    port = server.server_address[1]
+    tape(program, "redis", "get", "get", "put", "put", connections=2).play([port, port])
+    assert sorted(server.asked) == [[b"get", b"get"], [b"put", b"put"]]
+
+
+def test_it_begins_where_it_is_told_and_goes_round(program: Path, server: Server) -> None:
+    tape(program, "redis", "get", "many", "put").play([server.server_address[1]], seconds=0.5, begin=0.67)
+    (asked,) = server.asked
+    assert asked[:4] == [b"put", b"get", b"many", b"put"]
+
+
+def test_an_operation_of_two_requests_is_one(program: Path, server: Server) -> None:
+    """Planted bug: both are counted."""
+    both = [TapeRequest(4, b"get\r\n", is_part=True), TapeRequest(4, b"put\r\n")] * 50
+    played = RequestTape(program, "redis", both, connections=1, pipeline=1).play([server.server_address[1]])
+    single = RequestTape(program, "redis", both[1:2] * 100, connections=1).play([server.server_address[1]])
+    assert server.asked[0] == [b"get", b"put"] * 50
+    assert (played.answered, single.answered) == (50, 100)
+
+
+@pytest.mark.parametrize(
+    ("protocol", "line", "fault"),
+    [
+        ("redis", "refused", "CLUSTERDOWN"),
+        ("redis", "missing", "$-1"),
+        ("http", "503", "503 Service Unavailable"),
+    ],
+)
+def test_refusals_are_faults(program: Path, server: Server, protocol: str, line: str, fault: str) -> None:
+    (told,) = tape(program, protocol, line, line).play([server.server_address[1]]).faults
+    assert told.startswith("2 requests failed")
+    assert fault in told
+
+
+@pytest.mark.parametrize(("protocol", "line"), [("redis", "get"), ("http", "http"), ("http", "chunks")])
+@pytest.mark.parametrize("is_right", [True, False])
+def test_a_wrong_value_is_a_fault(program: Path, server: Server, protocol: str, line: str, is_right: bool) -> None:
+    request = TapeRequest(0, f"{line}\r\n".encode(), expected=b"value" if is_right else b"another")
+    played = RequestTape(program, protocol, [request], connections=1).play([server.server_address[1]])
+    assert [fault.split(":")[0] for fault in played.faults] == ([] if is_right else ["a wrong answer"])
+
+
+def test_a_server_that_hangs_up_is_no_figure(program: Path, server: Server) -> None:
+    with pytest.raises(OSError, match="closed the connection"):
+        tape(program, "redis", "unheard of").play([server.server_address[1]])
+
+
+def test_durations_are_exact_to_two_percent(tmp_path: Path) -> None:
+    """Planted bug: they are stored with one binary digit fewer than they are read with, and come out too long."""
+    durations_ns = [int(1.07**power) for power in range(400)]
+    shown = "".join(f'printf("%.9f ", step_ms(step_of({ns}ull)));' for ns in durations_ns)
+    source = tmp_path / "durations.c"
+    source.write_text(f'#define main play\n#include "player.c"\n#undef main\nint main(void) {{ {shown} }}\n')
+    subprocess.run(["cc", "-I", ROOT / "bench", "-o", tmp_path / "durations", source], check=True)
+    found_ms = map(float, subprocess.check_output(tmp_path / "durations").split())
+    assert [ms * 1e6 for ms in found_ms] == pytest.approx(durations_ns, rel=0.016)

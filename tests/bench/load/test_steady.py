@@ -1,0 +1,58 @@
+"""Loads of the campaigns: bench/load/steady.py."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
+
+import pytest
+
+from bench.load.steady import lost_writes
+from vaultdb.client.http import Connection
+
+STALE, LINEARIZABLE = "consistency=stale", "consistency=linearizable"
+ANSWERS = {
+    f"/key/there?{STALE}": [503, 503, 200],
+    f"/key/late?{STALE}": [404],
+    f"/key/late?{LINEARIZABLE}": [503, 200],
+    f"/key/changed?{STALE}": [200],
+    f"/key/changed?{LINEARIZABLE}": [200],
+    f"/key/gone?{STALE}": [503, 404],
+    f"/key/gone?{LINEARIZABLE}": [503, 404],
+}
+
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    """Of a node that has no leader now and then."""
+    answers = {path: list(codes) for path, codes in ANSWERS.items()}
+
+    class Node(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self) -> None:
+            self.send_response(answers[self.path].pop(0))
+            self.send_header("Content-Length", "1")
+            self.end_headers()
+            self.wfile.write(b"1")
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with HTTPServer(("127.0.0.1", 0), Node) as server:
+        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
+        thread.start()
+        yield server.server_port
+        server.shutdown()
+        thread.join()
+
+
+def test_only_what_a_node_does_not_have_is_lost(port: int) -> None:
+    """Caught: "14 LOST" on a busy machine, of writes that were there: a node without a leader had answered 503."""
+    cluster = SimpleNamespace(
+        nodes=1, connection=lambda _node, timeout_s: Connection("127.0.0.1", port, timeout_s=timeout_s)
+    )
+    writer = SimpleNamespace(acknowledged={"there": "1", "late": "1", "changed": "2", "gone": "1"})
+    assert lost_writes(cluster, writer) == ["changed", "gone"]  # type: ignore[arg-type]

@@ -1,0 +1,20 @@
+"""What grows faster than the work is found; what grows with it is not."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench.perf.scaling import ScalingResult, WorkCost
+
+
+@pytest.mark.parametrize(
+    ("large", "faults"),
+    [
+        (WorkCost(1_000, 10.0, 100.0), 0),
+        (WorkCost(1_000, 100.0, 100.0), 1),
+        (WorkCost(1_000, 10.0, 1_000.0), 1),
+        (WorkCost(1_000, 100.0, 1_000.0), 2),
+    ],
+)
+def test_what_is_quadratic_is_found(large: WorkCost, faults: int) -> None:
+    assert len(ScalingResult("scan", WorkCost(100, 1.0, 10.0), large).violations()) == faults

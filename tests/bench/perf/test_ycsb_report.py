@@ -1,0 +1,85 @@
+"""The tables of `make bench`: right figures, in the right place of the page."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from bench.load.dialects import KINDS
+from bench.load.player import Latencies, PlayResult
+from bench.perf.ycsb import chart, report
+from bench.perf.ycsb.report import YcsbRound
+from bench.perf.ycsb.rows import HTTP, REDIS, ROWS, YcsbRow
+from vaultdb.cli.data.workloads import READ, UPDATE
+
+NAMES = ["VaultDB", "etcd", "Redis"]
+
+
+def played(reads: int, updates: int = 0, *faults: str) -> YcsbRound:
+    """In two seconds, with a processor for one of them."""
+    counts = {READ: reads, UPDATE: updates}
+    kinds = {KINDS.index(kind): Latencies(n, n / 10, n) for kind, n in counts.items() if n}
+    return YcsbRound(PlayResult(kinds, 2.0, reads + updates, list(faults)), 1e6 / (reads + updates))
+
+
+def cells(text: str, row: str) -> list[str]:
+    (line,) = (line for line in text.splitlines() if line.startswith(f"| {row} |"))
+    return [cell.strip() for cell in line.strip("|").split("|")[1:]]
+
+
+def test_operations_of_all_kinds_are_compared() -> None:
+    rounds = [played(1_000, 1_000), played(3_000, 3_000), played(9_000, 9_000)]
+    found = {
+        YcsbRow(HTTP, "A"): {"VaultDB": rounds, "etcd": [played(1_000)]},
+        YcsbRow(HTTP, "C", "log"): {"VaultDB": rounds},
+    }
+    text = report.tables(found, NAMES)
+    assert cells(text, "A") == ["3,000", "300.00 / 3000.0", "300.00 / 3000.0", "500", "100.00 / 1000.0", "", "6.00"]
+    assert cells(text, "C, through the log")[3:] == ["–"] * 4
+
+
+def test_each_way_has_its_own_peer() -> None:
+    found = {
+        YcsbRow(HTTP, "C"): {"VaultDB": [played(2)], "etcd": [played(2)]},
+        YcsbRow(REDIS, "C"): {"VaultDB": [played(2)], "Redis": [played(8)]},
+    }
+    first, second = (part.splitlines() for part in report.tables(found, NAMES).split("### ")[1:])
+    assert "etcd /s" in first[2]
+    assert "Redis /s" in second[2]
+    assert cells("\n".join(second), "C")[-1] == "0.25"
+
+
+def test_versions_are_compared_round_by_round() -> None:
+    """The machine was slow in the second round: the ratio does not change. Planted bug: the ratio of the medians."""
+    this, other = [played(900), played(90), played(950)], [played(1_000), played(100), played(1_000)]
+    text = report.comparison({YcsbRow(HTTP, "C"): {"this": this, "other": other}}, ["this", "other"])
+    assert cells(text, f"{HTTP.name}: C") == ["450", "500", "0.90", "0.90 to 0.95", "1.11", "1.05 to 1.11"]
+
+
+def test_faults_name_their_row_and_system() -> None:
+    found = {YcsbRow(HTTP, "C"): {"etcd": [played(1), played(1, 0, "one is wrong")]}}
+    assert report.faults(found, {"Redis": played(1, 0, "refused").played}) == [
+        "loading, Redis: refused",
+        f"{HTTP.name}: C, etcd: one is wrong",
+    ]
+
+
+def test_a_new_run_takes_the_place_of_the_last(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"# Page\n\n{report.HEADING}\nold\n\n### old, too\n\n## Next\n\nstays\n")
+    for _ in range(2):
+        report.update(page, f"{report.HEADING}\nnew\n")
+    text = page.read_text()
+    assert text.count("\n## ") == 2
+    assert "old" not in text
+    assert text.endswith("\n\n## Next\n\nstays\n")
+    with pytest.raises(ValueError, match="has no section"):
+        report.update(Path(__file__), "")
+
+
+def test_the_chart_is_an_image(tmp_path: Path) -> None:
+    found = {row: {name: [played(1_000)] for name in NAMES} for row in ROWS}
+    chart.draw(found, NAMES[:2], tmp_path)
+    assert ElementTree.parse(tmp_path / report.CHART).getroot().tag.endswith("svg")

@@ -1,0 +1,84 @@
+"""YCSB's workloads: each operation as often, and each record as popular, as the benchmark defines it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+from random import Random
+
+import pytest
+
+from vaultdb.cli.data.workloads import (
+    DISTRIBUTIONS,
+    INSERT,
+    MODIFY,
+    READ,
+    SCAN,
+    UPDATE,
+    WORKLOADS,
+    Zipfian,
+    operation_kinds,
+    record_chooser,
+    scrambled,
+)
+
+DRAWS = 100_000
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("A", {READ: 0.5, UPDATE: 0.5}),
+        ("B", {READ: 0.95, UPDATE: 0.05}),
+        ("C", {READ: 1}),
+        ("D", {READ: 0.95, INSERT: 0.05}),
+        ("E", {SCAN: 0.95, INSERT: 0.05}),
+        ("F", {READ: 0.5, MODIFY: 0.5}),
+    ],
+)
+def test_operations_have_their_shares(name: str, expected: dict[str, float]) -> None:
+    drawn = Counter(islice(operation_kinds(WORKLOADS[name], Random(1)), DRAWS))
+    assert {kind: count / DRAWS for kind, count in drawn.items()} == pytest.approx(expected, abs=0.01)
+
+
+def test_ranks_are_as_popular_as_zipf_says() -> None:
+    """Planted bug: the exponent is 1.1, or ranks begin at 1."""
+    ranks = 1_000
+    zipfian = Zipfian(Random(2), ranks)
+    drawn = Counter(zipfian.draw() for _ in range(DRAWS))
+    whole = sum(rank**-0.99 for rank in range(1, ranks + 1))
+    assert drawn.keys() <= set(range(ranks))
+    for first, end in ((0, 1), (1, 2), (2, 10), (10, 100), (100, ranks)):
+        share = sum(rank**-0.99 for rank in range(first + 1, end + 1)) / whole
+        assert sum(drawn[rank] for rank in range(first, end)) / DRAWS == pytest.approx(share, rel=0.1)
+
+
+def test_popular_records_lie_anywhere() -> None:
+    """The most popular record of YCSB's ten billion has 3.8 % of the draws, the second half of that."""
+    choose = record_chooser(WORKLOADS["A"], "zipfian", Random(3))
+    drawn = Counter(choose(100_000) for _ in range(DRAWS))
+    (first, often), (second, less) = drawn.most_common(2)
+    assert (first, second) == (scrambled(0) % 100_000, scrambled(1) % 100_000)
+    assert [often / DRAWS, less / DRAWS] == pytest.approx([0.0378, 0.0190], rel=0.1)
+
+
+@pytest.mark.parametrize("distribution", DISTRIBUTIONS)
+def test_every_record_is_reached(distribution: str) -> None:
+    choose = record_chooser(WORKLOADS["C"], distribution, Random(4))
+    assert {choose(1_000) for _ in range(DRAWS)} == set(range(1_000))
+
+
+def test_uniform_records_are_equally_popular() -> None:
+    choose = record_chooser(WORKLOADS["C"], "uniform", Random(5))
+    drawn = Counter(choose(10) for _ in range(DRAWS))
+    assert [drawn[record] / DRAWS for record in range(10)] == pytest.approx([0.1] * 10, rel=0.05)
+
+
+@pytest.mark.parametrize("distribution", DISTRIBUTIONS)
+def test_the_newest_records_are_read_most(distribution: str) -> None:
+    """Also when there are more than at first."""
+    choose = record_chooser(WORKLOADS["D"], distribution, Random(6))
+    for records in (1, 2, 3, 1_000, 2_000):
+        drawn = Counter(choose(records) for _ in range(10_000))
+        assert drawn.most_common(1)[0][0] == records - 1
+        assert drawn.keys() <= set(range(records))

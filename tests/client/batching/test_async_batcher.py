@@ -1,0 +1,242 @@
+"""Calls that travel together: each has its own outcome, and the node cannot tell them from lone ones."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from tests.client.transports import carry, know_no_ports
+from vaultdb import AsyncClient, Client, errors
+from vaultdb.client._batching.batch_queue import QUEUES_MAX
+from vaultdb.client._core.nodes import NodeEndpoint, NodePort
+from vaultdb.client._core.requests import (
+    STALE,
+    Batch,
+    Delete,
+    Get,
+    GetMany,
+    Increment,
+    NodeReply,
+    OpenSession,
+    Operation,
+    Put,
+    PutMany,
+    Request,
+    TxnReply,
+    WriteId,
+)
+from vaultdb.client._transport.async_connections import AsyncConnectionPool
+
+pytestmark = pytest.mark.system
+
+
+class Counting(AsyncConnectionPool):
+    """`sent` has every request that leaves."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.sent: list[Request] = []
+
+    async def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        self.sent.append(request)
+        return await super().ask(port, request, name, timeout_s)
+
+
+def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]]) -> tuple[list[Any], int]:
+    """The result or error of each call, and how many requests all of them took."""
+
+    async def main() -> tuple[list[Any], int]:
+        async with AsyncClient(address) as client:
+            know_no_ports(client)
+            counting = Counting()
+            carry(client, counting)
+            return await asyncio.gather(*calls(client), return_exceptions=True), len(counting.sent)
+
+    return asyncio.run(main())
+
+
+def test_each_call_has_its_own_outcome(address: str) -> None:
+    with Client(address) as client:
+        client.put_many({f"k{number}": b"%d" % number for number in range(100)} | {"text": b"no number"})
+
+    def calls(client: AsyncClient[bytes]) -> list[Awaitable[Any]]:
+        return [
+            *(client.get(f"k{number}") for number in range(100)),
+            client.get("none"),
+            *(client.increment("n") for _ in range(100)),
+            client.increment("text"),
+            client.increment("bound", 2, max=1),
+            *(client.put(f"p{number}", b"x") for number in range(100)),
+            client.delete("k0"),
+            client.delete("none"),
+            client.put("k1", b"", if_revision=0),
+            client.put("large", b"x" * 500_000),
+        ]
+
+    told, requests = gathered(address, calls)
+    assert told[:101] == [*(b"%d" % number for number in range(100)), None]
+    assert sorted(told[101:201]) == list(range(1, 101))
+    assert [type(error) for error in told[201:203]] == [errors.NotANumber, errors.OutOfRange]
+    revisions = told[203:303]
+    assert len(set(revisions)) == 100
+    assert told[303:305] == [True, False]
+    assert isinstance(told[305], errors.PreconditionFailed)
+    assert requests < 40, "of some 310 calls"
+    with Client(address) as client:
+        assert [entry.revision for entry in client.scan("p")] == [
+            revision for _, revision in sorted((f"p{number}", revision) for number, revision in enumerate(revisions))
+        ]
+
+
+def test_large_values_that_do_not_fit_together_are_read_all_the_same(address: str) -> None:
+    values = {f"large/{number}": b"%d" % number * 1_000_000 for number in range(9)}
+    with Client(address) as client:
+        for key, value in values.items():
+            client.put(key, value)
+    told, _ = gathered(address, lambda client: [client.get(key) for key in values])
+    assert told == list(values.values())
+
+
+def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
+    """A caller that sends it again may do so in either way."""
+    host, port = address.split(":")
+    http = NodeEndpoint(host, int(port), 0).http
+    with Client(address) as client:
+        client.put("gone", b"")
+        client.increment("n")
+        (session,) = client._calls.core._process_state().sessions._sessions
+
+    async def main() -> None:
+        transport = AsyncConnectionPool()
+        writes: list[Operation] = [
+            Put("a", b"\xff"),
+            Put("t", b"1", ttl_ms=60_000),
+            Increment("n", 5, max=9),
+            Delete("gone"),
+        ]
+        batch = await transport.ask(http, Batch(writes), WriteId(session.id, 100, 100), 5)
+        told: Any = batch.result
+        assert told[2:] == [6, True]
+        for place, write in enumerate(writes):
+            again = await transport.ask(http, write, WriteId(session.id, 100 + place, 100), 5)
+            assert again.result == told[place]
+        assert (await transport.ask(http, Get("n"), None, 5)).result == (b"6", batch.revision - 1)
+        await transport.close()
+
+    asyncio.run(main())
+
+
+class Slow(AsyncConnectionPool):
+    """Answers when it is told to."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asked: list[Request] = []
+        self.go = asyncio.Event()
+
+    async def ask(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
+        if isinstance(request, OpenSession):
+            return NodeReply("s", 0)
+        self.asked.append(request)
+        await self.go.wait()
+        if isinstance(request, Batch):
+            return NodeReply([0] * len(request.operations), 7)
+        return NodeReply(TxnReply(True, ()) if isinstance(request, PutMany) else 0, 7)
+
+
+async def sent(
+    calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]], held: int = 2, *, joint_puts: bool = False
+) -> list[Request]:
+    """The requests that leave. The first answers come when there are so many requests."""
+    async with AsyncClient("127.0.0.1") as client:
+        slow = Slow()
+        carry(client, slow, joint_puts=joint_puts)
+        calling = asyncio.gather(*calls(client))
+        while len(slow.asked) < held:
+            await asyncio.sleep(0)
+        slow.go.set()
+        await calling
+        return slow.asked
+
+
+def test_joint_puts_of_different_keys_are_one_transaction() -> None:
+    """Planted: those of one key too. Then two callers have the same revision for different values."""
+
+    def calls(client: AsyncClient[bytes]) -> list[Awaitable[Any]]:
+        return [client.put(f"k{number % 20}", b"%d" % number) for number in range(25)]
+
+    asked = asyncio.run(sent(calls, joint_puts=True))
+    groups = [request.keys for request in asked if isinstance(request, PutMany)]
+    assert [len(set(keys)) for keys in groups] == [len(keys) for keys in groups] == [20, 3]
+    assert sum(isinstance(request, Put) for request in asked) == 2
+
+
+def test_joint_puts_of_the_same_key_are_a_batch() -> None:
+    """One after the other they would take a journey each."""
+    asked = asyncio.run(sent(lambda client: [client.put("k", b"%d" % number) for number in range(25)], joint_puts=True))
+    assert [type(request) for request in asked] == [Put, Put, Batch]
+
+
+def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
+    """Planted: calls wait until what is under way has ended, which may take all the time that they have."""
+    asked = asyncio.run(sent(lambda client: [client.increment(f"k{number}") for number in range(10)], 3))
+    assert [type(request) for request in asked] == [Increment, Increment, Batch]
+
+
+def test_a_cancelled_call_takes_no_other_along(address: str) -> None:
+    async def main() -> None:
+        async with AsyncClient(address) as client:
+            calls = [asyncio.create_task(client.increment("n")) for _ in range(300)]
+            await asyncio.sleep(0.005)
+            for call in calls[::3]:
+                call.cancel()
+            told = await asyncio.gather(*calls, return_exceptions=True)
+            sums = [one for one in told if isinstance(one, int)]
+            assert len(sums) >= 200
+            assert len(set(sums)) == len(sums) <= int(await client.get("n") or 0) <= 300
+
+    asyncio.run(main())
+
+
+def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None:
+    async def main() -> None:
+        async with AsyncClient(address) as client:
+            for number in range(2 * QUEUES_MAX):
+                await client.using(timeout_s=30 + number).get("k")
+            assert client._batcher._places.here().cache_info().currsize <= QUEUES_MAX
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_stale_reads_share_requests_only_where_a_request_takes_many(is_open: bool) -> None:
+    """Over HTTP each key is a request: one behind the other they would take as many journeys."""
+
+    class Echo(AsyncConnectionPool):
+        def __init__(self) -> None:
+            super().__init__()
+            self.asked = 0
+
+        async def ask(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
+            assert isinstance(request, GetMany)
+            assert request.level == STALE
+            self.asked += 1
+            await asyncio.sleep(0)
+            return NodeReply([key.encode() for key in request.keys], 1)
+
+    async def main() -> int:
+        async with AsyncClient("127.0.0.1", read="stale") as client:
+            (node,) = client._calls.core.nodes.all
+            node.native = NodePort(node, 1, "c1")
+            node.native.is_open = is_open
+            echo = Echo()
+            know_no_ports(client)
+            carry(client, echo)
+            assert await asyncio.gather(*(client.get(f"k{n}") for n in range(50))) == [b"k%d" % n for n in range(50)]
+            assert await client.get_many(["a", "b"]) == {"a": b"a", "b": b"b"}
+            return echo.asked
+
+    assert asyncio.run(main()) == (4 if is_open else 51)

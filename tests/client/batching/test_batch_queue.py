@@ -1,0 +1,63 @@
+"""Requests of many calls, and what becomes of each call: without threads and tasks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.client.scripted import Cluster, led_by
+from vaultdb.client._batching.batch_queue import execute_batch
+from vaultdb.client._core.nodes import NodeEndpoint
+from vaultdb.client._core.requests import (
+    Batch,
+    GetMany,
+    KeyState,
+    ListMembers,
+    NodeReply,
+    OpenSession,
+    Put,
+    PutMany,
+    Request,
+    TxnReply,
+    WriteId,
+)
+from vaultdb.errors import Forbidden, VaultError
+
+SECRET = "k13"
+
+
+def guarded(_cluster: Cluster, _node: NodeEndpoint, request: Request, _name: WriteId | None) -> NodeReply | VaultError:
+    """As a node answers a token that may not do anything with SECRET."""
+    if isinstance(request, ListMembers):
+        return led_by("node0")
+    if isinstance(request, OpenSession):
+        return NodeReply("s", 0)
+    if isinstance(request, Batch):
+        return NodeReply([Forbidden(one.key) if one.key == SECRET else 7 for one in request.operations], 7)
+    assert isinstance(request, GetMany | PutMany)
+    if SECRET in request.keys:
+        return Forbidden(SECRET)
+    if isinstance(request, PutMany):
+        return NodeReply(TxnReply(True, ()), 7)
+    values = [key.encode() for key in request.keys]
+    return NodeReply([KeyState(value, 7) for value in values] if request.with_revisions else values, 7)
+
+
+@pytest.mark.parametrize(
+    ("call", "told"),
+    [
+        (lambda key: GetMany((key,)), lambda key: [key.encode()]),
+        (lambda key: GetMany((key,), with_revisions=True), lambda key: [KeyState(key.encode(), 7)]),
+        (lambda key: Put(key, b""), lambda _: 7),
+    ],
+)
+def test_a_key_that_is_forbidden_to_one_call_harms_no_other(call: Any, told: Any) -> None:
+    """Planted: the refusal of one for all that travel with it."""
+    keys = [f"k{number}" for number in range(100)]
+    cluster = Cluster(guarded)
+    results = cluster.run(execute_batch(cluster.core, [*map(call, keys)], 30.0, joint_puts=True))
+    assert isinstance(results[13], Forbidden)
+    results[13] = told(SECRET)
+    assert results == [*map(told, keys)]
+    assert len(cluster.asked) < 20

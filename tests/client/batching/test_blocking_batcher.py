@@ -1,0 +1,165 @@
+"""Calls of threads that travel together: each has its own outcome, whatever becomes of the thread that sent it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from tests.client.transports import carry
+from tests.processes import PATIENCE_S, wait_until
+from vaultdb import Client
+from vaultdb.client._batching.batch_queue import QUEUES_MAX, WRITES
+from vaultdb.client._core.nodes import NodePort
+from vaultdb.client._core.requests import Batch, NodeReply, OpenSession, Request, WriteId
+from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
+from vaultdb.errors import NotANumber, OutOfRange, Unknown
+from vaultdb.runtime.clock import sleep_ms
+
+CALLS = 20
+
+
+class Slow(BlockingConnectionPool):
+    """Holds increments until `go`, and answers each with the number of its key then."""
+
+    def __init__(self, client: Client[bytes], then: Callable[[Request], object] = lambda _: None) -> None:
+        super().__init__()
+        self.asked: list[tuple[Request, WriteId | None]] = []
+        self.go = threading.Event()
+        self._then = then
+        self._timeout_s = client._calls.timeout_s
+        self.gathering = carry(client, self)
+
+    def ask(self, _port: NodePort, request: Request, name: WriteId | None, _timeout_s: float) -> NodeReply:
+        if isinstance(request, OpenSession):
+            return NodeReply("s", 0)
+        if name is None:
+            raise Unknown("who leads?")
+        self.asked.append((request, name))
+        self.go.wait(PATIENCE_S)
+        self._then(request)
+        if isinstance(request, Batch):
+            return NodeReply([self._told(one) for one in request.operations], 9)
+        return NodeReply(self._told(request), 9)
+
+    def _told(self, one: Any) -> Any:
+        return NotANumber("text") if one.key == "13" else int(one.key)
+
+    @property
+    def waiting(self) -> int:
+        return len(self.gathering._state.places(WRITES, self._timeout_s).waiting)
+
+
+def begun(client: Client[bytes], slow: Slow, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
+    """So many increments: two are under way, and the others wait for them."""
+    calls: list[Future[int]] = []
+    for number in range(CALLS):
+        calls.append(pool.submit(client.increment, str(number)))
+        wait_until(lambda: len(slow.asked) + slow.waiting == len(calls), "it waits, or is under way")
+    return calls
+
+
+@pytest.fixture
+def client(monkeypatch: pytest.MonkeyPatch) -> Client[bytes]:
+    """Whose calls wait for others as long as it takes."""
+    monkeypatch.setattr("vaultdb.client._batching.batch_queue.DELAY_S_MAX", 1_000.0)
+    monkeypatch.setattr("vaultdb.client._batching.batch_queue._DELAY_DIVISOR", 0.03)
+    return Client("127.0.0.1")
+
+
+def test_threads_share_requests(client: Client[bytes]) -> None:
+    slow = Slow(client)
+    with ThreadPoolExecutor(CALLS) as pool:
+        calls = begun(client, slow, pool)
+        slow.go.set()
+        for number, call in enumerate(calls):
+            if number == 13:
+                with pytest.raises(NotANumber):
+                    call.result()
+            else:
+                assert call.result() == number
+    assert len(slow.asked) == 3
+
+
+def test_an_error_that_concerns_all_is_everybodys(client: Client[bytes]) -> None:
+    def refuse(request: Request) -> None:
+        if isinstance(request, Batch):
+            raise OutOfRange("too much")
+
+    slow = Slow(client, refuse)
+    with ThreadPoolExecutor(CALLS) as pool:
+        calls = begun(client, slow, pool)
+        slow.go.set()
+        told = [call.exception() for call in calls]
+    assert [type(one) for one in told] == [type(None)] * 2 + [OutOfRange] * (CALLS - 2)
+    assert len(set(map(id, told[2:]))) == CALLS - 2, "an error is raised by one thread alone"
+
+
+def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client[bytes]) -> None:
+    """Another thread goes on, and sends it again under the same name. Planted: it is told to all that nobody knows."""
+    interrupted: list[Request] = []
+
+    def interrupt(request: Request) -> None:
+        if isinstance(request, Batch) and not interrupted:
+            interrupted.append(request)
+            raise KeyboardInterrupt
+
+    slow = Slow(client, interrupt)
+    with ThreadPoolExecutor(CALLS) as pool:
+        calls = begun(client, slow, pool)
+        slow.go.set()
+        told = [type(call.exception()) for call in calls]
+    assert [told.count(kind) for kind in (type(None), KeyboardInterrupt, NotANumber)] == [CALLS - 2, 1, 1]
+    assert slow.asked[2] == slow.asked[3]
+    assert client.increment("1") == 1, "there is room again"
+
+
+def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
+    """Planted: calls wait until what is under way has ended, which may take all the time that they have."""
+    client = Client("127.0.0.1")
+    slow = Slow(client)
+    with ThreadPoolExecutor(CALLS) as pool:
+        calls = [pool.submit(client.increment, str(number)) for number in range(12)]
+        wait_until(lambda: not slow.waiting and len(slow.asked) > 2, "all are sent")
+        slow.go.set()
+        assert [call.result() for call in calls] == [*range(12)]
+
+
+def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches: Undecided for calls that another thread had not sent yet."""
+    monkeypatch.setattr("vaultdb.client._batching.blocking_batcher._GRACE_S", 1_000.0)
+    client = Client("127.0.0.1", timeout_s=0.01)
+    client._calls.core.now_ns = lambda: 1  # no call runs out of time before it is sent, however busy the machine is
+    slow = Slow(client)
+    with ThreadPoolExecutor(CALLS) as pool:
+        calls = [pool.submit(client.increment, str(number)) for number in range(12)]
+        wait_until(lambda: not slow.waiting and len(slow.asked) > 2, "all are sent")
+        sleep_ms(100)
+        slow.go.set()
+        assert [call.result() for call in calls] == [*range(12)]
+
+
+def test_who_interrupts_its_own_thread_goes_alone(client: Client[bytes]) -> None:
+    """A signal handler, while its thread has the room that it would wait for."""
+    told: list[int] = []
+
+    def handle(_: Request) -> None:
+        told.append(len(told))
+        if len(told) < 5:
+            client.increment("7")
+
+    slow = Slow(client, handle)
+    slow.go.set()
+    assert client.increment("5") == 5
+    assert told == [0, 1, 2, 3, 4]
+
+
+def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None:
+    """As of a program that gives each the rest of its own time."""
+    with Client(address) as client:
+        for number in range(2 * QUEUES_MAX):
+            client.using(timeout_s=30 + number).get("k")
+        assert client._batcher._state.places.cache_info().currsize <= QUEUES_MAX

@@ -1,0 +1,388 @@
+"""Which node is asked, how often and under which name: the core without I/O."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.client.scripted import Cluster, Script, Stream, led_by
+from vaultdb.client._core.executor import SESSION_TTL_MS
+from vaultdb.client._core.nodes import NodeEndpoint, NodePort
+from vaultdb.client._core.ranges import ResumingWatcher, read_range
+from vaultdb.client._core.requests import (
+    LINEARIZABLE,
+    STALE,
+    Batch,
+    Get,
+    Increment,
+    KeyRange,
+    KeyState,
+    ListMembers,
+    NodeReply,
+    OpenSession,
+    PageRows,
+    RawEvent,
+    ReadLevel,
+    Request,
+    ScanPage,
+    WatchRequest,
+    WriteId,
+)
+from vaultdb.errors import (
+    Busy,
+    Compacted,
+    CursorExpired,
+    InsufficientStorage,
+    OutOfRange,
+    SessionNotFound,
+    Unavailable,
+    Undecided,
+    Unknown,
+    VaultError,
+)
+from vaultdb.runtime.clock import NS_PER_MS
+
+WRITE = Increment("n")
+
+
+def answering(*told: NodeReply | VaultError) -> Script:
+    """Opens sessions s1, s2 and so on, and gives these answers to other requests; the last one for ever."""
+    left = list(told)
+    keys: list[str] = []
+
+    def script(
+        _cluster: Cluster, _node: NodeEndpoint, request: Request, _name: WriteId | None
+    ) -> NodeReply | VaultError:
+        if isinstance(request, OpenSession):
+            if request.key not in keys:
+                keys.append(request.key)
+            return NodeReply(f"s{keys.index(request.key) + 1}", 0)
+        if isinstance(request, ListMembers):
+            return led_by("node2")
+        return left.pop(0) if len(left) > 1 else left[0]
+
+    return script
+
+
+def names(cluster: Cluster) -> list[WriteId]:
+    return [name for _, _, name in cluster.asked if name is not None]
+
+
+def test_a_write_is_sent_again_under_its_name_until_a_node_tells_how_it_ended() -> None:
+    """Planted: a name for each try. Then a lost answer makes two increments."""
+    cluster = Cluster(answering(Unknown("lost"), Unavailable("no leader"), Unknown("lost"), NodeReply(1, 7)))
+    assert cluster.run(cluster.core.write(WRITE, 30)).told == 1
+    assert names(cluster) == [WriteId("s1", 1, 1)] * 4
+    asked = [node for node, request, _ in cluster.asked if request is WRITE]
+    assert len(set(asked[:3])) == 3, "each node is tried before one is tried again"
+    assert cluster.core.revision == 7
+
+
+def test_a_refusal_is_final() -> None:
+    cluster = Cluster(answering(Unknown("lost"), OutOfRange("too much")))
+    with pytest.raises(OutOfRange):
+        cluster.run(cluster.core.write(WRITE, 30))
+    assert len(names(cluster)) == 2
+
+
+def test_undecided_only_where_it_may_have_happened() -> None:
+    cluster = Cluster(answering(Unavailable("no leader")))
+    with pytest.raises(Unavailable, match="no leader"):
+        cluster.run(cluster.core.write(WRITE, 30))
+    assert cluster.now_ns <= 30_000 * NS_PER_MS
+    cluster = Cluster(answering(Unavailable("no leader"), Unknown("node1 is silent"), Busy("later")))
+    with pytest.raises(Undecided, match="node1 is silent"):
+        cluster.run(cluster.core.write(WRITE, 30))
+    cluster = Cluster(answering(Unknown("lost")))
+    with pytest.raises(Unavailable):
+        cluster.run(cluster.core.read(Get("k"), 30))
+
+
+def test_a_write_that_was_never_sent_is_not_undecided() -> None:
+    """Planted: it is sent when its time is over, and nobody waits for the answer."""
+
+    def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
+        cluster.pause(1)
+        return NodeReply("s1", 0)
+
+    cluster = Cluster(script)
+    with pytest.raises(Unavailable, match="before the request was sent"):
+        cluster.run(cluster.core.write(WRITE, 0.5))
+    assert [type(request) for _, request, _ in cluster.asked] == [OpenSession]
+
+
+def answered(error: VaultError) -> VaultError:
+    """By a node, and not made of its silence."""
+    error.is_answer = True
+    return error
+
+
+def test_what_a_node_says_is_told_rather_than_the_silence_of_others() -> None:
+    """Planted: the last error. Then who has lost a quorum hears that some node does not answer, and nothing of why."""
+    cluster = Cluster(answering(answered(Unavailable("no quorum")), Unknown("node1 does not answer")))
+    with pytest.raises(Unavailable, match=r"^no quorum$"):
+        cluster.run(cluster.core.read(Get("k"), 30))
+    cluster = Cluster(answering(answered(Unavailable("no quorum")), Unknown("node1 does not answer")))
+    with pytest.raises(Undecided, match="node1 does not answer; no quorum"):
+        cluster.run(cluster.core.write(WRITE, 30))
+    cluster = Cluster(answering(answered(InsufficientStorage("the disk is full")), Unavailable("node1: refused")))
+    with pytest.raises(InsufficientStorage):
+        cluster.run(cluster.core.write(WRITE, 30))
+
+
+def test_who_waits_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
+    """Planted: silence. Then a program whose cluster is not started seems to hang for half a minute."""
+    cluster = Cluster(answering(Unavailable("node1 cannot be reached")))
+    with pytest.raises(Unavailable):
+        cluster.run(cluster.core.read(Get("k"), 1.5))
+    assert caplog.messages == [], "a new leader takes as long"
+    for _ in range(3):
+        with pytest.raises(Unavailable):
+            cluster.run(cluster.core.read(Get("k"), 5))
+    assert len(caplog.messages) == 2, "and not for each try"
+    assert caplog.messages[0].startswith("node1 cannot be reached; trying again for up to ")
+
+
+def test_who_waits_for_a_watch_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = Cluster()
+    with pytest.raises(Unavailable):
+        cluster.run(ResumingWatcher(cluster.core, WatchRequest(KeyRange("")), 30).open())
+    assert caplog.messages[0].startswith("no more streams; trying again for up to ")
+
+
+def test_without_a_name_it_is_not_sent_again_where_it_may_have_happened() -> None:
+    cluster = Cluster(answering(Unavailable("no leader"), Unknown("lost"), NodeReply(1, 1)))
+    with pytest.raises(Undecided):
+        cluster.run(cluster.core.write(WRITE, 30, once=False))
+    assert [name for _, _, name in cluster.asked] == [None, None]
+
+
+def test_a_session_that_has_ended_is_replaced() -> None:
+    """It lives for its ttl after the last write, so nothing of this one was done, whatever was lost before."""
+    cluster = Cluster(answering(NodeReply(1, 1), Unknown("lost"), SessionNotFound("ended"), NodeReply(2, 2)))
+    cluster.run(cluster.core.write(WRITE, 30))
+    assert cluster.run(cluster.core.write(WRITE, 30)).told == 2
+    assert names(cluster)[1:] == [WriteId("s1", 2, 2), WriteId("s1", 2, 2), WriteId("s2", 1, 1)]
+
+
+def test_a_machine_that_was_suspended_does_not_know() -> None:
+    """Planted: no look at the clock. Then the increment is done twice if the lost one was done."""
+
+    def script(
+        cluster: Cluster, _node: NodeEndpoint, _request: Request, name: WriteId | None
+    ) -> NodeReply | VaultError:
+        if name is None:
+            return NodeReply("s1", 0)
+        if len(names(cluster)) == 1:
+            cluster.now_ns += SESSION_TTL_MS * NS_PER_MS
+            return Unknown("lost")
+        return SessionNotFound("ended")
+
+    cluster = Cluster(script)
+    with pytest.raises(Undecided):
+        cluster.run(cluster.core.write(WRITE, 3600))
+
+
+def test_a_batch_is_sent_again_while_something_in_it_may_end_otherwise() -> None:
+    cluster = Cluster(answering(NodeReply([1, Busy("later")], 1), NodeReply([1, 2], 2), NodeReply(1, 1)), nodes=1)
+    assert cluster.run(cluster.core.write(Batch([WRITE, WRITE]), 30)).told == [1, 2]
+    cluster.run(cluster.core.write(WRITE, 30))
+    assert names(cluster) == [WriteId("s1", 1, 1), WriteId("s1", 1, 1), WriteId("s1", 3, 3)]
+
+
+def test_an_interrupted_write_gives_its_name_back() -> None:
+    def script(
+        cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None
+    ) -> NodeReply | VaultError:
+        if len(names(cluster)) == 1:
+            raise KeyboardInterrupt
+        return NodeReply("s1", 0)
+
+    cluster = Cluster(script)
+    with pytest.raises(KeyboardInterrupt):
+        cluster.run(cluster.core.write(WRITE, 30))
+    cluster.run(cluster.core.write(WRITE, 30))
+    assert names(cluster)[-1] == WriteId("s1", 2, 2), "so a try that is still on its way is refused from now on"
+    assert not any(node.in_flight for node in cluster.core.nodes.all)
+
+
+def test_calls_at_the_same_time_spread() -> None:
+    cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
+    reads = [cluster.core.read(Get("k"), 30) for _ in range(6)]
+    nodes = [next(read).port.node for read in reads]  # type: ignore[union-attr]
+    assert sorted(nodes.count(node) for node in cluster.core.nodes.all) == [2, 2, 2]
+    for read in reads:
+        read.close()
+    assert len({next(cluster.core.read(Get("k"), 30)).port.node for _ in range(6)}) == 1  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize(("level", "nodes"), [(LINEARIZABLE, 1), (STALE, 2)])
+def test_stale_reads_do_not_all_wait_for_one_node(level: ReadLevel, nodes: int) -> None:
+    """Promise: a node that hangs, leader or not, does not hold them up: a client has two under way."""
+    cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
+    reads = [cluster.core.read(Get("k", level), 30) for _ in range(2)]
+    assert len({next(read).port.node for read in reads}) == nodes  # type: ignore[union-attr]
+    for read in reads:
+        read.close()
+
+
+def test_calls_one_after_the_other_go_to_the_leader() -> None:
+    cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
+    for _ in range(30):
+        cluster.run(cluster.core.read(Get("k"), 30))
+    assert [node.name for node, _, _ in cluster.asked[-15:]] == ["node2:11000"] * 15
+    assert sum(isinstance(request, ListMembers) for _, request, _ in cluster.asked) == 1
+
+
+def test_a_silent_node_costs_a_call_now_and_then_only() -> None:
+    """Planted: a node rests only as long as one that refuses. Then calls wait for it twice as often."""
+    waited = 0
+
+    def script(cluster: Cluster, node: NodeEndpoint, request: Request, _name: WriteId | None) -> NodeReply | VaultError:
+        nonlocal waited
+        cluster.pause(0.001)
+        if node.name != "node0:11000":
+            return led_by("none") if isinstance(request, ListMembers) else NodeReply(KeyState(b"", 1), 1)
+        waited += 1
+        cluster.pause(1)
+        return Unknown("silent")
+
+    cluster = Cluster(script)
+    while cluster.now_ns < 20_000 * NS_PER_MS:
+        cluster.run(cluster.core.read(Get("k"), 30))
+    assert 1 <= waited <= 4
+
+
+def test_the_question_for_the_leader_leaves_a_call_time() -> None:
+    """Planted: it takes as long for a call with less time. Then this one fails, although other nodes would answer."""
+
+    class Hanging(Cluster):
+        def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+            if isinstance(request, ListMembers):
+                self.pause(timeout_s)
+                raise Unknown("silent")
+            return super().ask(port, request, name, timeout_s)
+
+    cluster = Hanging(answering(NodeReply(KeyState(b"", 1), 1)))
+    for _ in range(20):
+        assert cluster.run(cluster.core.read(Get("k"), 0.2)).told == KeyState(b"", 1)
+    assert cluster.now_ns > 0, "it was asked"
+
+
+# Scans and watches.
+
+
+def page(*keys: str, cursor: str = "") -> NodeReply:
+    return NodeReply(PageRows([(key, b"", 1) for key in keys], cursor), 5)
+
+
+def test_a_snapshot_begins_anew_when_its_node_is_gone() -> None:
+    cluster = Cluster(answering(page("a", cursor="c"), CursorExpired("gone"), page("a", cursor="d"), page("b")))
+    revision, rows = cluster.run(read_range(cluster.core, KeyRange(""), 30))
+    assert (revision, [row[0] for row in rows]) == (5, ["a", "b"])
+    assert cluster.asked[0][0] is cluster.asked[1][0], "pages of a state come from one node"
+    assert [request.cursor for _, request, _ in cluster.asked if isinstance(request, ScanPage)] == ["", "c", "", "d"]
+
+
+def test_a_snapshot_ends_if_each_page_goes_to_another_node() -> None:
+    """Planted bug: it begins again for ever, without a word."""
+    cluster = Cluster(lambda *_: page("a", cursor="c") if len(cluster.asked) % 2 else CursorExpired("of another node"))
+    with pytest.raises(CursorExpired, match="proxy"):
+        cluster.run(read_range(cluster.core, KeyRange(""), 30))
+
+
+def change(revision: int, previous: int) -> RawEvent:
+    return RawEvent(revision, previous, [("k", b"%d" % revision)])
+
+
+def mark(revision: int, previous: int) -> RawEvent:
+    return RawEvent(revision, previous, [])
+
+
+def followed(cluster: Cluster, count: int, watch: WatchRequest | None = None) -> list[int]:
+    """The revisions of so many changes."""
+    follower = ResumingWatcher(cluster.core, watch or WatchRequest(KeyRange("")), 30)
+    revisions: list[int] = []
+    while len(revisions) < count:
+        revisions += [told.revision for told in cluster.run(follower.next()) if told.changes]
+    return revisions
+
+
+def test_a_watch_goes_on_at_another_node_behind_what_was_told() -> None:
+    """Planted: it goes on from the last change. Then what a mark had passed by is asked for again."""
+    cluster = Cluster(answering(NodeReply(KeyState(None, 0), 0)))
+    cluster.streams = [
+        Stream([[mark(3, 3)], [change(5, 3), mark(8, 5)], Unavailable("it broke")]),
+        Stream([[mark(8, 8), change(9, 8)]]),
+    ]
+    assert followed(cluster, 2) == [5, 9]
+    assert [watch.from_revision for _, watch in cluster.watched] == [None, 9]
+    assert len({node for node, _ in cluster.watched}) == 2
+
+
+def test_a_gap_is_noticed_and_filled() -> None:
+    cluster = Cluster(answering(NodeReply(KeyState(None, 0), 0)))
+    cluster.streams = [Stream([[change(5, 4), change(9, 7), change(10, 9)]]), Stream([[change(7, 5), change(9, 7)]])]
+    assert followed(cluster, 3, WatchRequest(KeyRange(""), 5)) == [5, 7, 9]
+
+
+def test_an_interrupted_watch_loses_nothing() -> None:
+    """As by asyncio.wait_for, or by Ctrl-C in a notebook: while it was asked where the others are."""
+    interrupts = [KeyboardInterrupt(), KeyboardInterrupt()]
+
+    def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
+        cluster.pause(10)
+        if interrupts:
+            raise interrupts.pop()
+        return NodeReply(KeyState(None, 0), 0)
+
+    cluster = Cluster(script)
+    cluster.pause(10)
+    cluster.streams = [Stream([[change(5, 4), change(6, 5)], [change(7, 6)]])]
+    follower = ResumingWatcher(cluster.core, WatchRequest(KeyRange(""), 5), 30)
+    revisions: list[int] = []
+    while len(revisions) < 3:
+        try:
+            revisions += [told.revision for told in cluster.run(follower.next())]
+        except KeyboardInterrupt:
+            continue
+    assert (revisions, interrupts) == ([5, 6, 7], [])
+
+
+def test_a_watch_that_is_ended_looks_for_no_other_node() -> None:
+    """Whether it ends before or while a node is asked."""
+
+    class Ending(Cluster):
+        def listen(self, *told: Any) -> Stream:
+            follower.end()
+            return super().listen(*told)
+
+    cluster = Ending()
+    follower = ResumingWatcher(cluster.core, WatchRequest(KeyRange(""), 5), 1_000_000)
+    assert cluster.run(follower.changes()) == ()
+    assert len(cluster.watched) == 1
+    with pytest.raises(Unavailable, match="closed"):
+        cluster.run(follower.open())
+    assert len(cluster.watched) == 1
+
+
+def test_a_node_that_is_cut_off_is_left() -> None:
+    """It says every 5 s that nothing happens, while the others go on."""
+    cluster = Cluster(answering(NodeReply(KeyState(None, 0), 20)))
+    still = Stream([[mark(3, 3)], *([(), [mark(3, 3)]] * 20)])
+    cluster.streams = [still, Stream([[change(20, 3)]])]
+    assert followed(cluster, 1) == [20]
+    assert still.is_closed
+
+
+def test_a_watch_without_a_node_ends_with_the_reason() -> None:
+    with pytest.raises(Unavailable, match="no more streams"):
+        followed(Cluster(answering(NodeReply(None, 0))), 1)
+
+
+def test_what_is_not_kept_is_told() -> None:
+    cluster = Cluster(answering(NodeReply(KeyState(None, 0), 0)))
+    cluster.streams = [Stream([[change(5, 4)], Compacted("gone")])]
+    with pytest.raises(Compacted):
+        followed(cluster, 2, WatchRequest(KeyRange(""), 5))

@@ -1,0 +1,253 @@
+"""The client chooses the port of a node: HTTP serves at once, and the native one takes over at no cost."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import socket
+from typing import Any
+
+import pytest
+
+from tests.client.native_node import NativeNode
+from tests.client.transport.test_native import echo, value
+from tests.processes import wait_until
+from vaultdb.client._core.nodes import NodeEndpoint, NodePort, NodeSelector
+from vaultdb.client._core.ports import PortSelector
+from vaultdb.client._core.requests import (
+    Get,
+    KeyRange,
+    KeyState,
+    ListMembers,
+    MemberAddress,
+    MemberList,
+    NodeReply,
+    Request,
+    ScanPage,
+    WatchRequest,
+    WriteId,
+)
+from vaultdb.client._core.steps import run, run_async
+from vaultdb.client._transport import async_connections, blocking_connections
+from vaultdb.client._transport.async_connections import AsyncConnectionPool
+from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
+from vaultdb.client._transport.wires import wire_of
+from vaultdb.errors import BadRequest, Busy, Compacted, Unknown
+from vaultdb.net.tokens import NO_TOKEN
+from vaultdb.runtime import clock
+from vaultdb.runtime.clock import NS_PER_S
+
+OVER_HTTP = b"over HTTP"
+
+
+class Blocking(BlockingConnectionPool):
+    """Needs no node to answer over HTTP."""
+
+    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        return super().ask(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
+
+
+class Asynchronous(AsyncConnectionPool):
+    async def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        return (
+            await super().ask(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
+        )
+
+
+class Way:
+    """Asks a node with either client's transport."""
+
+    def __init__(self, kind: str) -> None:
+        self._loop = asyncio.new_event_loop() if kind == "asynchronous" else None
+        self.transport: Any = Asynchronous() if self._loop else Blocking()
+        self._ports = PortSelector(clock.boot_ns)
+
+    def get(self, node: NodeEndpoint) -> bytes:
+        steps = self._ports.send(node, Get("k"), None, 30)
+        if self._loop is None:
+            return value(run(steps, self.transport))
+
+        async def main() -> bytes:
+            found = value(await run_async(steps, self.transport))
+            await asyncio.sleep(0.001)  # in which a connection is opened
+            return found
+
+        return self._loop.run_until_complete(main())
+
+    def close(self) -> None:
+        closing = self.transport.close()
+        if self._loop is not None:
+            self._loop.run_until_complete(closing)
+            self._loop.close()
+
+
+@pytest.fixture(params=["blocking", "asynchronous"])
+def way(request: pytest.FixtureRequest) -> Any:
+    found = Way(request.param)
+    yield found
+    found.close()
+
+
+def test_a_silent_port_keeps_no_call_waiting(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As behind a firewall. Planted: the first call opens the connection by itself, and waits for ever."""
+    for module in (async_connections, blocking_connections):
+        monkeypatch.setattr(module, "CONNECTING_S", 1_000_000.0)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        node = NodeEndpoint("127.0.0.1", 1, 0)
+        node.native = NodePort(node, listener.getsockname()[1], "c1")
+        assert [way.get(node) for _ in range(10)] == [OVER_HTTP] * 10
+
+
+def test_each_event_loop_has_connections_of_its_own() -> None:
+    """Planted: a call in one loop forgets what the other one is opening. Then each call opens another connection."""
+    ports, transport = PortSelector(clock.boot_ns), Asynchronous()
+    loops = [asyncio.new_event_loop() for _ in range(2)]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        node = NodeEndpoint("127.0.0.1", 1, 0)
+        node.native = NodePort(node, listener.getsockname()[1], "c1")
+        for loop in 5 * loops:
+            loop.run_until_complete(run_async(ports.send(node, Get("k"), None, 30), transport))
+        assert [len(asyncio.all_tasks(loop)) for loop in loops] == [1, 1]
+        for loop in loops:
+            (opening,) = asyncio.all_tasks(loop)
+            loop.run_until_complete(transport.close())
+            assert opening.cancelling()
+            loop.run_until_complete(asyncio.wait([opening]))
+            loop.close()
+
+
+def test_the_native_port_takes_over_and_gives_back(way: Way) -> None:
+    with NativeNode(echo) as server:
+        node = server.node()
+        assert way.get(node) == OVER_HTTP
+        wait_until(lambda: way.get(node) == b"k", "the native port answers")
+        accepted = server.accepted
+        assert {way.get(node) for _ in range(20)} == {b"k"}
+        assert server.accepted == accepted, "a connection is kept"
+    server.hang_up()
+    with contextlib.suppress(Unknown):  # of a call that was on its way
+        way.get(node)
+    wait_until(lambda: way.get(node) == OVER_HTTP, "HTTP answers again")
+
+
+@pytest.mark.parametrize(
+    ("script", "cluster"), [(echo, "c2"), (lambda _: b"-ERR unknown command 'VAULT.GET'\r\n", "c1")]
+)
+def test_another_cluster_and_an_older_release_are_asked_over_http(way: Way, script: Any, cluster: str) -> None:
+    with NativeNode(script, cluster) as server:
+        node = server.node()
+        for _ in range(10):
+            assert way.get(node) == OVER_HTTP
+            wait_until(lambda: server.accepted > 0, "the native port was tried")
+        assert len(server.asked) <= 1, "it is not asked again for a while"
+
+
+def test_a_port_that_fails_is_tried_ever_less_often() -> None:
+    port, tried = NodePort(NodeEndpoint("host", 1, 0), 2, "c1"), []
+    for second in range(200):
+        if not port.is_backing_off(lambda now_ns=second * NS_PER_S: now_ns):  # type: ignore[misc]
+            port.failed(second * NS_PER_S)
+            tried.append(second)
+    assert tried == [0, 1, 3, 7, 15, 31, 63, 123, 183]
+    port.opened()
+    assert not port.is_backing_off(lambda: 184 * NS_PER_S)
+
+
+def test_a_scan_goes_on_where_it_began() -> None:
+    """A node does not know the cursors of its other port."""
+    node, ports = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0)
+    node.native = NodePort(node, 2, "c1")
+
+    def asked(request: Request) -> NodePort:
+        return next(ports.send(node, request, None, 30)).port  # type: ignore[union-attr]
+
+    page = ScanPage(KeyRange(""))
+    assert asked(page) is node.native
+    assert asked(page._replace(cursor="1")) is node.http
+    node.native.failed(0)
+    assert asked(page) is node.native, "it may still have a good connection"
+    assert asked(page._replace(cursor="native:1")) is node.native
+    assert asked(ListMembers()) is node.http
+
+
+def test_a_watch_waits_for_no_native_port() -> None:
+    """It has a connection of its own, so it goes to a port that was reached lately."""
+    node, ports, watch = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0), WatchRequest(KeyRange(""))
+    node.native = NodePort(node, 2, "c1")
+    assert next(ports.send(node, watch, None, 30)).port is node.http  # type: ignore[union-attr]
+    node.native.opened()
+    assert next(ports.send(node, watch, None, 30)).port is node.native  # type: ignore[union-attr]
+
+
+def test_a_watch_goes_over_http_to_a_node_that_does_not_know_authors() -> None:
+    node = NodeEndpoint("host", 1, 0)
+    node.native = NodePort(node, 2, "c1")
+    node.native.opened()
+    steps = PortSelector(lambda: 0).send(node, WatchRequest(KeyRange("")), None, 30)
+    next(steps)
+    assert steps.throw(BadRequest("'AUTHORS' is no option")).port is node.http  # type: ignore[union-attr]
+    assert not node.native.is_backing_off(lambda: 0), "other requests still go to the native port"
+
+
+def test_native_ports_are_those_that_the_cluster_tells() -> None:
+    """By the client's own name of the host. Where it cannot be told which member an address is, HTTP will do."""
+    members = [
+        MemberAddress("10.0.0.1", 11000, 13000),
+        MemberAddress("10.0.0.2", 11000, 13000),
+        MemberAddress("10.0.0.2", 11001, 13001),
+    ]
+    addresses = [("10.0.0.1", 11000), ("other.example", 11000), ("10.0.0.2", 11001), ("10.0.0.1", 80)]
+    nodes = NodeSelector(addresses, random.Random(1))
+    nodes.update(MemberList("c1", members[1], members))
+    assert [node.native and node.native.number for node in nodes.all] == [13000, 13000, 13001, None]
+    nodes.update(MemberList("", None, members))
+    assert {node.native for node in nodes.all} == {None}
+
+
+@pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
+def test_good_connections_are_used_while_no_other_can_be_opened(kind: str) -> None:
+    """Catches: a node that refused one more connection got all calls over HTTP."""
+    way = Way(kind)
+    with NativeNode(echo) as server:
+        node = server.node()
+        wait_until(lambda: way.get(node) == b"k", "a native connection")
+        assert node.native is not None
+        node.native.failed(clock.boot_ns())
+        assert way.get(node) == b"k"
+
+
+@pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
+def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches: a node that was too busy to greet was asked for another connection at each call."""
+    tried = []
+
+    def refuse(*_: object) -> None:
+        tried.append(1)
+        raise Busy("too many questions")
+
+    async def refuse_later(*_: object) -> None:
+        refuse()
+
+    way = Way(kind)
+    monkeypatch.setattr(way.transport, "_connect", refuse if kind == "blocking" else refuse_later)
+    with NativeNode(echo) as server:
+        node = server.node()
+        native = node.native
+        assert native is not None
+        wait_until(lambda: way.get(node) == OVER_HTTP and native.is_backing_off(clock.boot_ns), "the port rests")
+        assert way.get(node) == OVER_HTTP
+    assert len(tried) == 1
+
+
+@pytest.mark.parametrize("ends", [False, True])
+def test_a_watch_over_http_tells_of_discarded_changes(ends: bool) -> None:
+    """Also when the whole answer has come before the client looks. Catches: it was taken for a refusal."""
+    wire = wire_of(NodeEndpoint("127.0.0.1", 1, 0).http, NO_TOKEN)
+    wire.encoded(WatchRequest(KeyRange(prefix="k"), 3), None)
+    event = b'id: -1\nevent: compacted\ndata: {"oldest_revision": 9, "reason": "discarded"}\n\n'
+    head = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+    wire.feed(head + b"%x\r\n%b\r\n" % (len(event), event) + b"0\r\n\r\n" * ends)
+    assert wire.is_watching()
+    with pytest.raises(Compacted):
+        wire.events()

@@ -1,0 +1,112 @@
+"""Sessions and numbers: what makes a write happen once."""
+
+from __future__ import annotations
+
+import os
+import threading
+
+import pytest
+
+from vaultdb import limits
+from vaultdb.client._core import forks
+from vaultdb.client._core.requests import WriteId
+from vaultdb.client._core.sessions import SessionPool
+
+
+def opened(names: SessionPool, session: str) -> WriteId:
+    key = names.claim()
+    assert isinstance(key, str)
+    name = names.opened(key, session)
+    assert isinstance(name, WriteId)
+    return name
+
+
+def claimed(names: SessionPool, count: int = 1) -> WriteId:
+    name = names.claim(count)
+    assert isinstance(name, WriteId)
+    return name
+
+
+def test_the_lowest_number_is_that_of_the_oldest_open_write() -> None:
+    names = SessionPool("me")
+    first = opened(names, "s")
+    second, third = claimed(names), claimed(names, 10)
+    names.release(second)
+    assert claimed(names) == WriteId("s", 13, 1)
+    names.release(first)
+    assert claimed(names) == WriteId("s", 14, 3)
+    names.release(third)
+    assert claimed(names) == WriteId("s", 15, 13)
+
+
+def test_a_write_that_takes_long_holds_up_nobody() -> None:
+    """Planted: no look at the window. Then the server refuses the thousandth write behind it."""
+    names = SessionPool("me")
+    slow = opened(names, "s")
+    for _ in range(limits.SESSION_WINDOW - 1):
+        name = claimed(names)
+        assert name.sequence - name.lowest < limits.SESSION_WINDOW
+        names.release(name)
+    assert opened(names, "t") == WriteId("t", 1, 1)
+    names.release(slow)
+    assert claimed(names).session == "s"
+
+
+def test_who_asks_at_the_same_time_opens_one_session() -> None:
+    names = SessionPool("me")
+    keys = [names.claim() for _ in range(3)]
+    assert len(set(keys)) == 1
+    assert [names.opened(str(key), "s") for key in keys] == [WriteId("s", 1, 1), WriteId("s", 2, 1), WriteId("s", 3, 1)]
+
+
+def test_a_session_that_the_server_forgot_is_not_used_again() -> None:
+    names = SessionPool("me")
+    opened(names, "s")
+    names.forget("s")
+    assert opened(names, "t").session == "t"
+
+
+def test_a_signal_handler_that_writes_gets_numbers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted: a Lock in place of the RLock, and it hangs."""
+    names = SessionPool("me")
+    opened(names, "s")
+    told: list[WriteId | str] = []
+    tidy = names._apply_releases
+
+    def interrupted() -> None:
+        monkeypatch.setattr(names, "_apply_releases", tidy)
+        key = names.claim()
+        told.extend([key, names.opened(str(key), "own")])
+
+    monkeypatch.setattr(names, "_apply_releases", interrupted)
+    assert claimed(names) == WriteId("s", 2, 1)
+    assert told[1] == WriteId("own", 1, 1)
+
+
+def test_threads_never_get_the_same_number() -> None:
+    names = SessionPool("me")
+    found: list[WriteId] = []
+
+    def claim() -> None:
+        for _ in range(2_000):
+            name = names.claim()
+            while isinstance(name, str):  # one of the others is not served for long
+                name = names.opened(name, f"session of {name}")
+            found.append(name)
+            names.release(name)
+
+    threads = [threading.Thread(target=claim) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert len({(name.session, name.sequence) for name in found}) == len(found) == 8_000
+
+
+def test_a_fork_is_noticed() -> None:
+    before = forks.generation
+    child = os.fork()
+    if child == 0:
+        os._exit(forks.generation - before)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
+    assert forks.generation == before

@@ -1,0 +1,170 @@
+"""Batches, leases, locks and elections of both clients, on a real node."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from typing import Any
+
+import pytest
+
+from tests.client.transports import beside
+from tests.processes import PATIENCE_S, wait_until
+from vaultdb import Client, errors
+from vaultdb.client import JSON, Key
+from vaultdb.client._core.requests import RevokeLease
+from vaultdb.runtime import clock
+
+pytestmark = pytest.mark.system
+
+TTL_S = 4
+"""A lease is renewed after a third of this, so a busy machine may stall for the rest."""
+
+
+def test_a_batch_has_an_outcome_for_each(client: Any) -> None:
+    client.put("a", b"1")
+    with client.batch() as batch:
+        value, missing = batch.get("a"), batch.get("none")
+        revision, total = batch.put("b", b"\xff"), batch.increment("n", 5)
+        gone = batch.delete("none")
+        with pytest.raises(errors.BadRequest, match="not been sent yet"):
+            _ = value.value
+    assert (value.value, missing.value, total.value, gone.value) == (b"1", None, 5, False)
+    assert client.entry("b").revision == revision.value
+
+
+def test_a_batch_is_as_large_as_you_like(client: Any) -> None:
+    with client.batch() as batch:
+        for number in range(2_100):
+            batch.increment("n")
+            if number % 300 == 0:
+                batch.put(f"large/{number}", b"x" * (1 << 20))
+    assert client.get("n") == b"2100"
+    assert len(client.snapshot("large/").values) == 7
+
+
+def test_a_batch_tells_what_failed_when_the_rest_is_done(client: Any) -> None:
+    client.put("a", b"1")
+    batch = client.batch()
+    operations = batch.__enter__()
+    failed, done = operations.put("a", b"2", if_revision=0), operations.put("b", b"2")
+    with pytest.raises(errors.PreconditionFailed):
+        batch.__exit__(None, None, None)
+    assert failed.error.code == "precondition_failed"
+    assert client.entry("b").revision == done.value
+
+
+def test_a_batch_tells_each_operation_what_became_of_it(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second request of two is lost, and one value is not JSON."""
+    client.put("k", b"{")
+    sent: list[int] = []
+    other = client.using(codec=JSON)
+    calls = other._calls if isinstance(other, Client) else other._wrapped._calls
+    write = calls.write
+
+    def lose(request: Any) -> Any:
+        sent.append(len(request.operations))
+        if len(sent) == 2:
+            raise errors.Undecided("lost")
+        return write(request)
+
+    monkeypatch.setattr(calls, "write", lose)
+    batch = other.batch()
+    operations = batch.__enter__()
+    unreadable = operations.get("k")
+    laters = [operations.increment("n") for _ in range(2_500)]
+    with pytest.raises(errors.Undecided):
+        batch.__exit__(None, None, None)
+    assert sent == [1_000, 1_000]
+    assert type(unreadable.error) is errors.Unreadable
+    assert laters[998].value == 999
+    assert [type(laters[at].error) for at in (999, 1_998, 1_999)] == [
+        errors.Undecided,
+        errors.Undecided,
+        errors.Unavailable,
+    ]
+
+
+def test_a_batch_that_is_not_finished_is_not_sent(client: Any) -> None:
+    with contextlib.suppress(ZeroDivisionError), client.batch() as batch:
+        batch.put("c", b"")
+        _ = 1 / 0
+    assert client.get("c") is None
+
+
+def test_a_batch_takes_nothing_that_it_would_not_send(client: Any) -> None:
+    with client.batch() as batch:
+        batch.put("c", b"")
+    with pytest.raises(errors.BadRequest, match="has been sent"):
+        batch.put("d", b"")
+
+
+def long_enough(client: Any) -> None:
+    """Let pass what ends a lease that is not kept, with the event loop running."""
+    deadline_ns = clock.deadline_after_ms(1_300 * TTL_S)
+    while clock.ms_until(deadline_ns) > 0:
+        client.get("none")
+        clock.sleep_ms(5)
+
+
+def test_a_lease_is_kept_until_the_end(client: Any) -> None:
+    """Planted: no keeper. Then the key is gone before the end."""
+    with client.lease(TTL_S) as lease:
+        client.put("workers/7", b"alive", lease=lease)
+        long_enough(client)
+        assert client.get("workers/7") == b"alive"
+        lease.check()
+    assert client.get("workers/7") is None
+    assert not lease.is_held
+
+
+def test_a_lock_is_held_by_one_at_a_time(client: Any) -> None:
+    with beside(client) as other:
+        with client.lock("nightly", owner="ann") as lock:
+            assert client.get("lock/nightly") == b"ann"
+            with pytest.raises(errors.Taken, match="held by ann"), other.lock("nightly", wait_s=0):
+                pass
+            assert client.txn(lock.held, then=[Key("report").put(b"1")])
+        with other.lock("nightly", wait_s=0) as next_one:
+            assert next_one.token > lock.token
+            assert not client.txn(lock.held, then=[Key("report").put(b"late")])
+
+
+def test_who_waits_gets_the_lock_when_it_is_free(address: str) -> None:
+    with Client(address) as ann, Client(address) as bob:
+        tokens: list[int] = []
+
+        def wait() -> None:
+            with bob.lock("nightly") as lock:
+                tokens.append(lock.token)
+
+        with ann.lock("nightly") as first:
+            waiting = threading.Thread(target=wait)
+            waiting.start()
+        waiting.join()
+        assert tokens > [first.token]
+
+
+def test_a_lock_tells_its_loss(client: Any) -> None:
+    told: list[bool] = []
+    with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: told.append(True)) as lock:
+        with beside(client) as other:
+            other._run(other._calls.core.read(RevokeLease(lock.id), PATIENCE_S))
+        wait_until(lambda: client.get("none") or told, "the holder hears of it")
+        assert not lock.is_held
+        with pytest.raises(errors.Lost, match="lock/nightly"):
+            lock.check()
+        assert not client.txn(lock.held, then=[Key("report").put(b"late")])
+
+
+def test_an_election_is_seen_by_everybody(client: Any) -> None:
+    with client.watch(key="lock/election/desk") as changes:
+        with client.elect("desk", "ann") as leadership:
+            assert client.entry("lock/election/desk")[1:] == (b"ann", leadership.token)
+        assert next(changes).changes == {"lock/election/desk": b"ann"}
+        assert next(changes).deleted == {"lock/election/desk"}
+
+
+def test_a_time_that_is_none_is_refused(client: Any) -> None:
+    with pytest.raises(errors.BadRequest, match="seconds above 0"), client.lease(0):
+        pass

@@ -1,0 +1,233 @@
+"""Forks, signals, silence, the end of a program: nothing hangs, and nothing happens twice."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pickle
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import FrameType
+
+import pytest
+
+from bench.harness.cluster import ROOT, LocalCluster
+from tests.processes import PATIENCE_S
+from vaultdb import AsyncClient, Client
+from vaultdb.client import JSON, TEXT, Key
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture
+def silent() -> Iterator[str]:
+    """A node that takes connections and requests, and never answers."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def test_parent_and_child_go_on_after_a_fork(address: str) -> None:
+    """Planted: the child keeps the parent's session. Then it is told what the parent's writes were told."""
+    client = Client(address)
+    client.increment("n")
+    child = os.fork()
+    if child == 0:
+        try:
+            for _ in range(100):
+                client.increment("n")
+        finally:
+            os._exit(0 if client.get("n") else 1)
+    for _ in range(100):
+        client.increment("n")
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+    assert client.get("n") == b"201"
+    client.close()
+
+
+IN_ANOTHER_PROCESS = """
+import asyncio, pickle, sys
+blocking, asynchronous = pickle.load(sys.stdin.buffer)
+async def main():
+    async with asynchronous as client:
+        return await client.increment("n"), await client.get("price")
+print(blocking.increment("n"), blocking.get("price"), *asyncio.run(main()))
+"""
+
+
+def test_a_client_works_in_a_process_that_is_no_fork(address: str) -> None:
+    """Catches: "cannot pickle '_thread.RLock' object"."""
+    client = Client(address, codec=JSON)
+    client.put("price", {"of": "a"})
+    assert client.increment("n") == 1
+    sent = pickle.dumps((client, AsyncClient(address).using(codec=TEXT, timeout_s=PATIENCE_S)))
+    done = subprocess.run([sys.executable, "-c", IN_ANOTHER_PROCESS], input=sent, cwd=ROOT, stdout=subprocess.PIPE)
+    assert done.stdout.decode().strip() == """2 {'of': 'a'} 3 {"of":"a"}"""
+    assert client.increment("n") == 4
+
+
+def test_a_child_takes_nothing_from_its_parent(address: str) -> None:
+    """Planted: the child, which leaves the `with` too, ends the parent's lock and watch."""
+    with Client(address) as client, client.watch("n") as changes, client.lock("l") as lock:
+        client.put("n", b"1")
+        child = os.fork()
+        if child == 0:
+            try:
+                is_right = next(changes).changes == {"n": b"1"} and not lock.is_held
+                changes.close()
+                client._run(lock.release())
+            finally:
+                os._exit(0 if is_right else 1)
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+        client.put("n", b"2")
+        assert [next(changes).changes, next(changes).changes] == [{"n": b"1"}, {"n": b"2"}]
+        assert client.txn(lock.held, then=[Key("held").put(b"")])
+
+
+def test_a_signal_handler_may_write_at_any_time(address: str) -> None:
+    client = Client(address)
+    seen = []
+
+    def handler(_number: int, _frame: FrameType | None) -> None:
+        seen.append(client.increment("n"))
+        if len(seen) < 30:
+            signal.setitimer(signal.ITIMER_REAL, 0.001)
+
+    before = signal.signal(signal.SIGALRM, handler)
+    signal.setitimer(signal.ITIMER_REAL, 0.001)
+    try:
+        mine = 0
+        while len(seen) < 30:
+            client.increment("n")
+            mine += 1
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
+    assert client.get("n") == b"%d" % (mine + len(seen))
+    client.close()
+
+
+def test_an_interrupt_ends_a_call(silent: str) -> None:
+    def handler(_number: int, _frame: FrameType | None) -> None:
+        raise KeyboardInterrupt
+
+    before = signal.signal(signal.SIGALRM, handler)
+
+    def put_until_interrupted(client: Client[bytes]) -> None:
+        signal.setitimer(signal.ITIMER_REAL, 0.1)
+        client.put("k", b"")
+
+    try:
+        with Client(silent, timeout_s=10 * PATIENCE_S) as client, pytest.raises(KeyboardInterrupt):
+            put_until_interrupted(client)
+    finally:
+        signal.signal(signal.SIGALRM, before)
+
+
+def test_a_silent_node_is_left_for_another_one(silent: str, address: str) -> None:
+    for _ in range(3):  # it is chosen at random who is asked first
+        with Client([silent, address]) as client:
+            assert client.increment("n") > 0
+
+
+def test_a_client_serves_one_event_loop_after_the_other(address: str) -> None:
+    """As notebooks have them."""
+    client = AsyncClient(address)
+
+    async def count() -> int:
+        return await client.increment("n")
+
+    assert [asyncio.run(count()) for _ in range(3)] == [1, 2, 3]
+
+
+def test_event_loops_of_many_threads_share_a_client(address: str) -> None:
+    """As asynchronous views of Flask do, each of which has a loop of its own."""
+    client = AsyncClient(address, timeout_s=PATIENCE_S)
+
+    async def count() -> None:
+        for _ in range(5):
+            await asyncio.gather(*(client.increment("n") for _ in range(20)))
+        await client.close()
+
+    with ThreadPoolExecutor(8) as pool:
+        for done in [pool.submit(asyncio.run, count()) for _ in range(8)]:
+            done.result()
+    assert asyncio.run(client.get("n")) == b"800"
+
+
+def test_a_cancelled_call_leaves_the_others_alone(silent: str, address: str) -> None:
+    async def main() -> None:
+        async with AsyncClient(silent) as stuck, AsyncClient(address) as client:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(stuck.put("k", b""), 0.05)
+            tasks = [asyncio.create_task(client.increment("n")) for _ in range(50)]
+            for task in tasks[::2]:
+                task.cancel()
+            assert len(await asyncio.gather(*tasks[1::2])) == 25
+            assert await client.increment("m") == 1
+
+    asyncio.run(main())
+
+
+def test_a_client_that_was_idle_for_long_goes_on(address: str, node: LocalCluster) -> None:
+    """Its session has ended meanwhile."""
+    with Client(address) as client:
+
+        def end_session() -> None:
+            (session,) = client._calls.core._process_state().sessions._sessions
+            assert node.request(0, "DELETE", f"/session/{session.id}").status == 200
+
+        client.increment("n")
+        end_session()
+        assert client.increment("n") == 2
+        end_session()
+        with client.batch() as batch:
+            total, value = batch.increment("n"), batch.get("none")
+        assert (total.value, value.value) == (3, None)
+
+
+PROGRAM = """
+import sys
+from vaultdb import Client
+client = Client(sys.argv[1])
+client.put("k", b"1")
+changes = client.watch("k")
+scan = client.scan()
+next(scan)
+print("done")
+"""
+
+
+def test_a_program_that_closes_nothing_ends(address: str) -> None:
+    done = subprocess.run(
+        [sys.executable, "-X", "dev", "-c", PROGRAM, address],
+        cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S,
+    )  # fmt: skip
+    assert (done.stdout, done.stderr, done.returncode) == ("done\n", "", 0)
+
+
+ELSEWHERE = """
+import os, select, time
+del os.fork, os.register_at_fork, select.poll, time.clock_gettime_ns, time.CLOCK_BOOTTIME, time.CLOCK_MONOTONIC
+"""
+"""Windows has none of these."""
+
+
+def test_the_client_needs_nothing_of_linux(address: str) -> None:
+    done = subprocess.run(
+        [sys.executable, "-X", "dev", "-c", ELSEWHERE + PROGRAM, address],
+        cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S,
+    )  # fmt: skip
+    assert (done.stdout, done.stderr) == ("done\n", "")
+
+
+def test_the_package_is_cheap_to_import() -> None:
+    """A node, which forks often, and whoever asks for the version alone."""
+    program = (
+        "import sys, vaultdb, vaultdb.client.admin; print([m for m in ('httptools', 'asyncio') if m in sys.modules])"
+    )
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"

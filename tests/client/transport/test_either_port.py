@@ -1,0 +1,91 @@
+"""A write that is sent again may go to the other port. The node must take it for the same write there."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.client.transports import Natively, know_ports
+from tests.processes import PATIENCE_S
+from vaultdb import Client
+from vaultdb.client._core.requests import (
+    Batch,
+    Comparison,
+    Delete,
+    DeleteRange,
+    Get,
+    GrantLease,
+    Increment,
+    KeyRange,
+    OpenSession,
+    Put,
+    PutMany,
+    Txn,
+    WriteId,
+    WriteRequest,
+)
+from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
+from vaultdb.errors import PreconditionFailed
+
+pytestmark = pytest.mark.system
+
+COMPARISONS = [
+    Comparison("old", "exists", "=", True),
+    Comparison("new", "exists", "=", False),
+    Comparison("new", "revision", "=", 0),
+    Comparison("old", "value", "<", b"2"),
+    Comparison("old", "number", "<", "1e1"),
+]
+WRITES: dict[str, Callable[[int, str], WriteRequest]] = {
+    "put": lambda *_: Put("new", b"\xff"),
+    "put for a while": lambda *_: Put("new", b"1", ttl_ms=600_000),
+    "put under a lease": lambda _, lease: Put("new", b"1", lease=lease),
+    "put if missing": lambda *_: Put("new", b"1", if_revision=0),
+    "put if missing, in vain": lambda *_: Put("old", b"1", if_revision=0),
+    "put if missing, for a while": lambda *_: Put("new", b"1", ttl_ms=600_000, if_revision=0),
+    "put if unchanged": lambda revision, _: Put("old", b"2", if_revision=revision),
+    "delete": lambda *_: Delete("old"),
+    "delete if missing": lambda *_: Delete("new", if_revision=0),
+    "delete if unchanged": lambda revision, _: Delete("old", if_revision=revision),
+    "increment": lambda *_: Increment("old"),
+    "increment within bounds": lambda *_: Increment("old", -1, 0, 5),
+    "delete a prefix": lambda *_: DeleteRange(KeyRange("o")),
+    "delete everything": lambda *_: DeleteRange(KeyRange("")),
+    "delete from a key on": lambda *_: DeleteRange(KeyRange(None, "n", ""), 5),
+    "transaction": lambda *_: Txn(COMPARISONS, [Put("new", b"1"), Increment("old"), Get("old")], [Delete("old")]),
+    "put many": lambda *_: PutMany(["new", "old"], [b"1", b"2"]),
+    "put many under a lease": lambda _, lease: PutMany(["new", "old"], [b"1", b"2"], lease=lease),
+    "batch of puts": lambda *_: Batch([Put("new", b"1"), Put("old", b"2")]),
+    "batch": lambda *_: Batch([Put("new", b"1", if_revision=0), Increment("old"), Delete("old")]),
+    "grant": lambda *_: GrantLease(600_000),
+}
+"""Each is made of the revision of the key "old", and a lease."""
+
+
+@pytest.mark.parametrize("is_http_first", [True, False])
+@pytest.mark.parametrize("name", WRITES)
+def test_both_ports_give_the_first_answer(address: str, name: str, is_http_first: bool) -> None:
+    """Promise: exactly once. A port that makes another command of the request answers IdempotencyMismatch."""
+    with Client(address) as client:
+        know_ports(client)
+        (node,) = client._calls.core.nodes.all
+        ways: list[Any] = [(BlockingConnectionPool(), node.http), (Natively(), node.native)]
+
+        def ask(way: int, request: WriteRequest, once: WriteId | None = None) -> Any:
+            transport, port = ways[way]
+            try:
+                return transport.ask(port, request, once, PATIENCE_S).told
+            except PreconditionFailed as error:
+                return str(error), error.key_revision, error.about
+
+        request = WRITES[name](client.put("old", b"1"), ask(0, GrantLease(600_000)))
+        once = WriteId(ask(0, OpenSession(uuid.uuid4().hex, 600_000)), 1, 1)
+        first = ask(not is_http_first, request, once)
+        after = client.snapshot().values
+        assert ask(is_http_first, request, once) == first
+        assert client.snapshot().values == after
+        for transport, _ in ways:
+            transport.close()

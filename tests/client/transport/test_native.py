@@ -1,0 +1,241 @@
+"""The native port as a client has it: many calls on one connection, and what comes when nobody waits any more."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import socket
+import threading
+from typing import Any
+
+import pytest
+
+from tests.client.native_node import NativeNode
+from tests.client.transports import AsyncNatively, Natively
+from tests.processes import PATIENCE_S
+from vaultdb.client._core.nodes import NodeEndpoint, NodePort
+from vaultdb.client._core.requests import Batch, Get, GetMany, Increment, KeyRange, Put, ScanPage, WatchRequest, WriteId
+from vaultdb.client._transport.async_connections import AsyncConnection
+from vaultdb.client._transport.native_format import NotNative, decode_reply, encode_request, parse_error_reply
+from vaultdb.client._transport.wires import wire_of
+from vaultdb.errors import OutOfRange, PreconditionFailed, Unavailable, Unknown
+from vaultdb.net.tokens import NO_TOKEN
+
+
+def echo(command: list[bytes]) -> bytes:
+    """To a get: the key as its value."""
+    key = command[-1]
+    return b"*3\r\n:9\r\n$%d\r\n%b\r\n:7\r\n" % (len(key), key)
+
+
+@pytest.mark.parametrize("reply", [7, [7, 3], [7, 3, b"a"], {"a": 1}, "OK"])
+def test_a_reply_of_another_form_is_not_understood(reply: Any) -> None:
+    """Catches: AttributeError and KeyError, for a cursor that is a number and for a map."""
+    with pytest.raises(Unknown, match="not understood"):
+        decode_reply(ScanPage(KeyRange(prefix="a")), reply)
+
+
+class Held:
+    """Answers nothing before `go`."""
+
+    def __init__(self) -> None:
+        self.go = threading.Event()
+
+    def __call__(self, command: list[bytes]) -> bytes:
+        self.go.wait(PATIENCE_S)
+        return echo(command)
+
+
+def value(answer: Any) -> bytes:
+    found: bytes = answer.told.value
+    return found
+
+
+async def connected(port: NodePort, timeout_s: float = 30) -> AsyncConnection:
+    ends = asyncio.get_running_loop().time() + timeout_s
+    return await AsyncConnection(port, wire_of(port, NO_TOKEN)).open(None, ends)
+
+
+def test_one_connection_carries_many_calls() -> None:
+    async def main(server: NativeNode) -> None:
+        line = await connected(server.native())
+        ends = asyncio.get_running_loop().time() + 30
+        gets = [Get(f"k{number}") for number in range(100)]
+        replies = await asyncio.gather(*(line.request(encode_request(get, None), ends) for get in gets))
+        assert [value(decode_reply(*one)) for one in zip(gets, replies, strict=True)] == [
+            get.key.encode() for get in gets
+        ]
+        line.close()
+
+    with NativeNode(echo) as server:
+        asyncio.run(main(server))
+        assert server.accepted == 1
+
+
+@pytest.mark.parametrize("end", ["timeout", "cancellation"])
+def test_a_call_that_ends_early_leaves_the_others_their_replies(end: str) -> None:
+    """Planted: its place among those that wait is freed. Then each later call gets the reply of the one before."""
+    held = Held()
+
+    async def main(server: NativeNode) -> None:
+        line = await connected(server.native())
+        now = asyncio.get_running_loop().time()
+        early = asyncio.create_task(
+            line.request(encode_request(Get("early"), None), now + (0.05 if end == "timeout" else 30))
+        )
+        later = [asyncio.create_task(line.request(encode_request(Get(f"k{n}"), None), now + 30)) for n in range(3)]
+        await asyncio.sleep(0)
+        if end == "timeout":
+            with pytest.raises(Unknown, match="does not answer"):
+                await early
+            assert not line.is_usable, "no others are to wait for it"
+        else:
+            early.cancel()
+        held.go.set()
+        assert [reply[1] for reply in await asyncio.gather(*later)] == [b"k0", b"k1", b"k2"]
+        line.close()
+
+    with NativeNode(held) as server:
+        asyncio.run(main(server))
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
+    """Planted: who waited for the second reply to the greeting is told, and is gone."""
+    told: list[dict[str, Any]] = []
+
+    async def main(port: NodePort) -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: told.append(context))
+        for _ in range(3):
+            with pytest.raises(Unavailable):
+                await connected(port, 0.05)
+            await asyncio.sleep(0)
+        gc.collect()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        asyncio.run(main(NodePort(NodeEndpoint("127.0.0.1", 1, 0), listener.getsockname()[1], "c1")))
+    assert told == []
+
+
+def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
+    async def main(server: NativeNode) -> None:
+        answer: Any = await AsyncNatively().ask(server.native(), WatchRequest(KeyRange("")), None, 30)
+        line = answer.told._connection
+        del answer
+        while line.is_usable:
+            await asyncio.sleep(0)
+
+    with NativeNode(lambda _: b":1\r\n") as server:
+        asyncio.run(asyncio.wait_for(main(server), PATIENCE_S))
+
+
+def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
+    """Each kind has a connection of its own, since a node answers one after the other."""
+    held = Held()
+
+    async def main(server: NativeNode) -> None:
+        native, port = AsyncNatively(), server.native()
+        write = asyncio.create_task(native.ask(port, Increment("n"), None, 30))
+        assert value(await native.ask(port, Get("k"), None, 30)) == b"k"
+        assert not write.done()
+        held.go.set()
+        await write
+        await native.close()
+
+    def answer(command: list[bytes]) -> bytes:
+        return b"*2\r\n:1\r\n:1\r\n" if b"n" in command and held(command) else echo(command)
+
+    with NativeNode(answer) as server:
+        asyncio.run(main(server))
+
+
+def test_a_connection_that_breaks_leaves_doubt_for_each_call_on_it() -> None:
+    held = Held()
+
+    async def main(server: NativeNode) -> None:
+        native, port = AsyncNatively(), server.native()
+        line = await native.line(port, Get("k"))
+        calls = [asyncio.create_task(native.ask(port, Get(f"k{number}"), None, 30)) for number in range(5)]
+        while not server.asked:
+            await asyncio.sleep(0.001)
+        server.hang_up()
+        told = await asyncio.gather(*calls, return_exceptions=True)
+        assert {type(one) for one in told} == {Unknown}
+        assert not line.is_usable
+        held.go.set()
+        assert value(await native.ask(port, Get("k"), None, 30)) == b"k"
+        await native.close()
+
+    with NativeNode(held) as server:
+        asyncio.run(main(server))
+
+
+def test_a_thread_that_gives_up_leaves_no_reply_to_the_next_call() -> None:
+    held = Held()
+    with NativeNode(held) as server:
+        native, port = Natively(), server.native()
+        with pytest.raises(Unknown):
+            native.ask(port, Get("early"), None, 0.05)
+        held.go.set()
+        assert value(native.ask(port, Get("later"), None, 30)) == b"later"
+        assert server.accepted == 2
+        native.close()
+
+
+def test_another_cluster_is_told_nothing() -> None:
+    """It may listen there behind a tunnel. Planted: the greeting is not compared."""
+    with NativeNode(echo, "c2") as server:
+        with pytest.raises(NotNative, match="belongs to another cluster"):
+            Natively().ask(server.native(), Increment("n"), None, 30)
+        with pytest.raises(NotNative, match="belongs to another cluster"):
+            asyncio.run(AsyncNatively().ask(server.native(), Increment("n"), None, 30))
+        assert server.asked == []
+
+
+def test_what_speaks_another_protocol_is_no_node() -> None:
+    with NativeNode(echo, "x\r\nSSH-2.0") as server, pytest.raises(Unavailable):
+        Natively().ask(server.native(), Increment("n"), None, 30)
+
+
+# The format.
+
+
+def test_a_write_says_who_it_is() -> None:
+    assert encode_request(Increment("a b", 2), WriteId("f00", 7, 5)) == (
+        b"*8\r\n$10\r\nVAULT.ONCE\r\n$3\r\nf00\r\n$1\r\n7\r\n$1\r\n5\r\n"
+        b"$15\r\nVAULT.INCREMENT\r\n$3\r\na b\r\n$2\r\nBY\r\n$1\r\n2\r\n"
+    )
+
+
+def test_errors_have_the_code_of_the_node_and_what_it_is_about() -> None:
+    error = parse_error_reply(
+        'ERR the sum is 11\t{"code":"out_of_range","outcome":"rejected","key":"n","value":10,"max":10}'
+    )
+    assert isinstance(error, OutOfRange)
+    assert (str(error), error.retry_after_s) == ("the sum is 11", None)
+    assert error.about == {"key": "n", "value": 10, "max": 10}
+    refused = parse_error_reply('ERR no\t{"code":"precondition_failed","outcome":"rejected","revision":8}')
+    assert isinstance(refused, PreconditionFailed)
+    assert refused.key_revision == 8
+    assert isinstance(
+        parse_error_reply('UNKNOWN lost\t{"code":"unknown_outcome","outcome":"unknown","retry_after_s":1}'), Unknown
+    )
+    assert isinstance(parse_error_reply("ERR unknown command 'VAULT.PUT'"), NotNative)
+    assert isinstance(parse_error_reply("ERR no\t{"), Unknown)
+
+
+def test_each_operation_of_a_batch_has_a_result_or_an_error() -> None:
+    error = parse_error_reply('ERR no\t{"code":"out_of_range","outcome":"rejected"}')
+    batch = Batch([Put("a", b"1"), Increment("n"), Get("b"), Get("c")])
+    answer = decode_reply(batch, [9, 9, error, None, [b"x", 3]])
+    assert (answer.result, answer.revision) == ([9, error, (None, 0), (b"x", 3)], 9)
+    with pytest.raises(Unknown, match="not understood"):
+        decode_reply(batch, [9, 9])
+
+
+@pytest.mark.parametrize("reply", [[9], [9, b"1", b"2", b"3"]])
+def test_as_many_values_come_as_were_asked_for_at_most_and_one_at_least(reply: list[Any]) -> None:
+    """Planted: no look at their number. Then the client asks for the rest again and again, and never ends."""
+    with pytest.raises(Unknown, match="not understood"):
+        decode_reply(GetMany(["a", "b"]), reply)

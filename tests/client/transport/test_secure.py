@@ -1,0 +1,146 @@
+"""Both ports of a node that speaks TLS and wants tokens."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.harness.cluster import LocalCluster
+from tests.certificates import made_certificates
+from tests.processes import PATIENCE_S, wait_until
+from vaultdb import AsyncClient, Client
+from vaultdb.client.admin import ClusterAdmin
+from vaultdb.errors import Unavailable
+from vaultdb.net import tokens
+from vaultdb.net.tls import Trust
+
+pytestmark = pytest.mark.system
+
+TOKEN = tokens.generate()
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
+    """The address of a node, and the file with its authority."""
+    directory: Path = tmp_path_factory.mktemp("keys")
+    security = {f"security.{name}": path for name, path in made_certificates(directory).items()}
+    with tokens.new_file(directory / "root.token") as kept:
+        kept.write(TOKEN)
+    security |= {"security.root_token_sha256": tokens.digest_of(TOKEN), "security.tokens": "true"}
+    security |= {"security.token_file": f"{directory}/root.token"}
+    with LocalCluster(1, settings=security) as running:
+        yield f"127.0.0.1:{running.base_port}", f"{directory}/ca.crt"
+
+
+def test_a_certificate_that_nobody_accepts_is_said_at_once(secure: tuple[str, str], tmp_path: Path) -> None:
+    """Promise: a wrong --cacert is not tried until the time is over."""
+    address, _ = secure
+    made_certificates(tmp_path)
+
+    async def ask() -> None:
+        async with AsyncClient(address, cacert=f"{tmp_path}/ca.crt", token=TOKEN, timeout_s=10_000) as client:
+            await client.get("a")
+
+    with Client(address, cacert=f"{tmp_path}/ca.crt", token=TOKEN, timeout_s=10_000) as client:
+        with pytest.raises(Unavailable, match="its certificate is not accepted"):
+            client.get("a")
+        with pytest.raises(Unavailable, match="its certificate is not accepted"):
+            client.put("a", b"")
+    with pytest.raises(Unavailable, match="its certificate is not accepted"):
+        asyncio.run(ask())
+
+
+def test_threads_come_to_the_native_port(secure: tuple[str, str]) -> None:
+    """Planted: the greeting shows no token. Then everything stays with HTTP."""
+    address, cacert = secure
+    with Client(address, cacert=cacert, token=TOKEN) as client:
+        node = client._calls.core.nodes.all[0]
+        wait_until(lambda: client.increment("n") and node.is_open, "a native connection stands")
+        total = client.increment("n")
+        assert client.get("n") == b"%d" % total
+
+
+def test_tasks_come_to_the_native_port(secure: tuple[str, str]) -> None:
+    address, cacert = secure
+
+    async def main() -> None:
+        async with AsyncClient(address, cacert=cacert, token=TOKEN) as client:
+            node = client._calls.core.nodes.all[0]
+            async with asyncio.timeout(PATIENCE_S):
+                while not node.is_open:
+                    await client.increment("m")
+            total = await client.increment("m")
+            assert await client.get("m") == b"%d" % total
+
+    asyncio.run(main())
+
+
+class Rotation:
+    """Puts a new token into a file, again and again, and makes the one before void."""
+
+    def __init__(self, admin: ClusterAdmin, file: Path) -> None:
+        self.file = file
+        self._admin = admin
+        self._name = f"program-{uuid.uuid4().hex[:8]}-"
+        self._made = 0
+        self.next()
+
+    def next(self) -> None:
+        self._made += 1
+        made = self.file.with_suffix(".new")
+        with tokens.new_file(made) as kept:
+            wanted = {"name": f"{self._name}{self._made}", "read": [""], "write": [""]}
+            kept.write(self._admin.create_token(wanted)["token"])
+        made.rename(self.file)
+        if self._made > 1:
+            self._admin.revoke_token(f"{self._name}{self._made - 1}")
+
+
+@pytest.fixture
+def rotation(secure: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Rotation:
+    address, cacert = secure
+    host, _, port = address.partition(":")
+    admin = ClusterAdmin([(host, int(port))], timeout_s=PATIENCE_S, trust=Trust(cacert), token=TOKEN)
+    made = Rotation(admin, tmp_path / "token")
+    monkeypatch.setenv(tokens.FILE_VARIABLE, str(made.file))
+    return made
+
+
+def test_threads_take_another_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
+    """Promise: to replace a token stops no program. Planted bugs: it is read once; connections keep to the old one."""
+    address, cacert = secure
+    with Client(address, cacert=cacert) as client:
+        assert client.increment("threads") == 1
+        rotation.next()
+        node = client._calls.core.nodes.all[0]
+        wait_until(lambda: client.increment("threads") and node.is_open, "a native connection")
+        rotation.next()
+        total = client.increment("threads")
+        assert client.get("threads") == b"%d" % total
+        with client.watch("threads") as changes:
+            rotation.next()
+            assert client.increment("threads") == total + 1
+            assert next(iter(changes)).changes == {"threads": b"%d" % (total + 1)}
+
+
+def test_tasks_take_another_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
+    """The same."""
+    address, cacert = secure
+
+    async def main() -> None:
+        async with AsyncClient(address, cacert=cacert) as client:
+            assert await client.increment("tasks") == 1
+            rotation.next()
+            node = client._calls.core.nodes.all[0]
+            async with asyncio.timeout(PATIENCE_S):
+                while not node.is_open:
+                    await client.increment("tasks")
+            rotation.next()
+            total = await client.increment("tasks")
+            assert await client.get("tasks") == b"%d" % total
+
+    asyncio.run(main())

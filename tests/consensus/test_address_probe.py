@@ -1,0 +1,102 @@
+"""At which of its addresses a peer answers: asked over real sockets, with a clock that the test moves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+import zmq
+
+from bench.harness.ports import free_ports
+from tests.processes import PATIENCE_S, wait_until
+from vaultdb.consensus.peers import address_probe as inquiries
+from vaultdb.consensus.peers.address_probe import AddressProbe
+from vaultdb.consensus.peers.addresses import PeerAddress
+from vaultdb.consensus.peers.format import Sender
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.wire import sockets
+
+ME = Sender("test", "", 0, 1, 1, 1, 0)
+
+
+@pytest.fixture
+def context() -> Iterator[sockets.Context]:
+    made: sockets.Context = zmq.Context()
+    yield made
+    made.destroy(linger=0)
+
+
+class Clock:
+    now_ns = 0
+
+    def __call__(self) -> int:
+        return self.now_ns
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    made = Clock()
+    monkeypatch.setattr(inquiries, "monotonic_ns", made)
+    return made
+
+
+def test_a_process_that_stood_still_gives_the_peer_time_to_answer(context: sockets.Context, clock: Clock) -> None:
+    """Planted bug: patience counted from the connect, so the question and the end of the wait fall into one turn."""
+    place = PeerAddress("127.0.0.1", free_ports(1))
+    listener = sockets.bind_router(context, place.endpoint)
+    inquiry = AddressProbe(context, ME, 1, [place])
+    assert inquiry._dealer.poll(int(PATIENCE_S * 1000), zmq.POLLOUT), "there is no connection"
+    clock.now_ns = 100 * NS_PER_S
+    assert not inquiry.poll()
+    wait_until(lambda: sockets.has_message(listener), "the question has arrived")
+    route, _ = listener.recv_multipart()
+    listener.send_multipart([route, b"answer"])
+    wait_until(inquiry.poll, "the answer has arrived")
+    assert inquiry.answered == {place}
+
+
+def test_a_place_where_nobody_answers_is_given_up_for_the_next(context: sockets.Context, clock: Clock) -> None:
+    silent, good = (PeerAddress("127.0.0.1", free_ports(1)) for _ in range(2))
+    listener = sockets.bind_router(context, good.endpoint)
+    inquiry = AddressProbe(context, ME, 1, [silent, good])
+    assert not inquiry.poll()
+    clock.now_ns = 3 * NS_PER_S
+    assert not inquiry.poll()
+    wait_until(lambda: not inquiry.poll() and sockets.has_message(listener), "the question has arrived")
+    route, _ = listener.recv_multipart()
+    listener.send_multipart([route, b"answer"])
+    wait_until(inquiry.poll, "the answer has arrived")
+    assert inquiry.answered == {good}
+
+
+def test_a_peer_that_lost_the_question_while_it_started_is_asked_there_again(
+    context: sockets.Context, clock: Clock
+) -> None:
+    """A node that is being founded takes frames and answers none. The address in the file would be given up for good
+    because of that, and with it the way that its owner has chosen.
+
+    Planted bug: each place is asked once.
+    """
+    first, second = (PeerAddress("127.0.0.1", free_ports(1)) for _ in range(2))
+    listeners = {place: sockets.bind_router(context, place.endpoint) for place in (first, second)}
+    inquiry = AddressProbe(context, ME, 1, [first, second])
+
+    def question_at(place: PeerAddress) -> bytes:
+        """Returns the way back."""
+        frames: list[list[bytes]] = []
+
+        def has_come() -> bool:
+            assert not inquiry.poll()
+            frames.extend(sockets.drain(listeners[place]))
+            return len(frames) == 2  # it introduces itself first
+
+        wait_until(has_come, f"the question has arrived at {place}")
+        return frames[0][0]
+
+    question_at(first)
+    clock.now_ns = 3 * NS_PER_S
+    assert not inquiry.poll()
+    listeners[second].send_multipart([question_at(second), b"answer"])
+    listeners[first].send_multipart([question_at(first), b"answer"])
+    wait_until(inquiry.poll, "the answer has arrived")
+    assert inquiry.answered == {first, second}

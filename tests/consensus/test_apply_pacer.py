@@ -1,0 +1,85 @@
+"""Steps towards storage: nobody who waits or reads here is kept waiting, and a quiet node is woken seldom."""
+
+from __future__ import annotations
+
+from vaultdb.consensus.apply_pacer import APPLY_DELAY_NS, ApplyPacer
+from vaultdb.consensus.storage_stream import StorageStream
+from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.wire.codec import unpack
+
+
+def entries(first: int, bytes_max: int) -> list[Entry]:
+    return [Entry(1, index, EntryKind.COMMAND, b"p" * 100) for index in range(first, 101)][: max(1, bytes_max // 100)]
+
+
+class World:
+    def __init__(self, window_bytes: int = 1 << 20) -> None:
+        self.sent: list[int] = []
+        """The last index of each message."""
+        self.is_read = False
+        self.storage = StorageStream(self._send, window_bytes)
+        self.storage.subscribed(9, applied_index=10, flushed_index=10)
+        self.steps = ApplyPacer(self.storage, lambda: self.is_read)
+
+    def _send(self, message: bytes) -> bool:
+        _, _, first_index, payloads = unpack(message)
+        self.sent.append(first_index + len(payloads) - 1)
+        return True
+
+    def commit(self, index: int, at_ns: int) -> None:
+        self.steps.pump(index, lambda first, size: entries(first, size)[: index - first + 1], at_ns)
+
+
+def test_a_quiet_node_gets_the_commits_of_a_step_at_once() -> None:
+    world = World()
+    world.commit(11, at_ns=1_000)
+    world.commit(12, at_ns=1_000 + APPLY_DELAY_NS - 1)
+    assert world.sent == []
+    assert world.steps.wakes_at_ns(1_000) == 1_000 + APPLY_DELAY_NS
+    world.commit(13, at_ns=1_000 + APPLY_DELAY_NS)
+    assert world.sent == [13]
+    assert world.steps.wakes_at_ns(1_000 + APPLY_DELAY_NS) is None
+    world.commit(14, at_ns=1_001 + APPLY_DELAY_NS)
+    assert world.sent == [13]
+
+
+def test_who_waits_gets_it_at_once_and_the_next_commit_waits_again() -> None:
+    world = World()
+    world.commit(11, at_ns=1)
+    world.steps.expedite(12)
+    world.commit(12, at_ns=2)
+    assert world.sent == [12]
+    world.commit(13, at_ns=3)
+    assert world.sent == [12]
+
+
+def test_a_read_index_that_is_not_committed_here_yet_is_sent_when_it_is() -> None:
+    """Planted bug: the hurry is over with the next commit, and the read waits for a step."""
+    world = World()
+    world.steps.expedite(13)
+    world.commit(12, at_ns=1)
+    world.commit(13, at_ns=2)
+    assert world.sent == [12, 13]
+    world.commit(14, at_ns=3)
+    assert world.sent == [12, 13]
+
+
+def test_where_clients_read_nothing_waits() -> None:
+    world = World()
+    world.is_read = True
+    world.commit(11, at_ns=1)
+    world.commit(12, at_ns=2)
+    assert world.sent == [11, 12]
+
+
+def test_what_storage_had_no_room_for_follows_without_another_step() -> None:
+    """Planted bug: a new step for the rest makes a replay after a crash last for minutes."""
+    world = World(window_bytes=1_000)
+    world.commit(100, at_ns=0)
+    world.commit(100, at_ns=APPLY_DELAY_NS)
+    assert world.steps.wakes_at_ns(APPLY_DELAY_NS) is None
+    while world.sent[-1] < 100:
+        before = world.sent[-1]
+        world.storage.applied(9, before, 0)
+        world.commit(100, at_ns=APPLY_DELAY_NS + 1)
+        assert world.sent[-1] > before

@@ -1,0 +1,63 @@
+"""Clusters as an observer sees them, made up of what nodes answer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.monitor.fakes import member, status, with_members
+from vaultdb.config import NodeAddress
+from vaultdb.health.evaluation import evaluate
+from vaultdb.health.findings import Finding
+from vaultdb.health.node_status import parse_status
+from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer
+
+NOW_MS = 1_800_000_000_000
+"""The clock of the observer, and of every node unless a test says otherwise."""
+REFUSED = "connection refused"
+TIMEOUT = "no answer within 1 s"
+
+
+def address(node_id: int, host: str = "127.0.0.1") -> NodeAddress:
+    first = 20_000 + 3 * node_id
+    return NodeAddress(node_id, f"node{node_id}", host, first, first + 1, first + 2)
+
+
+def answer(node_id: int, **changes: Any) -> dict[str, Any]:
+    """Of one of five nodes. `changes` replace its fields, or, where both are objects, fields of these. `machine` is
+    what its api process has under that name.
+    """
+    made = with_members(status(node_id), *(member(i) for i in range(5)))
+    made["api"]["time_ms"] = NOW_MS
+    made["api"]["machine"] = changes.pop("machine", {})
+    for name, value in changes.items():
+        made[name] = made[name] | value if isinstance(made.get(name), dict) and isinstance(value, dict) else value
+    return made
+
+
+def observed(node_id: int, told: dict[str, Any] | str, *, host: str = "127.0.0.1", **changes: Any) -> NodeObservation:
+    """`told`: what it answers, or the reason why it does not."""
+    where = address(node_id, host)
+    if isinstance(told, str):
+        return NodeObservation(address=where, error=told, **({"is_down": told == REFUSED} | changes))
+    return NodeObservation(address=where, status=parse_status(told), **changes)
+
+
+def cluster(*nodes: NodeObservation, observer: Observer | None = None) -> ClusterObservation:
+    """Five nodes: `nodes`, and healthy ones in the place of those that are missing."""
+    given = {one.address.id: one for one in nodes}
+    whole = tuple(given.get(i) or observed(i, answer(i)) for i in range(max(5, len(given))))
+    return ClusterObservation(whole, NOW_MS, observer or Observer())
+
+
+def findings_by_code(*nodes: NodeObservation, observer: Observer | None = None) -> dict[str, Finding]:
+    """By code: the first of each."""
+    return {finding.code: finding for finding in reversed(evaluate(cluster(*nodes, observer=observer)))}
+
+
+def disconnected_peers(node_id: int, *gone: int, ms: int = 205_000) -> list[dict[str, Any]]:
+    """`peers` of a node that has no connection to those that are gone."""
+    return [
+        {"id": peer, "connected": peer not in gone, "disconnected_ms": ms if peer in gone else None}
+        for peer in range(5)
+        if peer != node_id
+    ]

@@ -1,0 +1,158 @@
+"""Disks, links, clocks, certificates and tokens."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.health.builders import NOW_MS, answer, findings_by_code, observed
+from vaultdb.health.evaluation import is_fault
+from vaultdb.health.findings import Finding, Severity
+
+DAY_MS = 24 * 3600 * 1000
+
+
+@pytest.mark.parametrize(
+    ("node", "effect"),
+    [(0, "every write waits for it"), (1, "clients notice nothing while enough other disks are fast")],
+)
+def test_a_slow_disk(node: int, effect: str) -> None:
+    sync = {"typical_ms": 300.4, "since_ms": NOW_MS - 61_000}
+    findings = findings_by_code(observed(node, answer(node, consensus={"sync": sync}), host="vault1"))
+    assert findings["slow_disk"].message(NOW_MS) == f"The disk of node{node} takes 300 ms a sync (for 1m01s); {effect}"
+    assert findings["slow_disk"].order.host == "vault1"
+    assert findings_by_code(observed(1, answer(1, consensus={"sync": sync | {"since_ms": None}}))) == {}
+
+
+@pytest.mark.parametrize(("for_ms", "is_told"), [(60_000, False), (125_000, True)])
+def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_told: bool) -> None:
+    machine = {"writes": {"p99_ms": 2_500, "since_ms": NOW_MS - for_ms}}
+    told = [one.what for one in findings_by_code(observed(1, answer(1, machine=machine))).values()]
+    assert told == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_told else [])
+
+
+def test_since_when_is_told_by_the_clock_of_the_observer() -> None:
+    sync = {"typical_ms": 1234, "since_ms": NOW_MS - 61_000 + 4_000}
+    finding = findings_by_code(observed(1, answer(1, consensus={"sync": sync}), clock_ahead_ms=4_000))["slow_disk"]
+    assert finding.message(NOW_MS).startswith("The disk of node1 takes 1230 ms a sync (for 1m01s)")
+
+
+def test_a_full_disk_and_one_that_will_be() -> None:
+    left = {"disk_free_bytes": 92 << 20}
+    finding = findings_by_code(observed(1, answer(1, consensus=left, machine={"disk_full_in_s": 10_900})))["disk_fills"]
+    assert finding.message(NOW_MS) == (
+        "The disk of node1 will be full in about 3 hours: 92 MiB left; it will refuse writes then"
+    )
+    findings = findings_by_code(
+        observed(1, answer(1, consensus=left | {"disk_full": True}, machine={"disk_full_in_s": 0}))
+    )
+    assert [*findings] == ["disk_full"]
+    assert findings["disk_full"].severity is Severity.CRITICAL
+
+
+@pytest.mark.parametrize(
+    ("measured", "fault"),
+    [
+        ({"round_trip_ms": 0.4, "lost_percent": 20.2}, "loses about 20 % of the packets"),
+        ({"round_trip_ms": 250.0, "lost_percent": 0}, "takes 250 ms there and back"),
+    ],
+)
+def test_a_bad_link_is_named_by_both_ends(measured: dict[str, Any], fault: str) -> None:
+    link = {"id": 3, "connected": True, "bad_ms": 5_000, **measured}
+
+    def findings(host: str, **changes: Any) -> dict[str, Finding]:
+        return findings_by_code(observed(1, answer(1, consensus={"peers": [link | changes]}), host=host))
+
+    finding = findings("10.0.0.1")["bad_link"]
+    assert finding.what == f"The link from node1 to node3 {fault}"
+    assert (finding.node, finding.part) == ("node1", "node3")
+    assert finding.since_ms == NOW_MS - 5_000
+    assert "bad_link" not in findings("10.0.0.1", bad_ms=None) | findings("127.0.0.1")
+
+
+def test_the_clock_that_differs_from_most_is_wrong() -> None:
+    """Planted: blaming every node for the clock of the observer."""
+    assert findings_by_code(*(observed(i, answer(i), clock_ahead_ms=30_000) for i in range(5))) == {}
+    findings = findings_by_code(observed(3, answer(3), clock_ahead_ms=-30_000))
+    assert findings["clock_off"].what == "The clock of node3 is 30s behind those of the other nodes"
+
+
+@pytest.mark.parametrize(
+    ("left_ms", "told"),
+    [
+        (31 * DAY_MS, None),
+        (5 * DAY_MS, "ends in 5 days"),
+        (3 * 3_600_000, "ends in 3 hours"),
+        (-1, "has ended"),
+    ],
+)
+def test_certificates_and_tokens_about_to_end(left_ms: int, told: str | None) -> None:
+    ends_ms = NOW_MS + left_ms
+    machine = {"certificate": {"ends_ms": ends_ms}, "tokens": [{"name": "desk7", "ends_ms": ends_ms}]}
+    findings = findings_by_code(*(observed(i, answer(i, machine=machine)) for i in range(5)))
+    if told is None:
+        assert findings == {}
+    else:
+        assert findings["certificate"].what == f"The certificate of node0 {told}"
+        assert findings["token_ends"].what == f"The token desk7 {told}"
+
+
+@pytest.mark.parametrize(
+    ("fault", "told"),
+    [
+        ("certificate has expired", "The certificate of node1 has ended; clients"),
+        ("unable to get issuer", "The certificate of node1 is not accepted: unable to get issuer; clients"),
+    ],
+)
+def test_a_certificate_that_callers_refuse(fault: str, told: str) -> None:
+    """Promise: who still has a connection to the node says the same as who does not get one any more."""
+    connected = observed(1, answer(1, machine={"certificate": {"ends_ms": None, "fault": fault}}))
+    for one in (connected, observed(1, f"its certificate is not accepted: {fault}", distrust=fault)):
+        findings = findings_by_code(one)
+        assert [*findings] == ["certificate"]
+        assert findings["certificate"].message(NOW_MS).startswith(told)
+        assert findings["certificate"].order.command == "vaultdb config keys node1"
+        assert is_fault(findings["certificate"])
+
+
+def test_the_end_of_a_certificate_that_its_node_has_not_judged_since() -> None:
+    finding = findings_by_code(observed(1, answer(1, machine={"certificate": {"ends_ms": NOW_MS - 1}})))["certificate"]
+    assert (finding.what, finding.severity) == ("The certificate of node1 has ended", Severity.CRITICAL)
+
+
+@pytest.mark.parametrize(
+    ("ages_ms", "told"),
+    [
+        ([None, None], None),
+        ([DAY_MS], None),
+        ([3 * DAY_MS], "The newest verified backup is 3 days old"),
+        ([3 * DAY_MS, DAY_MS], None),
+        ([NOW_MS, None], "There is no verified backup in /backups"),
+    ],
+)
+def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None) -> None:
+    """Promise: the newest that any node sees counts. Planted bug: machines without the directory report."""
+
+    def backup(age_ms: int | None) -> dict[str, object] | None:
+        if age_ms is None:
+            return None
+        return {"dir": "/backups", "created_ms": NOW_MS - age_ms, "age_max_ms": 2 * DAY_MS}
+
+    nodes = [observed(i, answer(i, machine={"backup": backup(age_ms)})) for i, age_ms in enumerate(ages_ms)]
+    finding = findings_by_code(*nodes).get("no_backup")
+    assert (finding and finding.what) == told
+    assert finding is None or finding.order.command.startswith("vaultdb backup /backups/20")
+
+
+def test_a_directory_of_backups_that_a_node_may_not_read() -> None:
+    """Promise: it is not taken for an empty one, and another node that sees a new backup is enough."""
+    closed = {"dir": "/my backups", "created_ms": 0, "age_max_ms": DAY_MS, "fault": "Permission denied"}
+    empty, full = ({"dir": "/backups", "created_ms": ms, "age_max_ms": DAY_MS} for ms in (0, NOW_MS))
+    nodes = [observed(i, answer(i, machine={"backup": backup})) for i, backup in enumerate((empty, closed, full))]
+    finding = findings_by_code(*nodes[:2])["no_backup"]
+    assert finding.message(NOW_MS).startswith(
+        "The directory of backups /my backups cannot be read: Permission denied; "
+    )
+    assert finding.order.command == "namei -l '/my backups'"
+    assert "no_backup" not in findings_by_code(*nodes)

@@ -1,0 +1,97 @@
+"""Findings from one judgment to the next, on a made-up clock."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from vaultdb.health.findings import Finding, Severity
+from vaultdb.health.rules.availability import NO_LEADER
+from vaultdb.health.tracker import RESOLVE_DELAY_MS, FindingTracker
+
+FULL = Finding(code="disk_full", severity=Severity.CRITICAL, what="The disk is full", node="node1")
+LEADERLESS = Finding(code=NO_LEADER, severity=Severity.CRITICAL, what="There is no leader")
+
+
+def test_a_finding_begins_once_and_ends_once() -> None:
+    lasting = FindingTracker()
+    lasting.update([FULL], 1_000)
+    assert [one.since_ms for one in lasting.started] == [1_000]
+    lasting.update([FULL], 9_000)
+    assert (lasting.started, [one.since_ms for one in lasting.current]) == ([], [1_000])
+    lasting.update([], 9_500)
+    assert (lasting.current, lasting.resolved) == ([], [])
+    lasting.update([], 9_000 + RESOLVE_DELAY_MS)
+    assert [(one.finding.what, one.lasted_ms) for one in lasting.resolved] == [("The disk is full", 8_000)]
+    lasting.update([], 99_000)
+    assert lasting.resolved == []
+
+
+def test_the_end_is_told_in_the_words_of_the_beginning() -> None:
+    """Planted: "Resolved after 14s: The disk takes 0 ms a sync"."""
+    lasting = FindingTracker()
+    for now_ms, what in ((1_000, "takes 300 ms"), (2_000, "takes 0 ms")):
+        lasting.update([replace(FULL, what=what)], now_ms)
+    lasting.update([], 9_000)
+    assert [one.message for one in lasting.resolved] == ["Resolved after 1s: takes 300 ms"]
+
+
+def test_what_comes_and_goes_is_one_finding() -> None:
+    """Planted: an alert for each of a hundred short gaps."""
+    lasting = FindingTracker()
+    begun = ended = 0
+    for now_ms in range(0, 100_000, 1_000):
+        lasting.update([FULL] if now_ms % 3_000 else [], now_ms)
+        begun, ended = begun + len(lasting.started), ended + len(lasting.resolved)
+    assert (begun, ended) == (1, 0)
+
+
+def test_a_node_that_is_silent_has_not_got_well() -> None:
+    """Planted: an alert for each start of a node that is killed again and again, and one for each end."""
+    lasting = FindingTracker()
+    often = Finding(code="flapping", severity=Severity.WARNING, what="node1 was started 3 times", node="node1")
+    down = Finding(code="node_down", severity=Severity.CRITICAL, what="node1 is down", node="node1", since_ms=0)
+    lasting.update([often], 10_000)
+    for now_ms in (20_000, 30_000):
+        lasting.update([down], now_ms, {"node1"})
+        assert lasting.current == [replace(down, since_ms=0), replace(often, since_ms=10_000)]
+        assert lasting.resolved == []
+    lasting.update([], 40_000, {"node2"})
+    assert {one.finding.code for one in lasting.resolved} == {"flapping", "node_down"}
+
+
+def test_an_election_is_no_finding() -> None:
+    lasting = FindingTracker()
+    lasting.update([LEADERLESS], 0)
+    lasting.update([LEADERLESS], 1_000)
+    lasting.update([], 2_000)
+    lasting.update([LEADERLESS], 3_000)
+    assert (lasting.started, lasting.current) == ([], [])
+    lasting.update([LEADERLESS], 5_000)
+    assert [one.since_ms for one in lasting.started] == [3_000]
+
+
+def test_a_clock_that_is_set_back_hides_nothing() -> None:
+    lasting = FindingTracker()
+    lasting.update([LEADERLESS], 10_000_000)
+    lasting.update([LEADERLESS], 10_002_000)
+    assert lasting.current
+    for now_ms in (1_000_000, 1_002_000):
+        lasting.update([LEADERLESS], now_ms)
+    assert [one.since_ms for one in lasting.current] == [1_000_000]
+
+
+def test_what_will_happen_has_not_lasted() -> None:
+    """Planted: "The certificate of node1 ends in 5 days (for 54s)"."""
+    lasting = FindingTracker()
+    ends = Finding(code="certificate", severity=Severity.WARNING, what="It ends in 5 days", has_duration=False)
+    for now_ms in (1_000, 90_000):
+        lasting.update([ends, FULL], now_ms)
+    assert [one.message(90_000) for one in lasting.current] == ["The disk is full (for 1m29s)", "It ends in 5 days"]
+
+
+def test_the_nodes_know_better_since_when() -> None:
+    """A monitor that has just started tells the whole time."""
+    lasting = FindingTracker()
+    told = Finding(code=NO_LEADER, severity=Severity.CRITICAL, what="There is no leader", since_ms=1_000)
+    lasting.update([told], 60_000)
+    assert [one.since_ms for one in lasting.started] == [1_000]

@@ -1,0 +1,107 @@
+"""Puts that come together are done together, which saves work and changes nothing."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.kv.node import FINGERPRINT, Node, by_session
+from vaultdb import limits
+from vaultdb.kv import commands
+from vaultdb.kv.machine import DONE, FAILED, REFUSED
+from vaultdb.kv.put_runs import PutRun, group_put_runs
+
+PUT = [commands.PUT, [b"k", b"v"]]
+WHOLE = [7, PUT, by_session(b"S", 5)]
+
+
+def changed(item: Any, path: tuple[int, ...], part: Any) -> Any:
+    """The same with another part at a place; without a path, the part."""
+    if not path:
+        return part
+    return [changed(old, path[1:], part) if at == path[0] else old for at, old in enumerate(item)]
+
+
+PATHS = [(), (0,), (1,), (1, 0), (1, 1), (1, 1, 0), (1, 1, 1), (2,), (2, 0), (2, 1), (2, 2), (2, 3), (2, 4)]
+PARTS: list[Any] = [None, True, 1, 1.0, 0, -1, 6, 5.0, 2**64 - 1, b"", b"k", "k", b"g" * 16, b"g" * 17, "g" * 16, []]
+PARTS += [[b"k"], [b"k", b"v", b"l", b"w"], [1, [b"k", b"v"]], [1, b"S", 6, 1], {1: 2}, (1, 2, 3)]
+ITEMS = st.one_of(
+    st.builds(lambda number: [7, PUT, by_session(b"S", number)], st.integers(1, 4)),
+    st.builds(changed, st.just(WHOLE), st.sampled_from(PATHS), st.sampled_from(PARTS)),
+)
+
+
+def one_by_one(requests: list[Any]) -> list[Any]:
+    parts = [[*map(list, part.as_requests())] if type(part) is PutRun else [part] for part in group_put_runs(requests)]
+    return [item for part in parts for item in part]
+
+
+@given(st.lists(ITEMS, max_size=8))
+def test_runs_hold_what_came(requests: list[Any]) -> None:
+    assert repr(one_by_one(requests)) == repr(requests)
+
+
+def test_a_run_ends_where_anything_else_begins() -> None:
+    def put(number: int, session: bytes = b"S", lowest: int = 1) -> list[Any]:
+        return [7, PUT, by_session(session, number, lowest)]
+
+    other = [8, PUT]
+    requests = [put(1), put(2), put(4), put(5), put(6, lowest=2), put(7, lowest=2), put(8, b"T", 2), other, put(9)]
+    parts = [len(part.requests) if type(part) is PutRun else part for part in group_put_runs(requests)]
+    assert parts == [2, 2, 2, 1, other, 1]
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_one_among_many_is_judged_as_if_it_came_alone(path: tuple[int, ...]) -> None:
+    """Planted bugs: a fingerprint of any length; True taken for 1; a lowest of 0, or a number above 64 bits, taken."""
+    for part in PARTS:
+        for at in (0, 2):
+            requests = [[number, PUT, by_session(b"S", number)] for number in (3, 4, 5, 6, 7)]
+            requests[at] = changed(requests[at], path, part)
+            check_together(requests)
+
+
+def check_together(requests: list[Any]) -> None:
+    assert repr(one_by_one(requests)) == repr(requests), "True and 1.0 are not 1"
+    together, alone = Node(), Node()
+    for node in (together, alone):
+        node.do(commands.session_open(b"S", 80_000))
+    told = together.entry(*requests)
+    alone.restart()  # a machine that does not know the session looks at each number
+    alone.machine.begin(alone.machine.applied_index + 1, 0)
+    assert [result for request in requests for result in alone.machine.apply([request])] == told
+    alone.machine.write()
+    assert alone.store.__dict__ == together.store.__dict__
+
+
+def test_what_is_out_of_the_window_is_refused_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SESSION_WINDOW", 3)
+    node = Node()
+    node.do(commands.session_open(b"S", 80_000))
+    outcomes = [result[1] for result in node.entry(*([7, PUT, by_session(b"S", number)] for number in range(1, 6)))]
+    assert outcomes == [DONE, DONE, DONE, FAILED, FAILED]
+    outcomes = [result[1] for result in node.entry(*([7, PUT, by_session(b"S", number, 4)] for number in range(4, 7)))]
+    assert outcomes == [DONE, DONE, DONE]
+
+
+def test_a_number_has_64_bits() -> None:
+    node = Node()
+    node.do(commands.session_open(b"S", 80_000))
+    last = 2**63 - 1
+    requests = [[7, PUT, [1, b"S", number, last, FINGERPRINT]] for number in (last, last + 1)]
+    assert [result[1] for result in node.entry(*requests)] == [DONE, REFUSED]
+
+
+def test_puts_behind_too_many_reads_are_to_be_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As every named command of that entry: they look for an earlier answer. Planted bug: only runs do not."""
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 50)
+    node = Node()
+    node.do(commands.session_open(b"S", 80_000))
+    node.do(commands.put([(b"large", b"v" * 20)]))
+    puts = [[7, PUT, by_session(b"S", number)] for number in (1, 2, 3)]
+    get = [1, commands.txn([], [commands.op_get(b"large")])]
+    assert [result[4][0] for result in node.entry(get, get, *puts)] == [True, *["too_much_at_once"] * 4]
+    assert [result[1] for result in node.entry(*puts)] == [DONE] * 3

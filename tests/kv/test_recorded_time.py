@@ -1,0 +1,95 @@
+"""Recorded time: every revision has the leader's time of day, which never goes back."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.kv.memory_store import MemoryStore
+from vaultdb import limits
+from vaultdb.kv import commands, rows
+from vaultdb.kv.machine import StateMachine
+
+
+class Node:
+    """A replica, and the entries that it was given."""
+
+    def __init__(self) -> None:
+        self.store = MemoryStore()
+        self.machine = StateMachine(self.store)
+
+    def entry(self, stamp_ms: int, behind_ms: int | None = None, *, ttl_ms: int = 0, writes: bool = True) -> None:
+        self.machine.begin(self.machine.applied_index + 1, stamp_ms, behind_ms)
+        if writes:
+            self.machine.apply([[1, commands.put([(b"k%d" % self.machine.revision, b"")], ttl_ms=ttl_ms)]])
+
+    def times(self) -> list[int]:
+        """Of all revisions; 0: not recorded."""
+        self.machine.write()
+        kept = sorted(
+            (int.from_bytes(key[rows.TIME_REVISION_AT :], "big"), rows.parse_time(value))
+            for key, value in self.store.bookkeeping.items()
+            if key.startswith(rows.time_from(0)[: rows.TIME_REVISION_AT])
+        )
+        found = []
+        for revision, clock_ms, _ in self.store.events:
+            before = [row for first, row in kept if first <= revision]
+            found.append(before[-1].recorded_ms(clock_ms) if before else 0)
+        return found
+
+
+def test_a_revision_has_the_time_of_its_entry() -> None:
+    node = Node()
+    node.entry(10)
+    node.entry(20, 1_000)
+    node.entry(30)
+    node.entry(40, -5)
+    assert node.times() == [0, 1_020, 1_030, 1_030]
+
+
+def test_it_stands_still_where_a_clock_was_set_back() -> None:
+    """Planted bug: the new leader's slower clock makes later revisions earlier ones."""
+    node = Node()
+    node.entry(100, 1_000)
+    node.entry(200, 500)
+    node.entry(400)
+    node.entry(900)
+    node.entry(901, 400)
+    assert node.times() == [1_100, 1_100, 1_100, 1_400, 1_400]
+
+
+def test_what_expires_at_the_first_entry_after_a_stop_has_the_new_time() -> None:
+    """Planted bug: the time is told after the expiry, which then seems to be of before the stop."""
+    node = Node()
+    node.entry(100, 0, ttl_ms=50)
+    node.entry(200, 86_400_000, writes=False)
+    assert node.times() == [100, 86_400_200]
+
+
+def test_the_rows_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CLOCK_OFFSETS_MAX", 3)
+    node = Node()
+    for number in range(6):
+        node.entry(number, 100 * number)
+    assert node.times() == [0, 0, 0, 303, 404, 505]
+    assert sum(key[:2] == b"\x02t" for key in node.store.bookkeeping) == 3
+
+
+def test_entries_that_change_nothing_take_no_room() -> None:
+    node = Node()
+    for number in range(6):
+        node.entry(number, 100 * number, writes=False)
+    node.entry(6)
+    assert node.times() == [506]
+    assert sum(key[:2] == b"\x02t" for key in node.store.bookkeeping) == 1
+
+
+def test_it_is_the_same_after_a_restart_and_for_what_is_applied_again() -> None:
+    node = Node()
+    node.entry(1, 100)
+    node.machine.write()
+    node.entry(2, 200)
+    node.machine.revert()
+    node.machine = StateMachine(node.store)
+    node.entry(2, 200)
+    node.entry(3)
+    assert node.times() == [101, 202, 203]

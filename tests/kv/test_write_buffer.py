@@ -1,0 +1,84 @@
+"""Ranges over what is written and what is not are those of the sum of both."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from vaultdb.kv.write_buffer import WriteBuffer
+
+KEYS = st.binary(max_size=2)
+STEPS = st.lists(
+    st.tuples(st.dictionaries(KEYS, st.none() | st.integers(0, 9), max_size=90), KEYS, KEYS, st.integers(1, 5)),
+    max_size=5,
+)
+
+
+@patch("vaultdb.kv.write_buffer._PAGE_MIN", 3)
+@given(st.dictionaries(KEYS, st.integers(10, 19)), STEPS)
+def test_ranges_are_those_of_the_sum(
+    stored: dict[bytes, int], steps: list[tuple[dict[bytes, int | None], bytes, bytes, int]]
+) -> None:
+    """Planted bugs: taking one page of the stored only (removals then hide what is behind them); keys that came after
+    the first question missing in the second; skipping what was found covered by changes, and its other end.
+    """
+
+    def pages(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, int]]:
+        return sorted(pair for pair in stored.items() if start <= pair[0] and (not end or pair[0] < end))[:limit]
+
+    unwritten: WriteBuffer[int] = WriteBuffer()
+    total = dict(stored)
+    for changes, start, end, limit in steps:
+        unwritten.changes.update(changes)
+        for key, value in changes.items():
+            total.pop(key, None)
+            if value is not None:
+                total[key] = value
+        expected = sorted(pair for pair in total.items() if start <= pair[0] and (not end or pair[0] < end))
+        assert unwritten.merged_range(pages, start, end, limit) == expected[:limit]
+    assert unwritten.take() == {key: value for changes, *_ in steps for key, value in changes.items()}
+    assert unwritten.merged_range(pages, b"", b"", 1_000_000) == sorted(stored.items())
+
+
+def test_what_is_removed_and_not_written_is_passed_over_once() -> None:
+    """Planted bugs: every question walks over all that was removed before; many small deletes of one range, applied in
+    one write, then take quadratic time. Asking for one pair more at a time, once some are not there any more.
+    """
+    stored = [(b"%06d" % number, number) for number in range(20_000)]
+    listed = questions = 0
+
+    def pages(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, int]]:
+        nonlocal listed, questions
+        questions += 1
+        assert not end
+        first = int(start.rstrip(b"\x00") or b"0")
+        found = [pair for pair in stored[first : first + limit + 1] if start <= pair[0]][:limit]
+        listed += len(found)
+        return found
+
+    unwritten: WriteBuffer[int] = WriteBuffer()
+    for _ in range(100):
+        keys = [key for key, _ in unwritten.merged_range(pages, b"", b"", 100)]
+        unwritten.changes.update(dict.fromkeys(keys))
+    unwritten.changes.update(dict.fromkeys(key for key, _ in stored[10_000:15_000]))
+    assert unwritten.merged_range(pages, b"", b"", 1) == [(b"015000", 15_000)]
+    assert (listed < 150_000, questions < 400) == (True, True), (listed, questions)
+
+
+def test_between_two_ranges_that_were_walked_over_there_may_be_keys() -> None:
+    """Planted bug: taking both ranges, and what lies between them, for one."""
+    stored = [(b"%02d" % number, number) for number in range(100)]
+
+    def pages(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, int]]:
+        return [pair for pair in stored if start <= pair[0] and (not end or pair[0] < end)][:limit]
+
+    unwritten: WriteBuffer[int] = WriteBuffer()
+    with patch("vaultdb.kv.write_buffer._PAGE_MIN", 3):
+        for low in (10, 50, 20, 15):
+            unwritten.changes.update({b"%02d" % number: None for number in range(low, low + 10)})
+            start, behind = b"%02d" % low, 30 if low == 15 else low + 10
+            assert unwritten.merged_range(pages, start, b"", 1) == [(b"%02d" % behind, behind)]
+        assert unwritten.merged_range(pages, b"35", b"", 2) == [(b"35", 35), (b"36", 36)]
+        assert unwritten.merged_range(pages, b"05", b"", 6) == [stored[n] for n in (5, 6, 7, 8, 9, 30)]

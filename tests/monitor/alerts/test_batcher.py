@@ -1,0 +1,225 @@
+"""Which findings a receiver is told of, and how they are put together."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from monitor import limits
+from monitor.alerts import notifications
+from monitor.alerts.batcher import AlertBatcher
+from monitor.alerts.message import AlertEvent, AlertMessage
+from monitor.store import MonitorStore
+from tests.monitor.alerts.messages import NOW_MS, finding
+from vaultdb.health.findings import Finding, Severity
+from vaultdb.health.rules import availability, members
+from vaultdb.health.tracker import FindingTracker
+from vaultdb.runtime.clock import NS_PER_MS
+
+BAD = finding("disk_full", Severity.CRITICAL)
+DOWN = finding("node_down")
+MILD = finding("receiving_snapshot", Severity.INFO)
+
+
+class Monitor:
+    """Judges every second. What it sends arrives, unless its receiver `is_away`."""
+
+    directory = Path()
+
+    def __init__(self, severity: Severity = Severity.WARNING) -> None:
+        self._severity = severity
+        self._directory = Path(tempfile.mkdtemp(dir=self.directory))
+        self.receiver = "one"
+        self.is_away = False
+        self.is_silenced = False
+        self.now_ms = 0
+        self._begin()
+
+    def _begin(self, *found: Finding) -> None:
+        self.lasting = FindingTracker()
+        self.lasting.restore(found, NOW_MS + self.now_ms)
+        self.store = MonitorStore(self._directory, {notifications.KIND: limits.WEEK_MS})
+        self.ledger = notifications.NotificationLog(
+            self.receiver, self.store, notifications.load(self.store, self.lasting)
+        )
+        self.digest = AlertBatcher("production", self._severity, self.ledger)
+
+    def restart(self, *found: Finding) -> None:
+        """As after SIGKILL: what was not sent is lost. The old monitor had told of these findings last."""
+        self.store.close()
+        self._begin(*found)
+
+    def see(self, *found: Finding, seconds: int = 1) -> list[tuple[AlertEvent, list[str]]]:
+        """What is sent while this is found: the event and the codes of each message."""
+        sent: list[AlertMessage] = []
+        for _ in range(seconds):
+            self.now_ms += 1_000
+            self.lasting.update([replace(one, since_ms=None) for one in found], NOW_MS + self.now_ms)
+            now_ms = NOW_MS + self.now_ms
+            self.digest.update(self.lasting, self.now_ms * NS_PER_MS, now_ms, lambda _: self.is_silenced)
+            for message in self.digest.due(self.now_ms * NS_PER_MS, NOW_MS + self.now_ms):
+                sent.append(message)
+                if not self.is_away:
+                    self.ledger.record_outcome(message, has_arrived=True)
+        return [(message.event, [item.finding.code for item in message.items]) for message in sent]
+
+
+@pytest.fixture(autouse=True)
+def _file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Monitor, "directory", tmp_path)
+
+
+def test_findings_that_begin_or_end_together_are_one_message() -> None:
+    """Promise: once for the beginning, and once for the end. Planted bug: a message for each finding."""
+    monitor = Monitor()
+    assert monitor.see(DOWN) == []
+    assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["disk_full", "node_down"])]
+
+
+def test_a_later_finding_is_another_message() -> None:
+    monitor = Monitor()
+    assert monitor.see(DOWN, seconds=10) == [(AlertEvent.BEGUN, ["node_down"])]
+    assert monitor.see(DOWN, BAD, seconds=10) == [(AlertEvent.BEGUN, ["disk_full"])]
+    assert monitor.see(DOWN, seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
+
+
+def test_what_is_not_severe_enough_is_not_told() -> None:
+    monitor = Monitor(Severity.CRITICAL)
+    assert monitor.see(DOWN, MILD, seconds=10) == []
+    assert monitor.see(seconds=20) == []
+    assert Monitor(Severity.INFO).see(MILD, seconds=10) == [(AlertEvent.BEGUN, ["receiving_snapshot"])]
+
+
+def test_a_finding_that_becomes_severe_is_told_then() -> None:
+    """A certificate that ends soon becomes one that has ended. Planted bug: only what has just begun is looked at."""
+    monitor = Monitor(Severity.CRITICAL)
+    assert monitor.see(finding("certificate"), seconds=10) == []
+    assert monitor.see(finding("certificate", Severity.CRITICAL), seconds=10) == [(AlertEvent.BEGUN, ["certificate"])]
+    assert monitor.see(finding("certificate"), seconds=10) == []
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["certificate"])]
+
+
+def test_the_last_words_of_a_process_stay_here() -> None:
+    """An error that ends a process may quote a key. Planted bug: the finding as the page has it."""
+    monitor = Monitor()
+    words = replace(finding(members.PROCESS), why="KeyError: 'customers/ann'", since_ms=None)
+    monitor.lasting.update([words], NOW_MS)
+    monitor.digest.update(monitor.lasting, 0, NOW_MS)
+    (message,) = monitor.digest.flush(NOW_MS)
+    assert "node3 is <down> & out" in message.lines[0]
+    assert "ann" not in json.dumps([message.lines, [item.to_json(NOW_MS) for item in message.items]])
+
+
+def test_what_comes_of_one_fault_is_one_message() -> None:
+    """Although the judge reports some of it later. Planted bug: each message waits equally long."""
+    monitor = Monitor()
+    lost = finding(availability.NO_QUORUM, Severity.CRITICAL)
+    assert monitor.see(lost, DOWN, seconds=10) == [(AlertEvent.BEGUN, ["no_quorum", "node_down"])]
+
+
+def test_the_loss_of_the_quorum_resolves_nothing_and_the_recovery_pages_nobody() -> None:
+    at_risk = finding(availability.QUORUM_AT_RISK, node="")
+    lost = finding(availability.NO_QUORUM, Severity.CRITICAL, node="")
+    electing = finding(availability.NO_LEADER, Severity.CRITICAL, node="")
+    monitor = Monitor()
+    assert monitor.see(at_risk, seconds=20) == [(AlertEvent.BEGUN, ["quorum_at_risk"])]
+    assert monitor.see(lost, seconds=20) == [(AlertEvent.BEGUN, ["no_quorum"])]
+    assert monitor.see(electing, seconds=4) == []
+    assert monitor.see(at_risk, seconds=20) == [(AlertEvent.ENDED, ["no_quorum"])]
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["quorum_at_risk"])]
+
+
+def test_a_short_finding_is_told_with_its_end() -> None:
+    monitor = Monitor()
+    assert monitor.see(BAD) == []
+    assert monitor.see(seconds=20) == [(AlertEvent.BEGUN, ["disk_full"]), (AlertEvent.ENDED, ["disk_full"])]
+
+
+def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolved() -> None:
+    """Planted: an incident that stays open for ever, because the monitor that opened it is gone."""
+    monitor = Monitor()
+    assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
+    monitor.restart(DOWN, BAD)
+    assert monitor.see(DOWN, seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
+    monitor.restart(DOWN)
+    assert monitor.see(DOWN, seconds=20) == []
+
+
+def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> None:
+    """Planted: what was only going to be told counts as told."""
+    monitor = Monitor()
+    monitor.is_away = True
+    assert monitor.see(DOWN, seconds=10) == [(AlertEvent.BEGUN, ["node_down"])]
+    monitor.restart(DOWN)
+    monitor.is_away = False
+    assert monitor.see(DOWN, seconds=10) == [(AlertEvent.BEGUN, ["node_down"])]
+    monitor.is_away = True
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+    monitor.restart()
+    monitor.is_away = False
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+    monitor.restart()
+    assert monitor.see(seconds=20) == []
+
+
+def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
+    """The receiver never heard of the end, so it has one incident, and closes it once."""
+    monitor = Monitor()
+    monitor.see(DOWN, seconds=10)
+    monitor.is_away = True
+    monitor.see(seconds=20)
+    monitor.see(DOWN, seconds=20)
+    monitor.restart(DOWN)
+    monitor.is_away = False
+    assert monitor.see(DOWN, seconds=20) == []
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+
+
+def test_what_begins_again_before_its_end_is_sent_has_not_ended() -> None:
+    """Planted: the message of the end is sent last, and closes the incident of a fault that holds."""
+    monitor = Monitor()
+    monitor.see(BAD, seconds=10)
+    assert monitor.see(seconds=6) == []
+    assert monitor.see(BAD, seconds=20) == []
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
+
+
+def test_an_end_that_is_owed_is_taken_back_when_the_finding_holds_again() -> None:
+    monitor = Monitor()
+    monitor.see(DOWN, seconds=10)
+    monitor.is_away = True
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+    monitor.restart()
+    monitor.is_away = False
+    assert monitor.see(BAD, DOWN, seconds=20) == [(AlertEvent.BEGUN, ["disk_full"])]
+    assert monitor.see(BAD, seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+
+
+def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage() -> None:
+    """Planted: what it was told before still counts as told, although it ended meanwhile."""
+    monitor = Monitor()
+    monitor.see(DOWN, seconds=10)
+    monitor.receiver = "another"
+    monitor.restart(DOWN)
+    monitor.see(seconds=20)
+    monitor.receiver = "one"
+    monitor.restart()
+    assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+    assert monitor.see(DOWN, seconds=20) == [(AlertEvent.BEGUN, ["node_down"])]
+
+
+def test_what_is_silenced_is_told_afterwards_if_it_still_holds() -> None:
+    """But the end of what was told before is told at once, or an incident would stay open."""
+    monitor = Monitor()
+    monitor.see(DOWN, seconds=10)
+    monitor.is_silenced = True
+    assert monitor.see(BAD, seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
+    assert monitor.see(BAD, DOWN, seconds=20) == []
+    assert monitor.see(BAD, seconds=20) == []
+    monitor.is_silenced = False
+    assert monitor.see(BAD, seconds=10) == [(AlertEvent.BEGUN, ["disk_full"])]

@@ -1,0 +1,191 @@
+"""Messages arrive although the receiver is away for a while, and the log has those that do not."""
+
+from __future__ import annotations
+
+import pytest
+from structlog.testing import capture_logs
+
+from monitor import limits
+from monitor.alerts.delivery import AlertSender
+from monitor.alerts.http_request import DeliveryFailed
+from monitor.alerts.message import AlertMessage
+from tests.monitor.alerts.messages import NOW_MS, begun, ended, finding
+from vaultdb.config import LoggingSettings
+from vaultdb.health.findings import Severity
+from vaultdb.runtime import logs
+
+
+class Receiver:
+    """Fails with `faults` in turn."""
+
+    name = "test"
+    severity = Severity.INFO
+    needs_order = True
+
+    def __init__(self, *faults: DeliveryFailed) -> None:
+        self.faults = list(faults)
+        self.taken: list[AlertMessage] = []
+
+    def send(self, message: AlertMessage) -> None:
+        if self.faults:
+            raise self.faults.pop(0)
+        self.taken.append(message)
+
+
+class Clock:
+    """Time passes only while somebody sleeps."""
+
+    def __init__(self) -> None:
+        self.now_ms: float = NOW_MS
+        self.pauses_ms: list[float] = []
+
+    def sleep_ms(self, duration_ms: float) -> None:
+        self.pauses_ms.append(duration_ms)
+        self.now_ms += duration_ms
+
+    def wall_ms(self) -> int:
+        return int(self.now_ms)
+
+
+@pytest.fixture(autouse=True)
+def _all_lines(_quiet_logs: None) -> None:
+    logs.configure(LoggingSettings(level="info", format="console"))
+
+
+@pytest.fixture
+def clock() -> Clock:
+    return Clock()
+
+
+def courier_to(receiver: Receiver, clock: Clock) -> AlertSender:
+    return AlertSender(receiver, sleep_ms=clock.sleep_ms, wall_ms=clock.wall_ms)
+
+
+def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
+    receiver = Receiver(*[DeliveryFailed("away")] * 8)
+    courier = courier_to(receiver, clock)
+    first, second = begun(), ended()
+    courier.enqueue(first)
+    with capture_logs() as lines:
+        courier.deliver_next()
+        courier.enqueue(second)
+        courier.deliver_next()
+    assert receiver.taken == [first, second]
+    assert clock.pauses_ms == [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]
+    assert [line["event"] for line in lines] == [
+        "an alert has not arrived yet, and is sent again",
+        "alert sent",
+        "alert sent",
+    ]
+
+
+def test_it_gives_up_after_a_day(clock: Clock) -> None:
+    """Bounded in time, and the log has what the message would have said."""
+    receiver = Receiver(*[DeliveryFailed("away")] * 10_000)
+    courier = courier_to(receiver, clock)
+    courier.enqueue(begun())
+    with capture_logs() as lines:
+        courier.deliver_next()
+    assert clock.now_ms - NOW_MS <= limits.ALERT_AGE_MS_MAX
+    assert lines[-1]["event"] == "an alert was not delivered"
+    assert lines[-1]["why"] == "away"
+    assert lines[-1]["lines"] == begun().lines
+
+
+def test_a_final_refusal_does_not_hold_up_the_others(clock: Clock) -> None:
+    receiver = Receiver(DeliveryFailed("it answers with HTTP status 404", is_final=True))
+    courier = courier_to(receiver, clock)
+    courier.enqueue(begun())
+    courier.enqueue(ended())
+    with capture_logs() as lines:
+        courier.deliver_next()
+        courier.deliver_next()
+    assert receiver.taken == [ended()]
+    assert [line["event"] for line in lines] == ["an alert was not delivered", "alert sent"]
+    assert clock.pauses_ms == []
+
+
+def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: Clock) -> None:
+    """Planted bug: the receiver answers 500 to something in it, and nothing else arrives for a day."""
+    bad, good, last = begun(finding(node="node1")), begun(finding(node="node2")), ended()
+    receiver = Receiver()
+    courier = courier_to(receiver, clock)
+
+    def send(message: AlertMessage) -> None:
+        if message is bad:
+            raise DeliveryFailed("it answers with HTTP status 500")
+        receiver.taken.append(message)
+
+    receiver.send = send  # type: ignore[method-assign]
+    for message in (bad, good, last):
+        courier.enqueue(message)
+    courier.deliver_next()
+    courier.deliver_next()
+    assert receiver.taken == [good, last]
+    assert clock.now_ms - NOW_MS < 5 * 60_000
+    outcomes = [courier.outcomes.get_nowait() for _ in range(3)]
+    assert outcomes == [(bad, False), (good, True), (last, True)]
+
+
+@pytest.mark.parametrize("tries", [20, 21])
+def test_the_order_is_kept_when_the_receiver_was_away(clock: Clock, tries: int) -> None:
+    """Planted bug: the end of a finding arrives before its beginning, and an incident stays open."""
+    receiver = Receiver(*[DeliveryFailed("away")] * tries)
+    courier = courier_to(receiver, clock)
+    first, second = begun(), ended()
+    courier.enqueue(first)
+    courier.enqueue(second)
+    courier.deliver_next()
+    courier.deliver_next()
+    assert receiver.taken[-2:] == [first, second]
+    assert [courier.outcomes.get_nowait() for _ in range(2)] == [(first, True), (second, True)]
+
+
+@pytest.mark.parametrize("tries", [20, 21])
+def test_an_accepted_mail_is_not_repeated_to_restore_the_order(clock: Clock, tries: int) -> None:
+    receiver = Receiver(*[DeliveryFailed("away")] * tries)
+    receiver.needs_order = False
+    courier = courier_to(receiver, clock)
+    for message in (begun(), ended(), begun(finding(node="node1"))):
+        courier.enqueue(message)
+    while courier.outcomes.qsize() < 3:
+        courier.deliver_next()
+    assert len(receiver.taken) == len(set(receiver.taken)) == 3
+
+
+def test_a_newer_message_that_fails_for_good_is_tried_once(clock: Clock) -> None:
+    away = [DeliveryFailed("away")] * 7
+    receiver = Receiver(*away, DeliveryFailed("not confirmed", is_final=True), *away)
+    courier = courier_to(receiver, clock)
+    courier.enqueue(begun())
+    courier.enqueue(ended())
+    courier.deliver_next()
+    assert receiver.taken == [begun()]
+    assert [courier.outcomes.get_nowait() for _ in range(2)] == [(ended(), False), (begun(), True)]
+
+
+def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
+    receiver = Receiver(*[DeliveryFailed("busy", retry_after_ms=90_000)] * 9)
+    courier = courier_to(receiver, clock)
+    courier.enqueue(begun())
+    courier.enqueue(ended())
+    courier.deliver_next()
+    courier.deliver_next()
+    assert clock.now_ms - NOW_MS == 9 * 90_000
+    assert receiver.taken == [begun(), ended()]
+
+
+def test_the_oldest_go_when_too_many_wait(clock: Clock) -> None:
+    """Bounded in memory, and never in silence."""
+    courier = courier_to(Receiver(), clock)
+    with capture_logs() as lines:
+        for number in range(limits.ALERTS_QUEUED_MAX + 2):
+            courier.enqueue(begun(finding(node=f"node{number}")))
+    assert [line["alert"] for line in lines] == [
+        "production: node0 is <down> & out",
+        "production: node1 is <down> & out",
+    ]
+    with capture_logs() as lines:
+        courier.close()
+    assert len(lines) == limits.ALERTS_QUEUED_MAX
+    assert {line["why"] for line in lines} == {"the monitor stops"}

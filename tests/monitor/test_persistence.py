@@ -1,0 +1,140 @@
+"""A monitor that is started again goes on where the last one ended."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from monitor import limits
+from monitor.events import MonitorEvent
+from monitor.persistence import EVENTS, KEPT_MS, StatePersister
+from monitor.store import MonitorStore
+from tests.monitor.test_collector import Script
+
+DOWN = "node3 is down"
+
+
+class Lives(Script):
+    """A scripted cluster, and one monitor after the other that watches it. The store's clock is the script's."""
+
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        super().__init__()
+        monkeypatch.setattr("monitor.store.wall_ms", lambda: self.wall_ms)
+        self.directory = directory
+        self.begin()
+
+    @property
+    def wall_ms(self) -> int:
+        return 1_000_000 + self.now_ms
+
+    def begin(self) -> None:
+        self.store = MonitorStore(self.directory, KEPT_MS)
+        self.memory = StatePersister(self.store, self.collector, self.wall_ms)
+
+    def watch(self, rounds: int) -> list[str]:
+        """The texts of the new events."""
+        known = {event.number for event in self.collector.events.since(0)}
+        for _ in range(rounds):
+            self.poll()
+            self.memory.update(self.wall_ms)
+        return [event.news.text for event in self.collector.events.since(0) if event.number not in known]
+
+    def restart(self, *, away_ms: int = 0) -> None:
+        self.store.close()
+        self.now_ms += away_ms
+        self.collector = Script().collector
+        self.begin()
+
+
+@pytest.fixture
+def lives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Lives:
+    return Lives(tmp_path, monkeypatch)
+
+
+def test_charts_and_events_are_there_again(lives: Lives) -> None:
+    lives.watch(20)
+    lives.elect(2, 9)
+    lives.watch(20)
+    before = lives.report()
+    lives.restart(away_ms=60_000)
+    lives.watch(1)
+    after = lives.report()
+    assert after["samples"][:-1] == before["samples"]
+    assert after["events"][: len(before["events"])] == before["events"]
+    assert [event["text"] for event in after["events"][len(before["events"]) :]] == [
+        "The monitor runs again; it did not watch for 1m00s"
+    ]
+    numbers = [event["number"] for event in after["events"]]
+    assert numbers == sorted(set(numbers))
+    assert lives.collector.history.availability(lives.wall_ms)[0].watched_ms == 39_000
+
+
+def test_a_finding_that_goes_on_is_no_news(lives: Lives) -> None:
+    """Planted: the first answers of the other nodes end it, because node3 may just be starting."""
+    lives.answers[3] = "refused"
+    assert any(DOWN in text for text in lives.watch(20))
+    lives.restart(away_ms=5_000)
+    assert lives.watch(20) == []
+    (finding,) = lives.report()["findings"]
+    assert finding["code"] == "node_down"
+    assert finding["since_ms"] < lives.wall_ms - 40_000
+
+
+def test_a_finding_that_ended_meanwhile_is_resolved(lives: Lives) -> None:
+    lives.answers[3] = "refused"
+    lives.watch(20)
+    lives.answers[3] = lives.answers[4]
+    lives.restart(away_ms=600_000)
+    _, resolved = lives.watch(20)
+    assert resolved.startswith("Resolved after ")
+    assert resolved.endswith(f"or more: {DOWN}")
+    lives.restart()
+    assert lives.watch(20) == []
+
+
+def test_a_new_leader_is_told_and_an_old_one_is_not(lives: Lives) -> None:
+    lives.watch(5)
+    lives.restart()
+    assert lives.watch(5) == []
+    lives.elect(2, 9)
+    lives.restart()
+    assert lives.watch(5) == ["node0 → node2 is the new leader, term 3 → 9"]
+
+
+def test_a_history_that_opens_late_keeps_the_events_in_it(lives: Lives, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted: the new monitor counts its events from 1, and replaces the old ones."""
+    monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
+    lives.watch(5)
+    lives.elect(2, 9)
+    old = lives.watch(5)
+    predecessor = lives.store
+    lives.collector = Script().collector
+    lives.begin()
+    assert "locked" in lives.store.fault
+    new = lives.watch(5)
+    predecessor.close()
+    lives.restart()
+    texts = [event.news.text for event in lives.collector.events.since(0)]
+    assert old
+    assert new
+    assert texts[-len(new) :] == new
+    assert set(old) <= set(texts[: -len(new)])
+
+
+def test_the_file_holds_as_many_events_as_the_page(lives: Lives, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted: a cluster that changes all the time fills the file in a week."""
+    monkeypatch.setattr(limits, "EVENTS_MAX", 3)
+    for term in range(4, 12):
+        lives.elect(term % 2, term)
+        lives.watch(2)
+    lives.store.close()
+    assert len(MonitorStore(lives.directory, KEPT_MS).load(EVENTS, MonitorEvent)) == 3
+
+
+def test_the_history_says_when_it_is_damaged_or_not_kept(lives: Lives, tmp_path: Path) -> None:
+    lives.watch(5)
+    lives.store.close()
+    (tmp_path / "history.sqlite").write_bytes(b"?" * 10_000)
+    lives.restart()
+    assert lives.watch(1)[0].startswith("The history of the monitor was damaged")

@@ -1,0 +1,112 @@
+"""Who stands at a port that speaks TLS and says nothing, or too many of them."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.certificates import made_certificates, security_in
+from tests.processes import PATIENCE_S
+from vaultdb.net import tls_listener
+from vaultdb.net.certificates import ServerCertificates
+from vaultdb.net.tls import Trust
+from vaultdb.net.tls_listener import TlsListener
+
+
+@pytest.fixture
+def listener() -> Iterator[socket.socket]:
+    with socket.create_server(("127.0.0.1", 0)) as made:
+        yield made
+
+
+@pytest.fixture
+def certificates(tmp_path: Path) -> ServerCertificates:
+    made_certificates(tmp_path)
+    return ServerCertificates(security_in(tmp_path), "node0")
+
+
+class Echo(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self.transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        self.transport.write(data)
+
+
+async def hung_up(connection: socket.socket) -> bool:
+    """Once the other end has closed it."""
+    connection.setblocking(False)
+    async with asyncio.timeout(PATIENCE_S):
+        return await asyncio.get_running_loop().sock_recv(connection, 1) == b""
+
+
+def test_who_says_nothing_is_not_waited_for(
+    listener: socket.socket, certificates: ServerCertificates, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls_listener, "_HANDSHAKE_TIMEOUT_S", 0.01)
+
+    async def run() -> None:
+        door = TlsListener(listener, certificates, Echo, lambda: b"")
+        with socket.create_connection(listener.getsockname()) as silent:
+            assert await hung_up(silent)
+        await door.shutdown()
+
+    asyncio.run(run())
+
+
+def test_of_many_that_say_nothing_the_first_makes_room(
+    listener: socket.socket, certificates: ServerCertificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Planted bug: a bound that keeps those out who have something to say."""
+    monkeypatch.setattr(tls_listener, "_WAITING_MAX", 2)
+
+    async def run() -> None:
+        door = TlsListener(listener, certificates, Echo, lambda: b"")
+        address = listener.getsockname()
+        silent = [socket.create_connection(address) for _ in range(2)]
+        context = Trust(f"{tmp_path}/ca.crt").context()
+        async with asyncio.timeout(PATIENCE_S):
+            reader, writer = await asyncio.open_connection(*address, ssl=context)
+            writer.write(b"hello")
+            assert await reader.readexactly(5) == b"hello"
+            assert await hung_up(silent[0])
+            door.close()
+            writer.write(b"still")
+            assert await reader.readexactly(5) == b"still", "who has come in stays when the door is closed"
+        await door.shutdown()
+        assert await hung_up(silent[1])
+        writer.close()
+        for connection in silent:
+            connection.close()
+
+    asyncio.run(run())
+
+
+def test_of_many_that_end_no_handshake_the_first_makes_room(
+    listener: socket.socket, certificates: ServerCertificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Planted bug: only who says nothing at all is counted."""
+    monkeypatch.setattr(tls_listener, "_WAITING_MAX", 2)
+    monkeypatch.setattr(tls_listener, "_HANDSHAKE_TIMEOUT_S", 10 * PATIENCE_S)
+
+    async def run() -> None:
+        door = TlsListener(listener, certificates, Echo, lambda: b"")
+        address = listener.getsockname()
+        stuck = [socket.create_connection(address) for _ in range(2)]
+        for connection in stuck:
+            connection.sendall(b"\x16\x03\x01")
+            await asyncio.sleep(0)
+        async with asyncio.timeout(PATIENCE_S):
+            _, writer = await asyncio.open_connection(*address, ssl=Trust(f"{tmp_path}/ca.crt").context())
+            writer.close()
+            assert await hung_up(stuck[0])
+        await door.shutdown()
+        for connection in stuck:
+            connection.close()
+
+    asyncio.run(run())

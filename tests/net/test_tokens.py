@@ -1,0 +1,75 @@
+"""Programs find their token in variables and files."""
+
+from __future__ import annotations
+
+import stat
+from pathlib import Path
+
+import pytest
+
+from vaultdb.errors import ConfigInvalid
+from vaultdb.net import tokens
+
+
+@pytest.fixture(autouse=True)
+def empty_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(tokens.VARIABLE, raising=False)
+    monkeypatch.delenv(tokens.FILE_VARIABLE, raising=False)
+
+
+def test_the_variable_the_named_file_and_the_configured_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    configured, named = tmp_path / "root.token", tmp_path / "mine"
+    digest = tokens.ensure_root_token(configured)
+    with tokens.new_file(named) as file:
+        file.write("vault_mine\n")
+    assert tokens.find() == ""
+    assert tokens.digest_of(tokens.find(str(configured))) == digest
+    assert stat.S_IMODE(configured.stat().st_mode) == 0o600
+    monkeypatch.setenv(tokens.FILE_VARIABLE, str(named))
+    assert tokens.find(str(configured)) == "vault_mine"
+    monkeypatch.setenv(tokens.VARIABLE, " vault_said\n")
+    assert tokens.find(str(configured)) == "vault_said"
+    assert tokens.checked("vault_given\r\n") == "vault_given"
+
+
+def test_what_is_wrong_with_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: the sentence names the cause and the cure, and never the token."""
+    path = tmp_path / "token"
+    assert tokens.find(str(path)) == "", "a configured file is for those who have it"
+    monkeypatch.setenv(tokens.FILE_VARIABLE, str(path))
+    with pytest.raises(ConfigInvalid, match="cannot be read"):
+        tokens.find()
+    path.write_text("vault_secret")
+    path.chmod(0o640)
+    with pytest.raises(ConfigInvalid, match="chmod 600") as refused:
+        tokens.find()
+    path.chmod(0o600)
+    assert tokens.find() == "vault_secret"
+    path.write_text("vault_secret and more")
+    with pytest.raises(ConfigInvalid, match="holds no token") as unusable:
+        tokens.find()
+    assert "secret" not in f"{refused.value}{unusable.value}"
+
+
+@pytest.mark.parametrize(("mode", "is_accepted"), [(0o400, True), (0o440, True), (0o444, False), (0o460, False)])
+def test_the_group_may_read_a_mounted_secret(tmp_path: Path, mode: int, is_accepted: bool) -> None:
+    path = tmp_path / "token"
+    path.write_text("vault_secret")
+    path.chmod(mode)
+    if is_accepted:
+        assert tokens.find(str(path)) == "vault_secret"
+    else:
+        with pytest.raises(ConfigInvalid, match="mode 0440"):
+            tokens.find(str(path))
+
+
+def test_nothing_is_written_over_and_nothing_left_half(tmp_path: Path) -> None:
+    path = tmp_path / "token"
+    digest = tokens.ensure_root_token(path)
+    assert tokens.ensure_root_token(path) == digest, "it is made once"
+    with pytest.raises(ConfigInvalid, match="only copy"), tokens.new_file(path):
+        pass
+    assert tokens.ensure_root_token(path) == digest
+    with pytest.raises(RuntimeError), tokens.new_file(tmp_path / "other"):
+        raise RuntimeError
+    assert not (tmp_path / "other").exists()

@@ -1,0 +1,55 @@
+"""The process of scripts as the api process has it, without a node."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+
+import pytest
+
+from vaultdb import limits
+from vaultdb.api.resp.lua.executor import JobExecutor
+from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
+from vaultdb.api.resp.lua.process_client import ScriptProcess
+
+JOB = ScriptJob([[SCRIPT, b"return 5", b"0"]], {}, 0, None, 2, {}, 1, 4)
+
+
+def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next script tries again."""
+
+    async def run() -> None:
+        scripts = ScriptProcess("node0")
+        with monkeypatch.context() as patched:
+            patched.setattr(sys, "executable", "/missing/python")
+            outcomes = [*await asyncio.gather(scripts.execute([JOB, JOB]), scripts.execute([JOB]))]
+        reason = "TRYAGAIN this node cannot start its process for scripts: No such file or directory"
+        assert outcomes == [[JobRefused(reason), JobRefused(reason)], [JobRefused(reason)]]
+        assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
+        scripts.close()
+
+    asyncio.run(asyncio.wait_for(run(), 60))
+
+
+def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
+    """Their texts are together larger than the memory of one script."""
+    runner = JobExecutor()
+    padding = b" " * limits.MIB
+    scripts = [b"return %d%b" % (number, padding) for number in range(2 * limits.SCRIPT_MEMORY_BYTES_MAX // limits.MIB)]
+    outcomes = [runner.execute(JOB._replace(requests=[[SCRIPT, script, b"0"]])) for script in scripts]
+    assert outcomes == [JobDone([b":%d\r\n" % number], None) for number in range(len(scripts))]
+
+
+def test_a_script_that_ends_its_process_is_not_tried_again() -> None:
+    """Its result is small in Lua, but the reply exceeds the memory of the process."""
+    script = b"local s, t = string.rep('x', 1e6), {} for i = 1, 1e4 do t[i] = s end return t"
+
+    async def run() -> None:
+        scripts = ScriptProcess("node0")
+        before, stuck, after = await scripts.execute([JOB, JOB._replace(requests=[[SCRIPT, script, b"0"]]), JOB])
+        assert before == after == JobDone([b":5\r\n"], None)
+        assert isinstance(stuck, JobRefused)
+        assert "the script was stopped" in stuck.reason
+        scripts.close()
+
+    asyncio.run(asyncio.wait_for(run(), 60))

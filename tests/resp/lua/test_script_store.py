@@ -1,0 +1,44 @@
+"""The texts of scripts, with two nodes that share their keys."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.api.keys import StoreKeys
+from vaultdb import limits
+from vaultdb.api.resp.lua.script_store import ScriptStore, sha1_of
+
+TEXT = b"return 1"
+
+
+async def accept(_: bytes) -> None:
+    """Every text counts as a valid script."""
+
+
+def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
+    """Otherwise EVALSHA would not find it there, although SCRIPT LOAD has just succeeded here."""
+
+    async def run() -> None:
+        keys = StoreKeys()
+        here, there = ScriptStore(keys, accept), ScriptStore(keys, accept)
+        name = await here.store(TEXT)
+        await there.flush()
+        assert await there.get(name) is None
+        assert await here.store(TEXT) == name
+        assert await there.get(name) == TEXT
+
+    asyncio.run(run())
+
+
+def test_a_node_remembers_no_more_than_the_cluster_keeps() -> None:
+    async def run() -> None:
+        here = ScriptStore(StoreKeys(), accept)
+        texts = [b"%d" % number + b" " * (limits.VALUE_BYTES_MAX - 10) for number in range(20)]
+        for text in texts:
+            await here.store(text)
+        known = [text in here for text in texts]
+        assert known == sorted(known)
+        assert sum(map(len, texts)) > limits.SCRIPTS_BYTES_MAX >= sum(map(len, texts)) * sum(known) // len(texts)
+        assert await here.get(sha1_of(texts[0])) is None
+
+    asyncio.run(run())

@@ -1,0 +1,260 @@
+"""Watches over Redis' protocol, on a real gateway over a store in memory."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+import hiredis
+
+from tests.api.conversation import Client
+from tests.api.ranges import World, in_world
+from tests.resp.node import IDENTITY
+from tests.resp.wire import encoded, shown
+from vaultdb.api.gateway.watches.stream import CHUNK_BYTES
+from vaultdb.api.model.node import Node
+from vaultdb.api.resp.connection import RedisConnections
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.kv.store import LEASE_REVOKED, TTL_EXPIRED
+from vaultdb.runtime.clock import monotonic_ns
+
+_MORE = object()
+
+
+class Reader(Client):
+    """A client that may stop reading, as the kernel would tell the protocol. `answers` and `pushes` are what came."""
+
+    def __init__(self, world: World, protocol: int = 3) -> None:
+        super().__init__()
+        gateway = world.gateway
+        self.connections = RedisConnections(
+            cast(Node, gateway), PubSubBroker(gateway.revision, gateway.changes), IDENTITY, 10, 1_000
+        )
+        self.protocol = self.connections()
+        self.protocol.connection_made(self)
+        self.answers: list[Any] = []
+        self.pushes: list[list[Any]] = []
+        self.is_aborted = False
+        self.stops_within = False
+        """It takes no more as soon as it has a part of a push."""
+        self._reader = hiredis.Reader(notEnoughData=_MORE)
+        self.send("HELLO", protocol)
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        assert not self.is_aborted
+        self._reader.feed(bytes(data))
+        while (reply := self._reader.gets()) is not _MORE:
+            if isinstance(reply, hiredis.PushNotification):
+                self.pushes.append([part for part in reply])  # noqa: C416
+            else:
+                self.answers.append(shown(reply))
+        if self.stops_within and self._reader.has_data():
+            self.stops_within = False
+            self.protocol.pause_writing()
+
+    def abort(self) -> None:
+        self.is_aborted = self.is_closed = True
+
+    def send(self, *request: str | int | bytes) -> None:
+        self.protocol.data_received(encoded(*request))
+
+    async def ask(self, *request: str | int | bytes) -> Any:
+        count = len(self.answers)
+        self.send(*request)
+        await until(lambda: len(self.answers) > count)
+        return self.answers[-1]
+
+    def changes(self, id_: bytes = b"w") -> list[tuple[int, dict[bytes, bytes | None]]]:
+        """Each revision, once the chain of them is whole."""
+        found, previous = [], None
+        for kind, told, revision, *rest in self.pushes:
+            if told != id_ or kind == b"vault.end":
+                continue
+            assert previous in (None, rest[0]), "something is missing"
+            if kind == b"vault.change":
+                found.append((revision, dict(zip(rest[2::2], rest[3::2], strict=True))))
+            previous = revision if kind == b"vault.change" else rest[0]
+        return found
+
+
+async def until(condition: Any) -> None:
+    for _ in range(5_000):
+        if condition():
+            return
+        await asyncio.sleep(0.001)
+    raise AssertionError("it did not happen")
+
+
+async def end(client: Reader) -> None:
+    client.protocol.connection_lost(None)
+    await asyncio.sleep(0.01)
+
+
+@in_world
+async def test_a_watch_tells_every_change_and_resumes_without_a_gap(world: World) -> None:
+    """Promise: from any revision on, over another connection too, all that matches and nothing twice."""
+    first = Reader(world)
+    for number in range(5):
+        world.write((b"a%d" % number, b"%d" % number))
+    assert await first.ask("VAULT.WATCH", "w", "PREFIX", "a", "FROM", 3) == 2
+    world.write((b"b", b"not asked for"))
+    world.write((b"a0", None), (b"a1", b"\xff\r\n"))
+    await until(lambda: first.changes()[-1:] == [(7, {b"a0": None, b"a1": b"\xff\r\n"})])
+    assert [revision for revision, _ in first.changes()] == [3, 4, 5, 7]
+    await end(first)
+    for number in range(50):
+        world.write((b"a", b"%d" % number))
+    second = Reader(world)
+    assert await second.ask("VAULT.WATCH", "w", "PREFIX", "a", "FROM", 8) == 7
+    world.write((b"a", b"last"))
+    await until(lambda: second.changes()[-1:] == [(58, {b"a": b"last"})])
+    assert [revision for revision, _ in second.changes()] == list(range(8, 59))
+    await end(second)
+
+
+@in_world
+async def test_a_connection_has_many_watches_beside_its_commands(world: World) -> None:
+    client = Reader(world)
+    await client.ask("VAULT.WATCH", "one", "KEY", "k")
+    await client.ask("VAULT.WATCH", "two", "START", "a", "END", "c", "KEYS")
+    assert str(await client.ask("VAULT.WATCH", "one")).startswith('-ERR this connection has a watch "one" already')
+    world.write((b"k", b"v"))
+    world.write((b"b", b"v"))
+    assert await client.ask("VAULT.GET", "linearizable", "k") == [2, b"v", 1]
+    await until(lambda: client.changes(b"one") and client.changes(b"two"))
+    assert client.changes(b"one") == [(1, {b"k": b"v"})]
+    assert client.changes(b"two") == [(2, {b"b": b""})]
+    assert await client.ask("VAULT.UNWATCH", "one") == 1
+    assert await client.ask("VAULT.UNWATCH", "one") == 0
+    world.write((b"k", b"w"), (b"b", b"w"))
+    await until(lambda: len(client.changes(b"two")) == 2)
+    assert len(client.changes(b"one")) == 1
+    assert len(world.gateway.watches) == 1
+    await client.ask("RESET")
+    await until(lambda: len(world.gateway.watches) == 0)
+    await end(client)
+
+
+@in_world
+async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: World) -> None:
+    """Caught: its task was cancelled before it had begun, so the watch kept its id and its place for good."""
+    client = Reader(world)
+    client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
+    await until(lambda: len(client.answers) == 4)
+    await until(lambda: len(world.gateway.watches) == 0)
+    assert await client.ask("VAULT.WATCH", "w") == 0
+    await end(client)
+
+
+@in_world
+async def test_an_end_says_why(world: World) -> None:
+    """Compacted: what comes next is gone. Dropped: it may be resumed."""
+    client = Reader(world)
+    for _ in range(2_000):
+        world.write((b"k", b"v"))
+    world.memory.trim_below(500)
+    await client.ask("VAULT.WATCH", "old", "FROM", 5)
+    await until(lambda: client.pushes and client.pushes[-1][0] == b"vault.end")
+    assert client.pushes[-1][1:3] == [b"old", b"compacted"]
+    assert client.pushes[-1][4] == 500
+    assert str(await client.ask("VAULT.WATCH", "new", "FROM", 9_999)).startswith("-ERR the watch would begin behind")
+    assert await client.ask("VAULT.WATCH", "new") == 2_000
+    world.gateway.stop_streams()
+    await until(lambda: client.pushes[-1][:3] == [b"vault.end", b"new", b"dropped"])
+    await end(client)
+
+
+@in_world
+async def test_nothing_comes_between_the_pieces_of_a_large_change(world: World) -> None:
+    """Promise: answers and other watches wait for its end, and a watch that is ended meanwhile tells it whole. Planted
+    bug: answers written at once.
+    """
+    client = Reader(world)
+    value = b"x" * (5 * CHUNK_BYTES)
+    for id_ in ("w", "other"):
+        await client.ask("VAULT.WATCH", id_)
+    client.stops_within = True
+    world.write((b"large", value))
+    await until(lambda: not client.stops_within)
+    client.protocol.dispatcher.is_write_paused = False  # as if the answers were under way already
+    client.send("PING")
+    client.send("VAULT.UNWATCH", "w")
+    client.send("VAULT.UNWATCH", "other")
+    await asyncio.sleep(0.01)
+    assert client.answers[-1] != b"PONG"
+    client.protocol.resume_writing()
+    await until(lambda: client.answers[-3:] == [b"PONG", 1, 1])
+    assert client.changes() == [(1, {b"large": value})]
+    assert not client.is_aborted
+    await end(client)
+
+
+@in_world
+async def test_a_client_that_does_not_read_is_cut_off(world: World) -> None:
+    """Promise: nothing piles up for it, and in the end its connection breaks."""
+    client = Reader(world)
+    await client.ask("VAULT.WATCH", "w")
+    await until(lambda: client.pushes)
+    client.protocol.pause_writing()
+    count = len(client.pushes)
+    for _ in range(100):
+        world.write((b"k", b"v"))
+    await asyncio.sleep(0.05)
+    assert len(client.pushes) == count
+    client.protocol.resume_writing()
+    await until(lambda: len(client.changes()) == 100)
+    client.protocol.pause_writing()
+    client.connections.sweep(monotonic_ns() + 10**10)
+    assert client.is_aborted
+    await end(client)
+
+
+@in_world
+async def test_version_2_has_no_pushes(world: World) -> None:
+    client = Reader(world, protocol=2)
+    assert "HELLO 3" in str(await client.ask("VAULT.WATCH", "w"))
+    await client.ask("HELLO", 3)
+    await client.ask("VAULT.WATCH", "w")
+    await client.ask("HELLO", 2)
+    await until(lambda: len(world.gateway.watches) == 0)
+    await end(client)
+
+
+@in_world
+async def test_a_slow_reader_may_have_the_latest_only(world: World) -> None:
+    client = Reader(world)
+    await client.ask("VAULT.WATCH", "w", "CONFLATE")
+    await until(lambda: client.pushes)
+    client.protocol.pause_writing()
+    for number in range(500):
+        world.write((b"k%d" % (number % 2), b"%d" % number))
+    await asyncio.sleep(0.05)
+    client.protocol.resume_writing()
+    await until(lambda: client.changes()[-1:] and client.changes()[-1][0] == 500)
+    assert len(client.changes()) < 100
+    assert client.changes()[-1][1].get(b"k1") == b"499"
+    await end(client)
+
+
+@in_world
+async def test_authors_are_told_to_those_who_ask(world: World) -> None:
+    """Both watches are of the same range, and must not share their texts."""
+    for by in ("ann", TTL_EXPIRED, [LEASE_REVOKED, "bob"]):
+        world.memory.events[world.memory.write((b"a", None))].append(by)
+    world.write((b"a", b"1"))
+    client = Reader(world)
+    await client.ask("VAULT.WATCH", "with", "FROM", 1, "AUTHORS")
+    await client.ask("VAULT.WATCH", "without", "FROM", 1)
+
+    def told(id_: bytes) -> list[list[Any]]:
+        return [push[5:] for push in client.pushes if push[:2] == [b"vault.change", id_]]
+
+    await until(lambda: len(told(b"with")) == len(told(b"without")) == 4)
+    assert told(b"with") == [
+        [b"ann", None, b"a", None],
+        [None, b"ttl_over", b"a", None],
+        [b"bob", b"lease_revoked", b"a", None],
+        [None, None, b"a", b"1"],
+    ]
+    assert told(b"without") == [row[2:] for row in told(b"with")]
+    await end(client)

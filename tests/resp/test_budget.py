@@ -1,0 +1,44 @@
+"""How much the port does before others have their turn."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from vaultdb.api.model.results import ApiCounters
+from vaultdb.api.resp import budget
+from vaultdb.api.resp.budget import SHARED_COMMANDS_MAX, CommandBudget
+from vaultdb.runtime.clock import NS_PER_MS
+
+
+def test_turns_are_shorter_while_http_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: its clients hardly feel that the port is busy, also those who look for keys that are
+    not there. Planted bug: nobody looks whether HTTP is still used.
+    """
+    counters, now_ns = ApiCounters(), 0
+    monkeypatch.setattr(budget, "monotonic_ns", lambda: now_ns)
+
+    async def is_short() -> bool:
+        """The turn behind the next one."""
+        shared.spend(1)
+        await asyncio.sleep(0)
+        shared.spend(SHARED_COMMANDS_MAX)
+        is_over = shared.is_exhausted
+        await asyncio.sleep(0)
+        return is_over
+
+    async def scenario() -> None:
+        nonlocal now_ns
+        assert not await is_short()
+        counters.count(200)
+        assert await is_short()
+        now_ns += 199 * NS_PER_MS
+        assert await is_short()
+        now_ns += 1 * NS_PER_MS
+        assert not await is_short()
+        counters.count(404)
+        assert await is_short()
+
+    shared = CommandBudget(lambda: counters.answered)
+    asyncio.run(scenario())

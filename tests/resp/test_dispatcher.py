@@ -1,0 +1,645 @@
+"""A connection over a node in memory: what leaves together, the order of answers, and how failures are told."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from tests.resp.node import Connection, FakeNode, connections_of
+from tests.resp.wire import Request, encoded, replies_of
+from vaultdb import limits
+from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.resp.budget import COMMANDS_MAX
+from vaultdb.api.resp.commands import keyspace
+from vaultdb.errors import Busy, InsufficientStorage, Unavailable, Unknown
+from vaultdb.kv import commands
+from vaultdb.runtime.clock import monotonic_ns
+
+
+def scenario(run: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(run())  # type: ignore[arg-type]
+
+
+async def turns() -> None:
+    for _ in range(40):
+        await asyncio.sleep(0)
+
+
+class Client(Connection):
+    async def ask(self, *requests: Request) -> list[Any]:
+        """All in one piece; the answers that are there when nothing moves any more."""
+        self.client.got = b""
+        self.protocol.data_received(b"".join(encoded(*request) for request in requests))
+        await turns()
+        return replies_of(self.client.got)
+
+
+def test_what_comes_together_leaves_together() -> None:
+    """Promise: one message for the writes of one read of the socket, and answers in one piece and in order."""
+
+    async def run() -> None:
+        client = Client()
+        client.node.is_slow = True
+        assert await client.ask(("SET", "a", 1), ("PING",), ("INCR", "a"), ("DEL", "a", "b")) == []
+        assert client.node.messages == [("write", 3)]
+        client.node.answer()
+        await turns()
+        assert replies_of(client.client.got) == [b"OK", b"PONG", 2, 1]
+
+    scenario(run)
+
+
+def test_no_message_has_more_keys_than_others_can_wait_for() -> None:
+    """Promise: storage does nothing else while it reads them, so it gets very many in several messages."""
+
+    async def run() -> None:
+        client = Client()
+        assert await client.ask(("EXISTS", *map(str, range(2_001)))) == [0]
+        assert client.node.messages == [("read", 1_000), ("read", 1_000), ("read", 1)]
+
+    scenario(run)
+
+
+def test_a_command_sees_what_those_before_it_did() -> None:
+    """Promise: reads wait for the writes before them, and writes for reads. Catches: all at once."""
+
+    async def run() -> None:
+        client = Client()
+        client.node.is_slow = True
+        gets: list[Request] = [("GET", "a"), ("GET", "b")]
+        requests = [*gets, ("SET", "a", 1), *gets, *gets, *gets, ("SET", "a", 2), ("APPEND", "a", 3), *gets]
+        client.protocol.data_received(b"".join(encoded(*request) for request in requests))
+        client.protocol.data_received(encoded("ECHO", "behind"))
+        while client.protocol.dispatcher.is_busy:
+            client.node.answer()
+            await turns()
+        answered = replies_of(client.client.got)
+        assert answered == [None, None, b"OK", *[b"1", None] * 3, b"OK", 2, b"23", None, b"behind"]
+        assert [kind for kind, _ in client.node.messages] == ["read", "write", "read", "write", "read"]
+
+    scenario(run)
+
+
+def test_reads_between_writes_go_along_with_them() -> None:
+    """Promise: one journey, and each read sees what those before it did, and nothing of those behind it."""
+
+    async def run() -> None:
+        client = Client()
+        await client.ask(("MSET", "x", "old", "n", 5))
+        client.node.messages.clear()
+        requests: list[Request] = [
+            ("GET", "x"),
+            ("SET", "a", 1),
+            ("GET", "a"),
+            ("GET", "x"),
+            ("SET", "x", ""),
+            ("GET", "x"),
+            ("DEL", "a"),
+            ("EXISTS", "a"),
+            ("INCR", "n"),
+            ("GET", "n"),
+            ("STRLEN", "x"),
+        ]
+        answers = [b"old", b"OK", b"1", b"old", b"OK", b"", 1, 0, 6, b"6", 0]
+        assert await client.ask(*requests) == answers
+        assert client.node.messages == [("write", 11)]
+
+    scenario(run)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
+    """Promise: whatever travels together. Planted bugs: a value known from a write that was answered again; the
+    first of two values that one command gives a key.
+    """
+    rng = random.Random(seed)
+
+    def request() -> Request:
+        key, other, value = rng.choice("abc"), rng.choice("abc"), rng.randrange(100)
+        return rng.choice(
+            [
+                ("GET", key),
+                ("GET", key),
+                ("STRLEN", key),
+                ("EXISTS", key),
+                ("MGET", key, other),
+                ("SET", key, value),
+                ("SET", key, value, "NX"),
+                ("MSET", key, value, other, value + 1),
+                ("VAULT.MPUT", key, value, key, value + 1),
+                ("VAULT.IDEMPOTENT", f"{key}{value % 3}", "SET", key, value % 3),
+                ("DEL", key, other),
+                ("INCR", key),
+                ("APPEND", key, value),
+                ("GETDEL", key),
+                ("PING",),
+            ]
+        )
+
+    async def run() -> None:
+        together, apart = Client(), Client()
+        for _ in range(50):
+            requests = [request() for _ in range(rng.randrange(1, 30))]
+            one_by_one = [(await apart.ask(one))[0] for one in requests]
+            together.client.got = b""
+            together.protocol.data_received(b"".join(encoded(*one) for one in requests))
+            while together.protocol.dispatcher.is_busy:
+                await asyncio.sleep(0)
+            assert replies_of(together.client.got) == one_by_one, requests
+
+    scenario(run)
+
+
+def test_a_read_that_went_along_is_never_of_unknown_outcome() -> None:
+    """Promise: UNKNOWN is said of writes only."""
+
+    async def run() -> None:
+        client = Client()
+        client.node.ending = Unknown("x")
+        answers = await client.ask(("SET", "a", 1), ("GET", "a"), ("GET", "b"))
+        assert [answer.partition(" ")[0] for answer in answers] == ["-UNKNOWN", "-CLUSTERDOWN", "-CLUSTERDOWN"]
+
+    scenario(run)
+
+
+@pytest.mark.parametrize(
+    ("fault", "word"),
+    [
+        (Unknown("x"), "UNKNOWN"),
+        (Unavailable("x"), "CLUSTERDOWN"),
+        (Busy("x"), "TRYAGAIN"),
+        (InsufficientStorage("x"), "OOM"),
+        (ValueError("a bug"), "UNKNOWN"),
+    ],
+)
+def test_failures_have_their_words(fault: Exception, word: str) -> None:
+    async def run() -> None:
+        client = Client()
+        client.node.refusal = fault  # type: ignore[assignment]
+        for request in (("SET", "a", 1), ("GET", "a"), ("APPEND", "a", 1), ("MGET", "a", "b")):
+            (reply,) = await client.ask(request)
+            assert reply.startswith(f"-{word} "), request
+        assert await client.ask(("PING",)) == [b"PONG"]
+
+    scenario(run)
+
+
+def test_a_write_of_unknown_outcome_is_told_and_not_repeated() -> None:
+    """Promise: whatever way a command takes, it is proposed once. Catches: the loop of attempts going on."""
+
+    async def run() -> None:
+        client = Client()
+        client.node.ending = Unknown("x")
+        ways: list[list[Request]] = [
+            [("INCR", "a")],
+            [("APPEND", "b", "x")],
+            [("MULTI",), ("INCR", "m"), ("EXEC",)],
+        ]
+        for number, requests in enumerate(ways, 1):
+            *_, reply = await client.ask(*requests)
+            assert reply.startswith("-UNKNOWN "), requests
+            assert client.node.store.revision == number, requests
+
+    scenario(run)
+
+
+def test_the_database_is_the_read_level() -> None:
+    async def run() -> None:
+        client = Client()
+        await client.ask(("GET", "a"), ("SELECT", 2), ("GET", "a"), ("SELECT", 1), ("GET", "a"))
+        assert client.node.levels == [LINEARIZABLE, STALE, STALE]
+        client.node.levels.clear()
+        await client.ask(("SET", "a", 1))
+        await client.ask(("GET", "a"), ("WATCH", "a"), ("GET", "a"), ("MGET", "a", "b"))
+        assert client.node.levels == [ConsistencyLevel("session", min_revision=1)] + [LINEARIZABLE] * 3
+        assert await client.ask(("SELECT", 3), ("FLUSHDB",)) == [
+            "-ERR DB index is out of range",
+            "-ERR every database has the same keys; only in database 0 may they all be deleted",
+        ]
+
+    scenario(run)
+
+
+def test_connections_do_not_hold_up_others() -> None:
+    """Promise: whoever else has something to do in the event loop, such as HTTP, waits for one turn's commands at most,
+    however many connections have brought them; and these take turns too. Planted bugs: a bound for each connection;
+    none; the same one goes on first.
+    """
+
+    async def run() -> None:
+        node = FakeNode()
+        connections = connections_of(node)
+        clients = [Client(node, connections) for _ in range(3)]
+        count = 3 * COMMANDS_MAX
+        for client in clients:
+            client.protocol.data_received(encoded("PING") * count)
+        for turn in range(1, 10):
+            shares = [len(replies_of(client.client.got)) for client in clients]
+            assert sum(shares) == turn * COMMANDS_MAX
+            assert turn < 4 or min(shares) >= COMMANDS_MAX
+            await asyncio.sleep(0)
+        for client in clients:
+            assert replies_of(client.client.got) == [b"PONG"] * count
+
+    scenario(run)
+
+
+@pytest.mark.parametrize("database", [0, 1, 2])
+def test_values_of_the_cache_are_answered_in_their_place(database: int) -> None:
+    """Planted bug: forgetting one request too many."""
+
+    async def run() -> None:
+        client = Client()
+        await client.ask(("SELECT", database), ("MSET", "a", 1, "b", ""))
+        client.node.messages.clear()
+        client.node.cache = {b"a": b"1", b"b": b""}
+        gets: list[Request] = [("GET", "a"), ("get", "b"), ("GET", "none"), ("GET", "a")]
+        assert await client.ask(*gets) == [b"1", b"", None, b"1"]
+        assert client.node.messages == []
+        assert await client.ask(*gets, ("ECHO", "x"), *gets) == [b"1", b"", None, b"1", b"x", b"1", b"", None, b"1"]
+        client.node.cache = None
+        client.node.messages.clear()
+        assert await client.ask(*gets, ("PING",)) == [b"1", b"", None, b"1", b"PONG"]
+        assert client.node.messages == [("read", 4)]
+
+    scenario(run)
+
+
+def test_others_changing_the_key_cost_an_attempt_and_no_update() -> None:
+    async def run() -> None:
+        client, left = Client(), [3]
+
+        def interfere() -> None:
+            if left[0]:
+                left[0] -= 1
+                client.node.store.apply([[1, commands.put([(b"a", b"%d" % left[0])])]])
+
+        client.node.before_write = interfere
+        assert await client.ask(("APPEND", "a", "x")) == [2]
+        assert client.node.store.data[b"a"][0] == b"0x"
+
+    scenario(run)
+
+
+def test_a_key_that_others_always_change_ends_with_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("vaultdb.api.resp.txn.optimistic._IMMEDIATE_ATTEMPTS", 1_000)
+
+    async def run() -> None:
+        client = Client()
+        client.node.before_write = lambda: client.node.store.apply([[1, commands.increment(b"a", 1)]])
+        client.protocol.data_received(encoded("APPEND", "a", "x"))
+        while client.protocol.dispatcher.is_busy:
+            await asyncio.sleep(0)
+        (reply,) = replies_of(client.client.got)
+        assert reply.startswith("-TRYAGAIN others changed the same keys ")
+        assert client.node.store.data[b"a"][0].isdigit()
+
+    scenario(run)
+
+
+def test_a_transaction_is_one_command() -> None:
+    async def run() -> None:
+        client = Client()
+        calls = [
+            ("INCR", "a"),
+            ("SET", "b", "x", "EX", 9),
+            ("DEL", "a", "none"),
+            ("GETSET", "b", "y"),
+            ("MGET", "b", "a"),
+        ]
+        answers = await client.ask(("MULTI",), *calls, ("EXEC",))
+        assert answers[-1] == [1, b"OK", 1, b"x", [b"y", None]]
+        assert client.node.messages == [("write", 1)]
+        assert client.node.store.revision == 1
+
+    scenario(run)
+
+
+def test_a_command_that_is_refused_leaves_the_others_of_its_transaction() -> None:
+    """As in Redis. Here the state machine refuses them all at first."""
+
+    async def run() -> None:
+        client = Client()
+        calls = [("SET", "a", 1), ("INCR", "a"), ("SET", "b", "x"), ("INCR", "b"), ("SETEX", "a", 0, "x"), ("GET", "a")]
+        answers = await client.ask(("MULTI",), *calls, ("EXEC",))
+        not_a_number = "-ERR value is not an integer or out of range"
+        assert answers[-1] == [b"OK", 2, b"OK", not_a_number, "-ERR invalid expire time in 'setex' command", b"2"]
+        assert client.node.store.revision == 1
+
+    scenario(run)
+
+
+def test_a_watched_key_that_changed_ends_the_transaction() -> None:
+    async def run() -> None:
+        node = FakeNode()
+        one, other = Client(node), Client(node)
+        await one.ask(("WATCH", "a"), ("MULTI",), ("SET", "a", "one"))
+        await other.ask(("SET", "a", "other"))
+        assert await one.ask(("EXEC",), ("GET", "a")) == [None, b"other"]
+        # Between the look at the keys and the write, too.
+        await one.ask(("WATCH", "a"), ("MULTI",), ("SET", "b", "one"))
+        node.before_write = lambda: node.store.apply([[1, commands.put([(b"a", b"late")])]])
+        assert await one.ask(("EXEC",)) == [None]
+        assert b"b" not in node.store.data
+
+    scenario(run)
+
+
+def test_large_values_can_be_watched(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: what no answer has room for can still be watched, since only its revision matters."""
+    monkeypatch.setattr(limits, "REDIS_ANSWER_BYTES_MAX", 1)
+
+    async def run() -> None:
+        client = Client()
+        other = Client(client.node)
+        await client.ask(("MSET", "a", "large", "b", "large"))
+        assert await client.ask(("WATCH", "a", "b", "c")) == [b"OK"]
+        await other.ask(("SET", "c", "x"))
+        assert await client.ask(("MULTI",), ("SET", "a", "1"), ("EXEC",)) == [b"OK", b"QUEUED", None]
+
+    scenario(run)
+
+
+def test_ttl_is_kept_and_told() -> None:
+    async def run() -> None:
+        client = Client()
+        await client.ask(("SET", "a", "x", "PX", 60_000))
+        client.node.store.clock_ms += 20_000
+        assert await client.ask(("APPEND", "a", "y"), ("PTTL", "a"), ("TTL", "a")) == [2, 40_000, 40]
+        assert await client.ask(("SET", "a", "z", "KEEPTTL"), ("RENAME", "a", "b"), ("PTTL", "b")) == [
+            b"OK",
+            b"OK",
+            40_000,
+        ]
+        assert await client.ask(("INCR", "n"), ("PTTL", "n"), ("PTTL", "no"), ("PERSIST", "b")) == [1, -1, -2, 1]
+
+    scenario(run)
+
+
+@pytest.mark.parametrize(
+    ("present", "delta", "total"),
+    [
+        ("1.5", "1e-18", "1.500000000000000001"),
+        ("1e300", "1", "1" + "0" * 299 + "1"),
+        ("-0.3333333333333333333333333333333333333", "1", "0.6666666666666666666666666666666666667"),
+        ("1e-4931", "-1e-4931", "0"),
+        ("3.0e3", "200", "3200"),
+        ("0.1", "0.2", "0.3"),
+        ("10.50", "0.1", "10.6"),
+    ],
+)
+def test_fractions_are_added_exactly(present: str, delta: str, total: str) -> None:
+    """Caught: all but 17 places, or 34 digits, were lost without a word."""
+
+    async def run() -> None:
+        client = Client()
+        await client.ask(("SET", "a", present), ("HSET", "h", "f", present))
+        asked = await client.ask(("INCRBYFLOAT", "a", delta), ("GET", "a"), ("HINCRBYFLOAT", "h", "f", delta))
+        assert asked == [total.encode()] * 3
+
+    scenario(run)
+
+
+def test_refusals_name_the_limit() -> None:
+    """Caught: SET … EX 2147483647 was answered with "invalid expire time" and nothing else."""
+
+    async def run() -> None:
+        client = Client()
+        await client.ask(("SET", "a", "x"), ("HSET", "h", "f", "x"))
+        value = "x" * limits.VALUE_BYTES_MAX
+        ttl = f"a key expires after {limits.TTL_MS_MAX // 1_000} seconds (ten years) at the latest"
+        for request, limit in (
+            (("SET", "a", "x", "EX", 2**31 - 1), f"-ERR invalid expire time in 'set' command: {ttl}"),
+            (("PSETEX", "a", 2**40, "x"), f"-ERR invalid expire time in 'psetex' command: {ttl}"),
+            (("GETEX", "a", "EXAT", 2**40), f"-ERR invalid expire time in 'getex' command: {ttl}"),
+            (("EXPIRE", "a", 2**31 - 1), f"-ERR invalid expire time in 'expire' command: {ttl}"),
+            (("APPEND", "a", value), "1048576 bytes"),
+            (("SETRANGE", "a", len(value), "x"), "1048576 bytes"),
+            (("HSET", "h", "f", value), "1048576 bytes"),
+            (("INCRBYFLOAT", "n", "0." + "1" * 10_000), "10000 characters"),
+        ):
+            (answer,) = await client.ask(request)
+            assert answer.startswith("-"), answer
+            assert limit in answer, answer
+        assert await client.ask(("SET", "a", "x", "EX", 0)) == ["-ERR invalid expire time in 'set' command"]
+
+    scenario(run)
+
+
+def test_a_scan_goes_on_where_it_was_on_any_connection() -> None:
+    async def run() -> None:
+        node = FakeNode()
+        await Client(node).ask(*[("SET", f"k{number:02}", "") for number in range(25)], ("SET", "other", ""))
+        found: list[bytes] = []
+        cursor, pages = b"0", 0
+        while pages == 0 or cursor != b"0":
+            ((cursor, some),) = await Client(node).ask(("SCAN", cursor, "MATCH", "k*", "COUNT", 10))
+            found += some
+            pages += 1
+        assert found == [b"k%02d" % number for number in range(25)]
+        assert pages == 3
+        assert (await Client(node).ask(("SCAN", 12345, "MATCH", "*")))[0].startswith("-ERR this cursor is not known")
+        assert await Client(node).ask(("KEYS", "k0?"), ("DBSIZE",), ("FLUSHDB",), ("DBSIZE",)) == [
+            found[:10],
+            26,
+            b"OK",
+            0,
+        ]
+
+    scenario(run)
+
+
+def test_a_random_key_may_be_any(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: each can be drawn, however they lie: few and many with the same beginning, one that begins all others,
+    bytes at both ends.
+    """
+    monkeypatch.setattr(keyspace, "_RANDOM_CANDIDATES_MAX", 5)
+    random.seed(7)
+
+    async def run() -> None:
+        client = Client()
+        assert await client.ask(("RANDOMKEY",)) == [None]
+        keys = [b"key:%03d" % number for number in range(40)] + [b"key:7%d" % number for number in range(9)]
+        keys += [b"key", b"z", b"\0", b"\xff", b"\xff\xff\xff"]
+        await client.ask(("MSET", *(word for key in keys for word in (key, b""))))
+        drawn = Counter([(await client.ask(("RANDOMKEY",)))[0] for _ in range(5_000)])
+        assert drawn.keys() == set(keys)
+        assert max(drawn.values()) < 2_500
+
+    scenario(run)
+
+
+def test_a_scan_by_type_looks_at_values() -> None:
+    async def run() -> None:
+        client = Client()
+        await client.ask(("SET", "a", "x"), ("HSET", "b", "f", "x"), ("SET", "c", "{}"))
+        for kind, keys in (("string", [b"a", b"c"]), ("HASH", [b"b"]), ("list", [])):
+            assert await client.ask(("SCAN", 0, "TYPE", kind)) == [[b"0", keys]]
+
+    scenario(run)
+
+
+def test_web_pages_are_hung_up_on() -> None:
+    """Promise: lines of HTTP are no commands, whatever its body says."""
+
+    async def run() -> None:
+        for data in (
+            b"POST / HTTP/1.1\r\nHost: x\r\n\r\nSET a 1\r\n",
+            b"GET /a HTTP/1.1\r\nHost: x\r\n\r\nSET a 1\r\n",
+            encoded("post", "x") + encoded("SET", "a", 1),
+        ):
+            client = Client()
+            client.protocol.data_received(data)
+            await turns()
+            assert client.client.is_closed
+            assert client.node.messages == []
+            assert client.client.got.startswith(b"HTTP/1.1 400 ")
+            assert b"HTTP has a port of its own" in client.client.got
+
+    scenario(run)
+
+
+def test_a_fault_is_told_behind_the_answers() -> None:
+    async def run() -> None:
+        client = Client()
+        client.node.is_slow = True
+        client.protocol.data_received(encoded("GET", "a") + b"*1\r\n:1\r\n")
+        assert not client.client.is_closed
+        client.node.answer()
+        await turns()
+        assert replies_of(client.client.got) == [None, "-ERR Protocol error: expected an array of bulk strings"]
+        assert client.client.is_closed
+
+    scenario(run)
+
+
+def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
+    """Such as `echo PING | nc`."""
+
+    async def run() -> None:
+        client = Client()
+        client.node.is_slow = True
+        client.protocol.data_received(b"GET a\r\nPING\r\n")
+        assert client.protocol.eof_received()
+        client.node.answer()
+        await turns()
+        assert replies_of(client.client.got) == [None, b"PONG"]
+        assert client.client.is_closed
+
+    scenario(run)
+
+
+def test_a_node_that_stops_answers_what_it_has_got() -> None:
+    async def run() -> None:
+        node = FakeNode()
+        connections = connections_of(node)
+        busy, idle = Client(node, connections), Client(node, connections)
+        node.is_slow = True
+        await busy.ask(("SET", "a", 1), ("GET", "a"))
+        left_ns = monotonic_ns()
+        connections.begin_shutdown()
+        for _ in range(2):
+            assert not busy.client.is_closed
+            node.answer()
+            await turns()
+        assert replies_of(busy.client.got) == [b"OK", b"1"]
+        connections.sweep(left_ns)
+        assert not idle.client.is_closed, "its client may just have sent something"
+        connections.sweep(monotonic_ns() + 10**10)
+        assert busy.client.is_closed
+        assert idle.client.is_closed
+
+    scenario(run)
+
+
+def test_connections_are_bounded() -> None:
+    async def run() -> None:
+        connections = connections_of(FakeNode(), connections_max=1)
+        assert await Client(None, connections).ask(("PING",)) == [b"PONG"]
+        second = Client(None, connections)
+        assert replies_of(second.client.got) == ["-ERR max number of clients reached"]
+        assert second.client.is_closed
+
+    scenario(run)
+
+
+def test_a_client_that_does_not_read_is_not_written_to() -> None:
+    """Promise: no answers pile up; nothing is carried out for it meanwhile, and in the end it is cut off."""
+
+    async def run() -> None:
+        client = Client()
+        client.protocol.pause_writing()
+        assert await client.ask(("SET", "a", 1)) == []
+        assert client.node.messages == []
+        client.protocol.resume_writing()
+        await turns()
+        assert replies_of(client.client.got) == [b"OK"]
+        aborted: list[bool] = []
+        client.client.abort = lambda: aborted.append(True)  # type: ignore[method-assign]
+        client.protocol.pause_writing()
+        client.connections.sweep(monotonic_ns() + 10**10)
+        assert aborted
+
+    scenario(run)
+
+
+def test_no_more_is_read_than_can_be_answered() -> None:
+    async def run() -> None:
+        client = Client()
+        calls: list[str] = []
+        client.client.pause_reading = lambda: calls.append("pause")  # type: ignore[method-assign]
+        client.client.resume_reading = lambda: calls.append("resume")  # type: ignore[method-assign]
+        client.node.is_slow = True
+        for _ in range(4):
+            await client.ask(("SET", "a", b"x" * (limits.REDIS_READ_AHEAD_BYTES // 2)))
+        assert calls == ["pause"]
+        while client.protocol.dispatcher.is_busy:
+            client.node.answer()
+            await turns()
+        assert calls == ["pause", "resume"]
+
+    scenario(run)
+
+
+def test_an_unfinished_command_is_not_waited_for_for_ever() -> None:
+    async def run() -> None:
+        client = Client()
+        client.protocol.data_received(encoded("GET", "a")[:-3])
+        client.connections.sweep(monotonic_ns())
+        assert not client.client.is_closed
+        client.connections.sweep(monotonic_ns() + 10**10)
+        assert replies_of(client.client.got) == ["-ERR Protocol error: a command did not arrive within 1000 ms"]
+        assert client.client.is_closed
+
+    scenario(run)
+
+
+def test_commands_that_read_first_and_come_together_share_their_messages() -> None:
+    """Promise: what one of them meets is no matter of the others."""
+
+    async def run() -> None:
+        node = FakeNode()
+        clients = [Client(node)]
+        clients += [Client(node, clients[0].connections) for _ in range(3)]
+        appends = [("APPEND", key, "x") for key in ("a", "b", "c", "none" * 2_000)]
+        answers = await asyncio.gather(*(client.ask(request) for client, request in zip(clients, appends, strict=True)))
+        assert answers[:3] == [[1], [1], [1]]
+        assert answers[3][0].startswith("-ERR the key")
+        assert node.messages == [("read", 3), ("write", 1)]
+        node.messages.clear()
+
+        def interfere() -> None:
+            node.before_write = lambda: None
+            node.store.apply([[1, commands.put([(b"b", b"other")])]])
+
+        node.before_write = interfere
+        answers = await asyncio.gather(*(client.ask(request) for client, request in zip(clients, appends, strict=True)))
+        assert answers[:3] == [[2], [6], [2]]
+        assert node.store.data[b"b"][0] == b"otherx"
+
+    scenario(run)

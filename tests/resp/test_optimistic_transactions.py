@@ -1,0 +1,124 @@
+"""Transactions that must look before they write: what others do meanwhile, at this node and at others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import pytest
+
+from tests.resp.node import FakeNode, connections_of
+from tests.resp.test_dispatcher import Client, scenario
+from tests.resp.wire import encoded, replies_of
+from vaultdb import limits
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.results import ReadValues
+from vaultdb.api.resp.connection import RedisConnections
+from vaultdb.api.resp.lua.jobs import JobOutcome, JobRefused
+from vaultdb.api.resp.txn.attempt import TxnAttempt
+
+
+async def ask(node: FakeNode, line: str, connections: RedisConnections | None = None) -> Any:
+    """The answer to a command that a new client sends, however long it takes."""
+    client = Client(node, connections)
+    client.protocol.data_received(encoded(*line.split()))
+    while not client.client.got:
+        await asyncio.sleep(0)
+    (answer,) = replies_of(client.client.got)
+    return answer
+
+
+class Follower(FakeNode):
+    """Its own state is as old as the test wants it. The leader's is not."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.old: dict[bytes, Any] = {}
+
+    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
+        found = super().values(keys, level)
+        return found if level.needs_consensus else found._replace(found=[self.old.get(key) for key in keys], revision=0)
+
+
+@pytest.mark.parametrize(
+    ("command", "answer"),
+    [("RENAME n m", b"OK"), ("EXPIRE n 100000 GT", 1), ("HDEL h f", 1), ("GETEX n EX 9", b"1")],
+)
+def test_what_was_found_in_an_old_state_is_no_answer(command: str, answer: Any) -> None:
+    """Planted bug: a follower finds nothing to do, then finds the keys, and looks for the time that they have left. As
+    they are unchanged since, it answers as at first.
+    """
+
+    async def run() -> None:
+        node = Follower()
+        await Client(node).ask(("SET", "n", 1, "EX", 100), ("HSET", "h", "f", 1, "g", 2), ("EXPIRE", "h", 100))
+        assert await ask(node, command) == answer
+
+    scenario(run)
+
+
+def test_transactions_that_are_refused_together_do_not_disturb_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: all begin at once, change the same key, and try again, until some have tried too often."""
+    carry_out = TxnAttempt.execute
+
+    def alone(work: TxnAttempt, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
+        return carry_out(work, count_subscribers) if len(work.transaction.calls) == 1 else JobRefused("ERR one is bad")
+
+    monkeypatch.setattr(TxnAttempt, "execute", alone)
+
+    async def run() -> None:
+        node = FakeNode()
+        connections = connections_of(node, connections_max=100)
+        lengths = await asyncio.gather(*(ask(node, "APPEND n x", connections) for _ in range(40)))
+        assert sorted(lengths) == [*range(1, 41)]
+        assert sum(kind == "write" for kind, _ in node.messages) == 40
+
+    scenario(run)
+
+
+def test_an_answer_that_is_too_long_to_be_kept_is_refused() -> None:
+    async def run() -> None:
+        node = FakeNode()
+        value = b"x" * limits.ANSWER_BYTES_MAX
+        await Client(node).ask(("SET", "n", value))
+        for _ in range(2):
+            assert (await ask(node, "VAULT.IDEMPOTENT a GETEX n EX 9")).startswith("-ERR 65536 bytes are the most")
+        assert await ask(node, "TTL n") == -1
+        assert await ask(node, "GETEX n EX 9") == value
+
+    scenario(run)
+
+
+class Late(FakeNode):
+    """Its first write reaches the log only when the test lets it."""
+
+    held: Callable[[], None] | None = None
+
+    def propose(self, commands: Any, callback: Any, idempotency_keys: Any = None, **options: Any) -> None:
+        if self.held is None:
+            self.held = partial(super().propose, commands, callback, idempotency_keys, **options)
+        else:
+            super().propose(commands, callback, idempotency_keys, **options)
+
+
+def test_a_refusal_counts_for_a_try_that_is_still_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the client was told that nothing was done, and then the first try takes another name."""
+
+    async def run() -> None:
+        node = Late()
+        line = "VAULT.IDEMPOTENT a APPEND n x"
+        first = asyncio.ensure_future(ask(node, line))
+        while node.held is None:
+            await asyncio.sleep(0)
+        with monkeypatch.context() as patches:
+            patches.setattr(TxnAttempt, "execute", lambda *_: JobRefused("ERR not now"))
+            refused = await ask(node, line)
+        assert refused == "-ERR not now"
+        node.held()
+        assert await first == refused
+        assert await ask(node, line) == refused
+        assert b"n" not in node.store.data
+
+    scenario(run)

@@ -1,0 +1,159 @@
+"""Requests are found however their bytes are cut, and no announced number makes room for itself."""
+
+from __future__ import annotations
+
+import random
+from itertools import pairwise
+
+import pytest
+
+from tests.resp.wire import encoded
+from vaultdb import limits
+from vaultdb.api.resp.parser import RespParser, RespProtocolError, RespRequest, single_get_key, split_inline
+
+
+def read(*pieces: bytes) -> tuple[list[RespRequest], str]:
+    """The requests, and the fault behind them."""
+    reader, requests = RespParser(), list[RespRequest]()
+    try:
+        for piece in pieces:
+            reader.feed(piece, requests)
+    except RespProtocolError as fault:
+        return requests, str(fault)
+    return requests, "unfinished" if reader.unfinished_bytes else ""
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_requests_survive_any_cut(seed: int) -> None:
+    """Values look like headers of large arrays, which must be refused outside of values only."""
+    rng = random.Random(seed)
+    parts = (b"GET", b"x\n*2000000\r\n*99999999999\r\n", b"", b"\r\n*1234567\r\n" * 3, b"*1000000", b"\n", b"$12")
+    for _ in range(3_000):
+        requests = [rng.choices(parts, k=rng.randrange(1, 4)) for _ in range(rng.randrange(1, 5))]
+        data = b"".join(encoded(*request) for request in requests)
+        cuts = sorted({0, len(data), *(rng.randrange(1, len(data)) for _ in range(rng.randrange(4)))})
+        pieces = [data[begin:end] for begin, end in pairwise(cuts)]
+        assert read(*pieces) == (requests, ""), pieces
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_lone_get_is_what_the_parser_would_make_of_it(seed: int) -> None:
+    """Promise: whatever is recognised by its bytes is that request and nothing else."""
+    rng = random.Random(seed)
+    recognised = 0
+    for _ in range(20_000):
+        key = rng.choice((b"k", b"$3", b"a\r\n", b"", b"x" * rng.choice((9, 10, 99, 500, 501))))
+        data = bytearray(encoded(rng.choice(("GET", "get", "Get", "SET")), key))
+        for _ in range(rng.choice((0, 0, 1, 2))):
+            at = rng.randrange(len(data) + 1)
+            data[at : at + rng.randrange(2)] = rng.choice((b"", b"1", b"0", b"\r", b"\n", b"$", bytes(data[:40])))
+        found = single_get_key(bytes(data))
+        if found is not None:
+            recognised += 1
+            assert read(bytes(data)) == ([[b"GET", found]], ""), data
+        elif 0 < len(key) < 100:
+            assert data != encoded("GET", key), data
+    assert recognised > 2_000
+
+
+PING = encoded("PING")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_lines_and_arrays_follow_one_another_in_any_order(seed: int) -> None:
+    """Promise: as in Redis, however the bytes are cut. `redis-cli --pipe` ends what it sends with an empty line and an
+    array. Catches: a line behind an array in the same piece was refused.
+    """
+    rng = random.Random(seed)
+    for _ in range(2_000):
+        requests, data = list[RespRequest](), b""
+        for _ in range(rng.randrange(1, 7)):
+            words = rng.choices((b"GET", b"PING", b"a*12", b"%7", b"x" * 1_100), k=rng.randrange(4))
+            is_array = rng.randrange(2)
+            data += encoded(*words) if is_array else b" ".join(words) + rng.choice((b"\r\n", b"\n"))
+            if words:
+                requests.append(words)
+        cuts = sorted({0, len(data), *(rng.randrange(1, len(data)) for _ in range(rng.randrange(4)) if len(data) > 1)})
+        pieces = [data[begin:end] for begin, end in pairwise(cuts)]
+        assert read(*pieces) == (requests, ""), pieces
+
+
+def test_many_lines_between_arrays_take_no_long_time() -> None:
+    """Promise: the parser is not given all that follows again for each of them."""
+    count = 10_000
+    assert read((PING + b"\r\n") * count) == ([[b"PING"]] * count, "")
+
+
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        (b"*2000000000\r\n",),
+        (b"*20", b"00000000\r\n"),
+        (b"PING\r\n*2000000000\r\n",),
+        (PING + b"*2000000000\r\n",),
+        (PING + b"*", b"2000000000\r\n"),
+        (b"*2\r\n*2000000000\r\n",),
+        (b"*2\r\n$3\r\nGET\r", b"\n%2000000000\r\n"),
+        (b"*%d\r\n" % (limits.REDIS_ARGUMENTS_MAX + 1),),
+        (b"*1\r\n$4\r\nPING..*2000000000\r\n",),
+        (b"*1\r\n$4\r\nPING..*20", b"00000000\r\n"),
+    ],
+)
+def test_room_is_made_for_no_large_array(pieces: tuple[bytes, ...]) -> None:
+    """Catches: hiredis would make a list of as many elements as are announced, also where a value does not end as it
+    should.
+    """
+    assert read(*pieces)[1] == "invalid multibulk length: a command has at most 99999 arguments"
+
+
+def test_as_many_arguments_as_allowed() -> None:
+    request = [b"DEL"] + [b"k"] * (limits.REDIS_ARGUMENTS_MAX - 1)
+    assert read(encoded(*request)) == ([request], "")
+
+
+@pytest.mark.parametrize(
+    ("data", "fault"),
+    [
+        (b"*1\r\n:1\r\n", "expected an array of bulk strings"),
+        (b"*1\r\n*1\r\n$1\r\na\r\n", "expected an array of bulk strings"),
+        (b"$0\r\n\r\nPING\r\n", "expected an array of bulk strings"),
+        (b"*1\r\n$-5\r\n", "invalid bulk length"),
+        (b"*x\r\n", "invalid multibulk length"),
+        (b"*1\r\nabc\r\n", "expected '$', got 'a'"),
+        (b'GET "a\r\n', "unbalanced quotes in request"),
+        (b"a" * (limits.REDIS_INLINE_BYTES_MAX + 1), "too big inline request: a line has at most 65536 bytes"),
+    ],
+)
+def test_faults_come_behind_what_was_good(data: bytes, fault: str) -> None:
+    assert read(PING, data) == ([[b"PING"]], fault)
+
+
+@pytest.mark.parametrize("line", [b"FLUSHALL\r\n", b"\n", b":1\r\n"])
+def test_no_line_is_a_command_within_a_request(line: bytes) -> None:
+    """Catches: behind a whole request, one that was cut between two of its parts was forgotten."""
+    requests, fault = read(PING + b"*2\r\n$3\r\nGET\r\n", line)
+    assert requests == [[b"PING"]]
+    assert fault.startswith("expected ")
+
+
+def test_a_part_of_a_request_is_no_line() -> None:
+    """Catches: behind a line it was taken for a command, and at the beginning for a fault."""
+    fault = "expected an array of bulk strings"
+    assert read(b"PING\r\n", b"$1\r\na\r\n") == read(b"PING\r\n$1\r\na\r\n") == ([[b"PING"]], fault)
+
+
+def test_a_command_has_a_largest_size() -> None:
+    piece = b"x" * limits.MIB
+    head = b"*2\r\n$3\r\nGET\r\n$500000000\r\n"
+    assert "that is the limit" in read(head, *[piece] * (limits.REDIS_REQUEST_BYTES_MAX // limits.MIB))[1]
+
+
+def test_typed_lines() -> None:
+    assert read(b"PING\r\nset a 'b c'\r\n\r\n" + encoded("GET", "a")) == (
+        [[b"PING"], [b"set", b"a", b"b c"], [b"GET", b"a"]],
+        "",
+    )
+    assert read(b"GE", b"T a\n") == ([[b"GET", b"a"]], "")
+    assert read(b"GET a") == ([], "unfinished")
+    assert list(split_inline(rb"""a "b\x41\n\"" 'c\'d' "" """)) == [b"a", b'bA\n"', b"c'd", b""]
+    assert read(b"*0\r\n*-1\r\n" + PING) == ([[b"PING"]], "")

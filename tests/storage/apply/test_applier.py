@@ -1,0 +1,156 @@
+"""Entries are applied in writes of bounded size, and their results leave in messages of bounded size."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.kv.memory_store import MemoryStore
+from tests.storage.databases import entry
+from vaultdb import limits
+from vaultdb.errors import IoFailed
+from vaultdb.kv import commands
+from vaultdb.kv.machine import Result, StateMachine
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.storage.apply import applier as applier_module
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.apply.results import RESULTS_BYTES_MAX, split_into_messages
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.wire.codec import pack
+
+
+class RecordingStore(MemoryStore):
+    def __init__(self) -> None:
+        super().__init__()
+        self.writes: list[int] = []
+
+    def write(self, changes: Any, *arguments: Any, **named: Any) -> None:
+        self.writes.append(len(changes))
+        super().write(changes, *arguments, **named)
+
+
+def numbers_of(results: dict[int, list[Result]] | None) -> list[int]:
+    return [result[0] for answers in (results or {}).values() for result in answers]
+
+
+def puts(count: int, keys: int) -> list[bytes]:
+    return [
+        entry(commands.put([(b"%d/%d" % (number, key), b"v") for key in range(keys)]), request=number)
+        for number in range(count)
+    ]
+
+
+def test_one_message_of_entries_becomes_several_writes_of_whole_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: one write for a message whose entries change far more than their bytes say: the process, which then
+    serves nobody and does not beat, is killed, and begins with the same message again.
+    """
+    monkeypatch.setattr(applier_module, "_UNWRITTEN_MAX", 25)
+    store = RecordingStore()
+    applier = Applier(StateMachine(store), 0, StorageCounters())
+    assert applier.apply(1, puts(7, keys=10))
+    answered = numbers_of(applier.write())
+    while applier.has_backlog:
+        assert not applier.is_full
+        applier.apply_backlog()
+        answered += numbers_of(applier.write())
+    assert answered == list(range(7)), "each once, in order"
+    assert store.writes == [30, 30, 10]
+    assert applier.apply(8, puts(1, keys=1)), "and the next message goes on behind them"
+
+
+def test_what_transactions_read_fills_it_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: results of 4 MiB each for all entries of a turn in memory."""
+    monkeypatch.setattr(applier_module, "_READ_BYTES_MAX", 100)
+    applier = Applier(StateMachine(RecordingStore()), 0, StorageCounters())
+    get = commands.txn([], [commands.op_get(b"k")], [])
+    applier.apply(1, [entry(commands.put([(b"k", b"v" * 30)])), *[entry(get, request=number) for number in range(6)]])
+    assert applier.is_full
+    assert applier.has_backlog
+    assert len(numbers_of(applier.write())) == 3
+    assert not applier.is_full
+
+
+@pytest.mark.sources
+def test_time_fills_it_too_and_the_process_beats(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bugs: small commands that cost much, and reads that wait for all of them; silence for as long as an entry
+    takes: the process is killed, and begins with the same entry again, for ever.
+    """
+    now_ns = beats = 0
+
+    def passing() -> int:
+        nonlocal now_ns
+        now_ns += 30 * NS_PER_MS
+        return now_ns
+
+    def beat() -> None:
+        nonlocal beats
+        beats += 1
+
+    monkeypatch.setattr(applier_module, "monotonic_ns", passing)
+    applier = Applier(StateMachine(RecordingStore()), 0, StorageCounters(), beat)
+    assert applier.apply(1, puts(9, keys=1))
+    assert applier.has_backlog
+    answered = numbers_of(applier.write())
+    assert 0 < len(answered) < 9
+    while applier.has_backlog:
+        applier.apply_backlog()
+        answered += numbers_of(applier.write())
+    assert answered == list(range(9))
+    beats = 0
+    requests = [[number, commands.put([(b"k", b"v" * 200)])] for number in range(1_000)]
+    assert applier.apply(10, [pack([1, [[0, 1, 1, pack(requests)]]])])
+    assert beats > 100, "after a few commands: each may have 10,000 operations"
+    assert numbers_of(applier.write()) == list(range(1_000))
+
+
+@pytest.mark.parametrize("size_bytes", [100, 300 * limits.KIB, limits.TXN_READ_BYTES_MAX])
+def test_results_are_cut_by_their_size(size_bytes: int) -> None:
+    """Planted bug: packing all of them first, to see that they are too many."""
+    value = b"v" * size_bytes
+    results: list[Result] = [
+        [number, 0, 1, 1] if number % 2 else [number, 0, 1, 0, [True, [[value, 1], None, 0]], False]
+        for number in range(60)
+    ]
+    parts = list(split_into_messages(results))
+    assert [result for part in parts for result in part] == results
+    assert all(len(pack(part)) <= RESULTS_BYTES_MAX for part in parts)
+    assert len(parts) <= 1 + 60 * size_bytes // RESULTS_BYTES_MAX
+    assert list(split_into_messages([])) == [[]]
+
+
+def test_what_failures_name_counts_too() -> None:
+    """Planted bug: only the sentence counted. Thousands of failures that name a long key are more than a message."""
+    about = {"operation": "then[0]", "key": b"k" * limits.KEY_BYTES_MAX}
+    results: list[Result] = [[number, 2, 1, 0, ["code", "sentence", about], False] for number in range(4_000)]
+    parts = list(split_into_messages(results))
+    assert [result for part in parts for result in part] == results
+    assert all(len(pack(part)) <= RESULTS_BYTES_MAX for part in parts)
+
+
+class FullStore(RecordingStore):
+    is_full = False
+
+    def write(self, *arguments: Any, **named: Any) -> None:
+        if self.is_full:
+            raise IoFailed("No space left on device")
+        super().write(*arguments, **named)
+
+
+def test_after_a_failed_write_the_rest_comes_again_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: entries that wait behind those that were taken back, and are applied with a gap before them."""
+    monkeypatch.setattr(applier_module, "_UNWRITTEN_MAX", 25)
+    store = FullStore()
+    applier = Applier(StateMachine(store), 0, StorageCounters())
+    payloads = puts(7, keys=10)
+    applier.apply(1, payloads)
+    assert numbers_of(applier.write()) == [0, 1, 2]
+    store.is_full = True
+    applier.apply_backlog()
+    with pytest.raises(IoFailed):
+        applier.write()
+    assert not applier.has_backlog
+    assert not applier.apply(8, puts(1, keys=1)), "there is a gap"
+    store.is_full = False
+    assert applier.apply(1, payloads)
+    assert numbers_of(applier.write()) == [3, 4, 5]

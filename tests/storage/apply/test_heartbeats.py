@@ -1,0 +1,76 @@
+"""One command may need many keys of a slow disk: the process tells its supervisor in between that it lives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from tests.kv.memory_store import MemoryStore
+from tests.kv.node import Node
+from vaultdb.kv import commands
+from vaultdb.kv.machine import DONE, Versioned
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import KEYS_AT_ONCE, CachedStore
+
+KEYS = 1_000
+NAMES = [b"k%04d" % number for number in range(KEYS)]
+
+
+class SlowDisk(MemoryStore):
+    """In the engine's place. Notes the most keys that were looked for without a beat."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.most = 0
+        self._since_beat = 0
+
+    def beat(self) -> None:
+        self._since_beat = 0
+
+    def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
+        self._look_for(len(keys))
+        return super().read(keys)
+
+    def existing(self, keys: Sequence[bytes]) -> list[bytes]:
+        self._look_for(len(keys))
+        return super().existing(keys)
+
+    def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        self._look_for(len(keys))
+        return super().rows(keys)
+
+    def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
+        found = super().keys_in(start, end, limit)
+        self._look_for(len(found))
+        return found
+
+    def _look_for(self, keys: int) -> None:
+        self._since_beat += keys
+        self.most = max(self.most, self._since_beat)
+
+
+COMMANDS: dict[str, Callable[[], commands.Command]] = {
+    "put with a ttl": lambda: commands.put([(key, b"w") for key in NAMES], ttl_ms=5),
+    "delete": lambda: commands.delete(NAMES),
+    "delete range": lambda: commands.delete_range(b"", b""),
+    "transaction": lambda: commands.txn([], [commands.op_get(key) for key in NAMES]),
+    "compare": lambda: commands.txn([commands.compare_exists(key) for key in NAMES], [commands.op_delete(NAMES[0])]),
+    "revoke": lambda: commands.lease_revoke(1),
+}
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("kind", COMMANDS)
+def test_a_command_of_many_keys_is_no_silence(kind: str) -> None:
+    """Promise: however slow the disk, storage is silent for KEYS_AT_ONCE keys at most. Planted bug: a beat between two
+    commands only: with 10,000 keys that a disk has to look for, every replica is killed over the same one, for ever.
+    """
+    disk = SlowDisk()
+    store = CachedStore(disk, ValueCache(0), disk.beat)  # type: ignore[arg-type]  # the engine's twin
+    node = Node(store)  # type: ignore[arg-type]  # only its data is not to be looked at
+    node.do(commands.lease_grant(1, 5_000))
+    node.do(commands.put([(key, b"v") for key in NAMES], lease=1))
+    assert node.do(COMMANDS[kind]())[0] == DONE
+    assert 0 < disk.most <= KEYS_AT_ONCE
+    assert store.read(NAMES) == disk.read(NAMES), "whatever is asked for some at a time comes in its order"

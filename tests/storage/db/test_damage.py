@@ -1,0 +1,207 @@
+"""Any damage to any file of a database is reported, or does no harm: never a wrong value, never one missing in silence
+(failures, row 32).
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+from collections import Counter
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.processes import wait_until
+from tests.storage.databases import SMALL, open_engine, plenty_of_room
+from tests.storage.integrity.test_scrub import run_pass
+from vaultdb.errors import CorruptData
+from vaultdb.kv.machine import AppliedPosition, Changes, Versioned
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.layout import encode
+from vaultdb.storage.integrity.scrub import Scrubber
+
+KEYS = [b"key%05d" % number for number in range(6_000)]
+WRITES = 120
+CUTS = 60
+END_BYTES = 2_000
+"""Where a file keeps what describes it."""
+
+State = dict[bytes, Versioned]
+
+
+class Specimen:
+    """A database of several levels, with overwritten and deleted keys, and the state that it had at every index."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.history: list[State] = [{}]
+        source = random.Random(32)
+        engine = open_engine(directory)
+        for index in range(1, WRITES + 1):
+            changes: Changes = {
+                key: None if source.random() < 0.1 else (source.randbytes(200), index)
+                for key in source.sample(KEYS, 150)
+            }
+            engine.write(changes, AppliedPosition(index, index, index))
+            state = self.history[-1] | {key: versioned for key, versioned in changes.items() if versioned is not None}
+            self.history.append({key: versioned for key, versioned in state.items() if changes.get(key, versioned)})
+            if index % 3 == 0:
+                engine.flush()
+                wait_until(partial(is_compacted, engine), "RocksDB has compacted what it wants to")
+        statistics = engine.statistics()
+        self.levels = [level for level in range(7) if statistics[f"level{level}_files"]]
+        engine.close()
+        self.files = sorted(path for path in directory.iterdir() if path.stat().st_size and path.name[:3] != "LOG")
+
+    def copy(self, directory: Path, damaged: Path) -> Path:
+        """Links to all files, and a real copy of those that are changed: here, or by whoever opens the database."""
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir()
+        for path in self.files:
+            if path.suffix == ".sst" and path != damaged:
+                os.link(path, directory / path.name)
+            else:
+                shutil.copyfile(path, directory / path.name)
+        return directory
+
+
+def is_compacted(engine: Engine) -> bool:
+    statistics = engine.statistics()
+    return not statistics["running_compactions"] and not statistics["compaction_pending"]
+
+
+@pytest.fixture(scope="module")
+def specimen(tmp_path_factory: pytest.TempPathFactory) -> Specimen:
+    made = Specimen(tmp_path_factory.mktemp("specimen") / "db")
+    assert len(made.levels) >= 2, f"the specimen has the levels {made.levels}: too simple to mean anything"
+    return made
+
+
+def outcome(directory: Path, specimen: Specimen) -> str:
+    """What becomes of a damaged database: where it is noticed, or that everything is there.
+
+    One that lost the end of its manifest may come back as it was at an earlier index, which it names, as after a crash.
+    """
+    try:
+        engine = open_engine(directory)
+    except CorruptData:
+        return "reported when opened"
+    try:
+        position = engine.position()
+        expected = specimen.history[position.applied_index]
+        wrong = wrong_answers(engine, expected)
+        scrubbed = scrub(engine)
+    finally:
+        engine.close()
+    if wrong is None:
+        return "reported when read" if scrubbed is None else "reported when read, missed by the scrub"
+    if wrong:
+        return f"WRONG: {wrong} at {position}"
+    if scrubbed is None:
+        return "reported by the scrub only"
+    return "harmless" if position.applied_index == WRITES else "an earlier state, named as such"
+
+
+def wrong_answers(engine: Engine, expected: State) -> int | None:
+    """By single reads, by one read of all and by a scan; None when one of them reports damage."""
+    try:
+        singly = [engine.read([key])[0] for key in KEYS]
+        together = engine.read(KEYS)
+        scanned: dict[bytes, bytes] = {}
+        scan = engine.scan()
+        while part := scan.take(1_000, 1 << 20):
+            scanned.update(part)
+    except CorruptData:
+        return None
+    right = [expected.get(key) for key in KEYS]
+    stored = {key: encode(versioned) for key, versioned in expected.items()}
+    return sum(a != b for found in (singly, together) for a, b in zip(found, right, strict=True)) + (scanned != stored)
+
+
+def scrub(engine: Engine) -> int | None:
+    scrubber = Scrubber(engine, 1 << 40, plenty_of_room(Path("/")), 0)
+    try:
+        return run_pass(scrubber)
+    except CorruptData:
+        return None
+
+
+def place(source: random.Random, file: Path) -> int:
+    """Anywhere; as often as not near the end."""
+    size_bytes = file.stat().st_size
+    return (
+        source.randrange(size_bytes)
+        if source.random() < 0.5
+        else size_bytes - 1 - source.randrange(min(size_bytes, END_BYTES))
+    )
+
+
+def kind_of(file: Path) -> str:
+    return file.suffix or file.name.split("-")[0]
+
+
+def check(found: Counter[tuple[str, str]]) -> None:
+    faults = {case: count for case, count in found.items() if "WRONG" in case[1] or "missed" in case[1]}
+    summary = "\n".join(f"{count:5} {kind:10} {result}" for (kind, result), count in sorted(found.items()))
+    print(summary)
+    assert not faults, f"damage that nobody reported:\n{summary}"
+    assert found[".sst", "reported when read"]
+    assert found[".sst", "reported when opened"]
+    assert found["MANIFEST", "reported when opened"]
+
+
+@pytest.mark.parametrize("flips", [60, pytest.param(250, marks=pytest.mark.long)])
+def test_flipped_bits_are_reported_or_harmless(specimen: Specimen, tmp_path: Path, flips: int) -> None:
+    """Planted bug: a scan that does not ask for the iterator's status."""
+    source = random.Random(1)
+    found: Counter[tuple[str, str]] = Counter()
+    for number in range(flips):
+        file = source.choice(specimen.files) if number % 2 else source.choice(specimen.files[-1:] + specimen.files[:3])
+        directory = specimen.copy(tmp_path / "db", file)
+        with (directory / file.name).open("r+b") as handle:
+            at = place(source, file)
+            handle.seek(at)
+            byte = handle.read(1)[0]
+            handle.seek(at)
+            handle.write(bytes([byte ^ 1 << source.randrange(8)]))
+        found[kind_of(file), outcome(directory, specimen)] += 1
+    check(found)
+
+
+def test_files_cut_short_are_reported_or_harmless(specimen: Specimen, tmp_path: Path) -> None:
+    source = random.Random(2)
+    found: Counter[tuple[str, str]] = Counter()
+    manifest = next(file for file in specimen.files if file.name.startswith("MANIFEST"))
+    for number in range(CUTS):
+        file = manifest if number % 3 == 0 else source.choice(specimen.files)
+        directory = specimen.copy(tmp_path / "db", file)
+        os.truncate(directory / file.name, place(source, file))
+        found[kind_of(file), outcome(directory, specimen)] += 1
+    summary = "\n".join(f"{count:5} {kind:10} {result}" for (kind, result), count in sorted(found.items()))
+    print(summary)
+    assert not any("WRONG" in result or "missed" in result for _, result in found), summary
+
+
+def test_every_file_is_needed(specimen: Specimen, tmp_path: Path) -> None:
+    """Each of them missing, one at a time. Those without which nothing is lost are written again."""
+    missing = {}
+    for file in specimen.files:
+        directory = specimen.copy(tmp_path / "db", file)
+        (directory / file.name).unlink()
+        missing[kind_of(file)] = outcome(directory, specimen)
+    assert missing == {
+        ".sst": "reported when opened",
+        "MANIFEST": "reported when opened",
+        "CURRENT": "reported when opened",
+        "OPTIONS": "harmless",
+        "IDENTITY": "harmless",
+        ".json": "harmless",
+    }
+
+
+def test_the_specimen_itself_is_whole(specimen: Specimen, tmp_path: Path) -> None:
+    """Control: the checks above find nothing where there is nothing."""
+    assert outcome(specimen.copy(tmp_path / "db", specimen.files[0]), specimen) == "harmless"
+    assert SMALL.memtable_bytes < 1 << 20

@@ -1,0 +1,83 @@
+"""Ranges as they were at earlier revisions: whole and right, or refused."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.storage.history.test_search import KEYS, Desk, desk, filled
+from vaultdb import limits
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.machine import AppliedPosition
+from vaultdb.storage.history import range_search
+from vaultdb.storage.history.search import ANSWER_BYTES_MAX
+from vaultdb.wire import ipc
+
+__all__ = ["desk", "filled"]
+
+
+def pages(desk: Desk, prefix: bytes, revision: int, rows_max: int) -> tuple[list[Any], int | None]:
+    """All rows, or those before a page that was refused, and the revision that this one named."""
+    found: list[Any] = []
+    start, end = prefix, end_of_prefix(prefix)
+    while True:
+        told = desk.ask(ipc.KEYS, start, end, revision, ipc.NOW, rows_max)
+        assert len(told.rows) <= rows_max
+        found += told.rows
+        if told.next is None or isinstance(told.next, int):
+            return found, told.next
+        assert told.next > start
+        start = told.next
+
+
+@pytest.mark.parametrize("rows_max", [1, 3, 1_000])
+@pytest.mark.parametrize("looked_at", [2, 10_000])
+@pytest.mark.parametrize("prefix", [b"", b"b/", b"c\xff", b"none"])
+def test_a_range_is_what_it_was_at_every_revision_that_is_kept(
+    filled: Desk, monkeypatch: pytest.MonkeyPatch, prefix: bytes, looked_at: int, rows_max: int
+) -> None:
+    """Planted bugs: a key that was deleted since is missing; one that was created since is there; a page ends before a
+    key that was put back; a key whose value is not kept is left out.
+    """
+    monkeypatch.setattr(range_search, "_EXAMINED_MAX", looked_at)
+    monkeypatch.setattr(range_search, "_SLICE_KEYS", 2)
+    oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
+    refused = 0
+    for revision in range(oldest - 1, current + 1):
+        state = filled.states[revision]
+        expected = [[key, *state[key]] for key in KEYS if key in state and key.startswith(prefix)]
+        found, kept = pages(filled, prefix, revision, rows_max)
+        assert found == expected[: len(found)]
+        if kept is None:
+            assert len(found) == len(expected)
+            continue
+        refused += 1
+        assert oldest > 1
+        assert revision < kept <= current
+        sure = pages(filled, prefix, kept, 1_000)[1]
+        assert sure is None or looked_at < len(KEYS), "the revision that is named is one at which the answer is known"
+    assert refused < (current - oldest) // 2
+
+
+def test_pages_are_bounded_by_their_bytes(desk: Desk) -> None:
+    """Half of the keys have changed since, so their values come from the history."""
+    values = {b"k%d" % number: bytes([number]) * (ANSWER_BYTES_MAX // 2) for number in range(6)}
+    for key, value in values.items():
+        desk.write({key: value})
+    desk.write({b"k1": b"", b"k3": None, b"k5": b"later"})
+    start, found = b"", dict[bytes, bytes]()
+    while True:
+        told = desk.ask(ipc.KEYS, start, b"", 6)
+        assert len(told.rows) <= 2
+        found |= {key: value for key, value, _ in told.rows}
+        if told.next is None:
+            break
+        start = told.next
+    assert found == values
+
+
+def test_keys_with_a_ttl_are_there_and_those_of_the_cluster_are_not(desk: Desk) -> None:
+    desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
+    desk.engine.write({b"b": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"b", b"2"])])
+    assert desk.ask(ipc.KEYS, b"", b"", 2).rows == [[b"a", b"1", 1], [b"b", b"2", 2]]

@@ -1,0 +1,390 @@
+"""Questions about earlier revisions: answered as if every state had been kept, or refused."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from tests.storage.db.test_event_history import settings
+from vaultdb import limits
+from vaultdb.kv import rows
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.machine import AppliedPosition, Changes, Event
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.db.layout import DATA, HISTORY_END, history_key
+from vaultdb.storage.history import search as past_module
+from vaultdb.storage.history.reader import QUERIES_MAX, HistoryReader, parse_query
+from vaultdb.storage.history.search import ANSWER_BYTES_MAX, HistoryQuery
+from vaultdb.wire import ipc
+
+NEVER_NS = 1 << 62
+KEYS = [b"a", b"ab", b"b/1", b"b/2", b"b0", b"c\xff", b"c\xff\x00"]
+State = dict[bytes, list[Any]]
+
+
+class Told(NamedTuple):
+    batch: int
+    applied_index: int
+    revision: int
+    oldest: int
+    rows: list[Any]
+    next: Any
+    purges: list[Any]
+
+
+class Desk:
+    """An engine with its past, and every state that it had."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self.answers: list[Told] = []
+        self.past = HistoryReader(engine, self._reply)
+        self.states: list[State] = [{}]
+        self.turns = 0
+
+    def _reply(self, sender: bytes, message: list[Any]) -> None:
+        kind, instance_id, *rest = message
+        assert (sender, kind, instance_id) == (b"api", ipc.HISTORY_REPLY, 7)
+        self.answers.append(Told(*rest))
+
+    def write(self, *changes: dict[bytes, bytes | None]) -> int:
+        """Several revisions in one write."""
+        index, before, _ = self.engine.position()
+        events: list[Event] = []
+        data: Changes = {}
+        for revision, change in enumerate(changes, before + 1):
+            state = dict(self.states[-1])
+            for key, value in change.items():
+                data[key] = None if value is None else (value, revision)
+                state.pop(key, None)
+                if value is not None:
+                    state[key] = [value, revision]
+            self.states.append(state)
+            events.append((revision, 1_000 + revision, [part for pair in change.items() for part in pair]))
+        self.engine.write(data, AppliedPosition(index + 1, before + len(changes), 1_000), events=events)
+        return before + len(changes)
+
+    def begin(
+        self, what: int, start: bytes, end: bytes, revision: int, until: int = ipc.NOW, rows_max: int = 1_000
+    ) -> None:
+        self.past.begin(HistoryQuery(0, 0, NEVER_NS, b"api", 7, 1, what, start, end, revision, until, rows_max))
+
+    def ask(self, what: int, start: bytes, end: bytes, revision: int, *options: int) -> Told:
+        self.begin(what, start, end, revision, *options)
+        while self.past.busy:
+            self.past.advance(0)
+            self.turns += 1
+        return self.answers.pop()
+
+    def value(self, key: bytes, revision: int) -> Any:
+        """[value, revision], None, or a number."""
+        rows = self.ask(ipc.VALUE, key, key + b"\x00", revision).rows
+        return rows[0][1] if rows else None
+
+
+@pytest.fixture
+def desk(tmp_path: Path) -> Iterator[Desk]:
+    engine = Engine(tmp_path / "db", settings())
+    yield Desk(engine)
+    engine.close()
+
+
+def fill(desk: Desk, source: random.Random, revisions: int) -> None:
+    """Keys are set, deleted and set again, alone and together, in writes of one revision or several."""
+    left = revisions
+    while left:
+        together = min(left, source.choice((1, 1, 5)))
+        left -= together
+        desk.write(
+            *(
+                {key: source.choice((None, b"", b"%d" % source.randrange(3))) for key in source.sample(KEYS, k)}
+                for k in source.choices((1, 2, len(KEYS)), k=together)
+            )
+        )
+
+
+@pytest.fixture(params=[1_000_000, 40], ids=["whole", "trimmed"])
+def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Desk]:
+    monkeypatch.setattr(past_module, "_SLICE_ROWS_MAX", 3)
+    engine = Engine(tmp_path / "db", settings(revisions=request.param))
+    desk = Desk(engine)
+    fill(desk, random.Random(request.param), 120)
+    yield desk
+    engine.close()
+
+
+def check_state(desk: Desk, key: bytes, revision: int, told: Any) -> None:
+    """It is what the key was, or the history does not have it: then the next change is named."""
+    if isinstance(told, int):
+        oldest = desk.engine.history.extent.oldest
+        assert oldest > 1
+        was = desk.states[revision].get(key)
+        assert was is None or was[1] < oldest
+        changed = [at for at in range(revision + 1, len(desk.states)) if _changes(desk, key, at)]
+        assert told == changed[0]
+    else:
+        assert told == desk.states[revision].get(key), (key, revision)
+
+
+def _changes(desk: Desk, key: bytes, revision: int) -> bool:
+    return any(key in event[2][::2] for event in desk.engine.history.read(revision, 1))
+
+
+def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: Desk) -> None:
+    """Planted bugs: the first change at or after the revision; a deleted key that is told with its last value."""
+    oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
+    known = 0
+    for revision in range(oldest - 1, current + 1):
+        for key in (*KEYS, b"never"):
+            told = filled.value(key, revision)
+            check_state(filled, key, revision, told)
+            known += not isinstance(told, int)
+    assert known > (current - oldest) * len(KEYS) // 2
+
+
+def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: Desk) -> None:
+    """Planted bug: the present value for a revision before the history. After a restore it may be another one."""
+    oldest = filled.engine.history.extent.oldest
+    for revision in (*range(oldest - 1), filled.engine.position().revision + 1):
+        told = filled.ask(ipc.VALUE, b"a", b"a\x00", revision)
+        assert (told.oldest, told.rows, told.revision) == (oldest, [], 120)
+
+
+def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stays(tmp_path: Path) -> None:
+    engine = Engine(tmp_path / "db", settings(revisions=10))
+    desk = Desk(engine)
+    desk.write({b"quiet": b"1"})
+    for _ in range(30):
+        desk.write({b"loud": b"x"})
+    oldest = engine.history.extent.oldest
+    assert oldest > 2
+    assert desk.value(b"quiet", oldest) == [b"1", 1]
+    assert desk.ask(ipc.VERSIONS, b"quiet", b"quiet\x00", ipc.NOW).rows == [[1, 0, b"1", 0, None]]
+    changed = desk.write({b"quiet": b"2"})
+    assert desk.value(b"quiet", changed - 1) == changed
+    assert desk.ask(ipc.VERSIONS, b"quiet", b"quiet\x00", ipc.NOW).rows == [[changed, 1_000 + changed, b"2", 0, None]]
+    engine.close()
+
+
+def test_after_a_restore_only_the_new_past_is_told(desk: Desk) -> None:
+    """A restore moves the revision and ends the history. The revisions in between were others' in the old cluster."""
+    desk.write({b"a": b"1"})
+    index, revision, _ = desk.engine.position()
+    restored = revision + 1_000
+    desk.engine.write({}, AppliedPosition(index, restored, 1_000))
+    assert desk.value(b"a", restored) == [b"1", 1]
+    for gone in (1, revision + 1, restored - 1):
+        told = desk.ask(ipc.VALUE, b"a", b"a\x00", gone)
+        assert (told.oldest, told.rows) == (restored + 1, [])
+
+
+@pytest.mark.parametrize("rows_max", [1, 2, 1_000])
+def test_the_versions_of_a_key_come_page_by_page(filled: Desk, rows_max: int) -> None:
+    """Planted bug: the row that did not fit is missing in the next page."""
+    oldest = filled.engine.history.extent.oldest
+    for key in KEYS:
+        found: list[Any] = []
+        revision = ipc.NOW
+        while True:
+            told = filled.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
+            assert len(told.rows) <= rows_max
+            found += told.rows
+            if told.next is None:
+                break
+            revision = told.next
+        expected = [
+            [at, 1_000 + at, filled.states[at].get(key, [None])[0], 0, None]
+            for at in range(len(filled.states) - 1, oldest - 1, -1)
+            if _changes(filled, key, at)
+        ]
+        assert found == expected
+
+
+@pytest.mark.parametrize("rows_max", [1, 3, 1_000])
+@pytest.mark.parametrize("prefix", [b"", b"b/", b"b", b"c\xff", b"none"])
+def test_the_differences_are_those_of_the_two_states(filled: Desk, prefix: bytes, rows_max: int) -> None:
+    """Planted bugs: a key that was dropped from a page and never comes; one of another prefix that comes, too."""
+    oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
+    for begin, until in ((oldest - 1, current), (oldest + 5, oldest + 20), (current - 1, current), (current, current)):
+        start, end = prefix, end_of_prefix(prefix)
+        found: dict[bytes, Any] = {}
+        while True:
+            told = filled.ask(ipc.DIFFERENCES, start, end, begin, until, rows_max)
+            assert len(told.rows) <= rows_max
+            assert not found or all(key > max(found) for key, _, _ in told.rows)
+            found |= {key: (before, after) for key, before, after in told.rows}
+            if told.next is None:
+                break
+            start = told.next
+        changed = {key for key in KEYS for at in range(begin + 1, until + 1) if _changes(filled, key, at)}
+        assert found.keys() == {key for key in changed if key.startswith(prefix)}
+        for key, (before, after) in found.items():
+            check_state(filled, key, begin, before)
+            assert after == filled.states[until].get(key)
+
+
+def test_the_present_state_tells_what_a_key_is_bound_to(desk: Desk) -> None:
+    desk.write({b"a": b"1"})
+    engine = desk.engine
+    engine.write({b"a": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"a", b"2"])])
+    assert desk.ask(ipc.DIFFERENCES, b"", b"", 1).rows == [[b"a", [b"1", 1], [b"2", 2, 5_000, 0]]]
+
+
+def test_keys_of_the_cluster_itself_are_never_told(desk: Desk) -> None:
+    """The hashes of tokens are among them. Planted bug: the range of all keys without its end."""
+    desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
+    assert [row[0] for row in desk.ask(ipc.DIFFERENCES, b"", b"", 0).rows] == [b"a"]
+
+
+def switch_times(desk: Desk, behind_ms: int, least_ms: int) -> None:
+    """As kv/recorded_time.py does from the next revision on."""
+    index, revision, clock_ms = desk.engine.position()
+    row = {rows.time_from(revision + 1): rows.TimeRow(behind_ms, least_ms).packed()}
+    desk.engine.write({}, AppliedPosition(index + 1, revision, clock_ms), row)
+
+
+def moment(desk: Desk, time_ms: int) -> Any:
+    """The revision; or a list, of the first one whose time is known, and that time."""
+    told = desk.ask(ipc.REVISION_AT_TIME, b"", b"", time_ms)
+    return told.rows[0][0] if told.rows else told.next
+
+
+def test_a_time_names_the_last_revision_that_is_not_later(tmp_path: Path) -> None:
+    """Log time is 1000 ms and the revision here. Planted bugs: the first revision that is not sooner; a search that
+    takes the times of another leader's clock.
+    """
+    engine = Engine(tmp_path / "db", settings(revisions=50))
+    desk = Desk(engine)
+    assert moment(desk, 5_000) is None
+    for _ in range(4):
+        desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
+    assert moment(desk, 5_000) is None, "nobody has told the time"
+    switch_times(desk, 10_000, 0)
+    for _ in range(4):
+        desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
+    switch_times(desk, 9_990, 11_024)
+    for _ in range(4):
+        desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
+    times = {revision: 11_000 + revision for revision in range(13, 25)}
+    times |= {revision: max(10_990 + revision, 11_024) for revision in range(25, 37)}
+    for asked in range(11_013, 11_030):
+        assert moment(desk, asked) == max(revision for revision, time_ms in times.items() if time_ms <= asked)
+    assert moment(desk, 11_012) == [13, 11_013]
+    told = desk.ask(ipc.VERSIONS, b"b", b"b\x00", ipc.NOW).rows
+    assert [(revision, time_ms) for revision, _, _, time_ms, _ in told] == [
+        (revision, times.get(revision, 0)) for revision in range(35, 0, -3)
+    ]
+    for _ in range(40):
+        desk.write({b"a": b"1"})
+    oldest = engine.history.extent.oldest
+    assert moment(desk, 11_013) == [oldest, max(10_990 + oldest, 11_024)]
+    engine.close()
+
+
+def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: Desk) -> None:
+    """Planted bug: a leader was six hours ahead for a moment, and what was written afterwards has no time of its own
+    until then. So the answer is the state from before.
+    """
+    six_hours_ms = 21_600_000
+    switch_times(desk, 10_000, 0)
+    desk.write({b"a": b"monday"})
+    switch_times(desk, 10_000 + six_hours_ms, 0)
+    desk.write({b"a": b"tuesday"})
+    switch_times(desk, 10_000, 11_002 + six_hours_ms)
+    desk.write({b"a": b"wednesday"})
+    assert moment(desk, 11_001) == 1
+    for asked in (11_003, 11_002 + six_hours_ms - 1):
+        assert moment(desk, asked) == [ipc.AMBIGUOUS_TIME, 0]
+    assert moment(desk, 11_002 + six_hours_ms) == 3
+
+
+@pytest.mark.sources
+def test_no_search_passes_over_what_was_deleted(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """RocksDB visits deleted rows one by one. Planted bugs: to look for a deleted key in the view goes on through all
+    that were deleted behind it; a walk back leaves the history, where everything trimmed was.
+    """
+    for _ in range(3):
+        desk.write(dict.fromkeys(KEYS, b"1"))
+    desk.write(dict.fromkeys(KEYS))
+    begun: list[bytes] = []
+    seek = DatabaseView._seek
+
+    def noted(view: DatabaseView, low: bytes, high: bytes, reverse: bool) -> Any:
+        begun.append(low)
+        return seek(view, low, high, reverse)
+
+    monkeypatch.setattr(DatabaseView, "_seek", noted)
+    assert len(desk.ask(ipc.DIFFERENCES, b"", b"", 3).rows) == len(KEYS)
+    assert desk.ask(ipc.VERSIONS, b"x", b"x\x00", ipc.NOW).rows == []
+    assert {low for low in begun if low >= DATA} == {history_key(1)}
+    view = desk.engine.view_with_history()
+    taken, ended = view.take(history_key(2), HISTORY_END, 10, limits.MIB, reverse=True)
+    assert ([key for key, _ in taken], ended) == ([history_key(4), history_key(3), history_key(2)], True)
+    assert view._iterator.key() == history_key(2), "it went on"
+    view.close()
+
+
+def test_large_values_make_small_pages(desk: Desk) -> None:
+    for number in range(6):
+        desk.write({b"k%d" % number: bytes(ANSWER_BYTES_MAX // 2)})
+    start, found = b"", []
+    while True:
+        told = desk.ask(ipc.DIFFERENCES, start, b"", 0)
+        assert len(told.rows) <= 2
+        found += [key for key, _, _ in told.rows]
+        if told.next is None:
+            break
+        start = told.next
+    assert found == [b"k%d" % number for number in range(6)]
+
+
+def test_a_question_is_divided_into_turns_and_keeps_its_state(tmp_path: Path) -> None:
+    """What is written and trimmed meanwhile changes no answer. Planted bug: the whole history in one turn."""
+    engine = Engine(tmp_path / "db", settings(revisions=5_000))
+    desk = Desk(engine)
+    desk.write({b"a": b"old"})
+    for _ in range(4_000):
+        desk.write({b"b": b"x"})
+    desk.write({b"a": None})
+    desk.begin(ipc.VALUE, b"a", b"a\x00", 1)
+    desk.past.advance(0)
+    assert desk.past.busy
+    for _ in range(6_000):
+        desk.write({b"b": b"y"})
+    assert engine.history.extent.oldest > 4_002
+    turns = 0
+    while desk.past.busy:
+        desk.past.advance(0)
+        turns += 1
+    assert turns >= 4
+    assert desk.answers.pop().rows == [[b"a", [b"old", 1], None]]
+    engine.close()
+
+
+def test_a_question_that_nobody_waits_for_ends(desk: Desk) -> None:
+    desk.write({b"a": b"1"})
+    desk.past.begin(HistoryQuery(0, 0, 5, b"api", 7, 1, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
+    desk.past.advance(5)
+    assert not desk.past.busy
+    assert desk.answers == []
+
+
+def test_with_too_many_questions_the_next_is_refused(desk: Desk) -> None:
+    desk.write({b"a": b"1"})
+    for _ in range(QUERIES_MAX + 1):
+        desk.begin(ipc.VALUE, b"b", b"b\x00", 0)
+    assert [told.oldest for told in desk.answers] == [ipc.BUSY_VIEWS]
+    desk.past.close()
+    assert not desk.past.busy
+
+
+def test_only_whole_messages_are_taken() -> None:
+    message = [ipc.HISTORY_QUERY, 7, 1, 0, 0, NEVER_NS, ipc.VALUE, b"a", b"b", 3, ipc.NOW, 5]
+    assert parse_query(b"api", message) is not None
+    assert parse_query(b"api", [*message[:6], 99, *message[7:]]) is None
+    assert parse_query(b"api", message[:-1]) is None

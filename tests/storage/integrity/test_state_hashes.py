@@ -1,0 +1,64 @@
+"""All nodes hash their state at the same log index, however its entries arrive."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.storage.databases import entry, open_engine
+from tests.storage.integrity.test_digest import digest_of
+from vaultdb.kv import commands
+from vaultdb.kv.machine import AppliedPosition, StateMachine
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.integrity.state_hashes import StateHasher
+
+HOUR_MS = 3_600_000
+
+
+@pytest.mark.parametrize("together", [1, 4, 20])
+def test_the_state_is_hashed_behind_the_first_entry_of_an_hour(tmp_path: Path, together: int) -> None:
+    """Planted: hashing what has been applied by then, which depends on how many entries came in one message."""
+    engine = open_engine(tmp_path / "db")
+    applier = Applier(StateMachine(CachedStore(engine, ValueCache(1 << 20))), 0, StorageCounters())
+    hashes = StateHasher(engine, enabled=True)
+    stamps = [HOUR_MS - 7 + index for index in range(1, 21)]  # the seventh is the first of its hour
+    payloads = [entry(commands.put([(b"%d" % at, b"v")]), stamp_ms=stamp) for at, stamp in enumerate(stamps)]
+    for first in range(0, 20, together):
+        applier.apply(first + 1, payloads[first : first + together])
+        while True:
+            is_at_mark = applier.is_at_hash_point
+            applier.write()
+            if is_at_mark:
+                hashes.begin(0)
+                expected = digest_of(engine)
+            if not applier.has_backlog:
+                break
+            applier.apply_backlog()
+    for second in range(10):
+        hashes.advance(second * NS_PER_S)
+    assert hashes.statistics() == [{"applied_index": 7, "digest": expected}]
+    hashes.close()
+    engine.close()
+
+
+def test_it_can_be_turned_off_and_takes_turns(tmp_path: Path) -> None:
+    engine = open_engine(tmp_path / "db")
+    engine.write({b"%d" % at: (b"v", at) for at in range(5_000)}, AppliedPosition(1, 1, 0))
+    off = StateHasher(engine, enabled=False)
+    off.begin(0)
+    off.advance(0)
+    hashes = StateHasher(engine, enabled=True)
+    hashes.begin(0)
+    hashes.advance(0)
+    hashes.advance(1)  # too early for the next slice
+    hashes.begin(1)  # one is under way
+    assert (off.statistics(), hashes.statistics()) == ([], [])
+    for second in range(1, 10):
+        hashes.advance(second * NS_PER_S)
+    assert len(hashes.statistics()) == 1
+    engine.close()

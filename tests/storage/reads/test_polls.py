@@ -1,0 +1,162 @@
+"""HISTORY: answered when there is something, or when it is time, and never held without end."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from tests.storage.databases import entry, open_engine
+from vaultdb.kv import commands
+from vaultdb.kv.machine import AppliedPosition, StateMachine
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.event_history import ROW_BYTES_MAX
+from vaultdb.storage.reads.polls import POLLS_MAX, HistoryPoll, HistoryPolls
+from vaultdb.wire import ipc
+
+NEVER_NS = 1 << 62
+
+
+class Changes(NamedTuple):
+    batch: int
+    revision: int
+    oldest: int
+    events: list[list[Any]]
+
+    @property
+    def revisions(self) -> list[int]:
+        return [revision for revision, _, _ in self.events]
+
+
+class Desk:
+    def __init__(self, path: Path) -> None:
+        self.engine = open_engine(path)
+        self.answers: list[tuple[bytes, int, Changes]] = []
+        self.open()
+
+    def open(self) -> None:
+        self.machine = StateMachine(self.engine)
+        self.applier = Applier(self.machine, 0, StorageCounters())
+        self.polls = HistoryPolls(self.engine, self.machine, self._reply)
+
+    def _reply(self, sender: bytes, message: list[Any]) -> None:
+        kind, instance_id, *rest = message
+        assert kind == ipc.CHANGES
+        self.answers.append((sender, instance_id, Changes(*rest)))
+
+    def ask(
+        self,
+        from_revision: int,
+        *,
+        batch: int = 1,
+        bytes_max: int = 1 << 20,
+        deadline_ns: int = NEVER_NS,
+        now_ns: int = 0,
+        sender: bytes = b"api",
+        instance_id: int = 7,
+    ) -> None:
+        self.polls.submit(HistoryPoll(sender, instance_id, batch, from_revision, bytes_max, deadline_ns), now_ns)
+
+    def apply(self, *of: commands.Command, now_ns: int = 0) -> None:
+        self.applier.apply(self.machine.applied_index + 1, [entry(*of, stamp_ms=50)])
+        self.applier.write()
+        self.polls.advance(now_ns)
+
+    def answered(self) -> list[Changes]:
+        answers, self.answers = self.answers, []
+        return [changes for _, _, changes in answers]
+
+
+def put(key: bytes, value: bytes) -> commands.Command:
+    return commands.put([(key, value)])
+
+
+@pytest.fixture
+def desk(tmp_path: Path) -> Iterator[Desk]:
+    made = Desk(tmp_path / "db")
+    yield made
+    made.engine.close()
+
+
+def test_what_is_there_is_answered_at_once(desk: Desk) -> None:
+    desk.apply(put(b"a", b"1"), put(b"b", b"2"), commands.delete([b"a", b"none"]))
+    desk.ask(1)
+    desk.ask(3, batch=2)
+    deleted = [3, 50, [b"a", None]]
+    assert desk.answered() == [
+        Changes(1, 3, 1, [[1, 50, [b"a", b"1"]], [2, 50, [b"b", b"2"]], deleted]), Changes(2, 3, 1, [deleted]),
+    ]  # fmt: skip
+
+
+def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: Desk) -> None:
+    """Planted bug: answering whoever waits whenever anything is applied; it asks again, in vain, for every entry."""
+    desk.ask(1, batch=1)
+    desk.ask(2, batch=2)
+    desk.polls.advance(5)
+    desk.apply()
+    assert desk.answered() == []
+    desk.apply(put(b"a", b"1"))
+    assert [(changes.batch, changes.revisions) for changes in desk.answered()] == [(1, [1])]
+    desk.apply(put(b"a", b"2"))
+    assert [(changes.batch, changes.revisions) for changes in desk.answered()] == [(2, [2])]
+    desk.apply(put(b"a", b"3"))
+    assert desk.answered() == []
+
+
+def test_at_its_deadline_it_is_answered_with_nothing(desk: Desk) -> None:
+    desk.apply(put(b"a", b"1"))
+    desk.ask(2, deadline_ns=10)
+    assert desk.polls.next_ns == 10
+    desk.polls.advance(9)
+    assert desk.answered() == []
+    desk.polls.advance(10)
+    assert desk.answered() == [Changes(1, 1, 1, [])]
+    assert desk.polls.next_ns is None
+    desk.ask(2, deadline_ns=10, now_ns=10)
+    assert desk.answered() == [Changes(1, 1, 1, [])]
+
+
+def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: Desk) -> None:
+    """Planted bug: sending from the oldest on what is there; the gap is then for the client to notice."""
+    desk.apply(*(put(b"a", b"%d" % number) for number in range(5)))
+    index, revision, clock_ms = desk.engine.position()
+    desk.engine.write({}, AppliedPosition(index, revision + 100, clock_ms))
+    desk.open()
+    desk.apply(put(b"a", b"new"))
+    for first in (1, 5, 105):
+        desk.ask(first)
+        assert desk.answered() == [Changes(1, 106, 106, [])]
+    desk.ask(106)
+    assert desk.answered() == [Changes(1, 106, 106, [[106, 50, [b"a", b"new"]]])]
+
+
+def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(desk: Desk) -> None:
+    for number in range(6):
+        desk.apply(put(b"%d" % number, bytes(400_000)))
+    desk.ask(1, bytes_max=1)
+    desk.ask(2, bytes_max=900_000)
+    desk.ask(2, bytes_max=ROW_BYTES_MAX * 5)
+    assert [changes.revisions for changes in desk.answered()] == [[1], [2, 3], [2, 3]]
+
+
+def test_only_a_few_wait_at_a_time(desk: Desk) -> None:
+    """Planted bugs: keeping all; whoever asks again and again without waiting fills the memory. Answering the one that
+    is too many: when the others are of watches that ended, the one that lives asks again at once, and again.
+    """
+    for batch in range(POLLS_MAX + 1):
+        desk.ask(1, batch=batch)
+    assert desk.answered() == [Changes(0, 0, 1, [])]
+    assert desk.polls.statistics()["polls_waiting"] == POLLS_MAX
+    desk.apply(put(b"a", b"1"))
+    assert [changes.batch for changes in desk.answered()] == list(range(1, POLLS_MAX + 1))
+
+
+def test_a_predecessor_is_not_answered_any_more(desk: Desk) -> None:
+    desk.ask(1, batch=1, instance_id=6)
+    desk.ask(1, batch=2, instance_id=7)
+    desk.ask(1, batch=3, instance_id=7)
+    desk.apply(put(b"a", b"1"))
+    assert [(instance_id, changes.batch) for _, instance_id, changes in desk.answers] == [(7, 2), (7, 3)]

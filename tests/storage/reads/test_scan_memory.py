@@ -1,0 +1,43 @@
+"""A range of any size goes through a real storage process in the memory of a few pages."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.perf.scan import StorageUnderTest
+from vaultdb import limits
+from vaultdb.wire import ipc
+
+pytestmark = pytest.mark.system
+
+KEYS = 30_000
+VALUE_BYTES = 2_000
+GROWTH_BYTES_MAX = 16 * limits.MIB
+"""The range has 60 MB."""
+
+
+@pytest.fixture(scope="module")
+def storage() -> Iterator[StorageUnderTest]:
+    with tempfile.TemporaryDirectory(prefix="vdb") as directory:
+        made = StorageUnderTest(Path(directory))
+        try:
+            made.load(KEYS, VALUE_BYTES)
+            yield made
+        finally:
+            made.close()
+
+
+@pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.KEYS_ONLY, ipc.COUNT_ONLY])
+def test_all_keys_come_once_in_order_and_memory_stays_flat(storage: StorageUnderTest, flags: int) -> None:
+    """Planted bug: pages without a limit in bytes, or a count that collects; the process grows by the whole range."""
+    storage.measure(flags, storage.scan(flags))
+    done = storage.measure(flags, storage.scan(flags))
+    assert done.most_bytes - done.before_bytes < GROWTH_BYTES_MAX, done
+
+
+def test_all_keys_come_once_beside_writes(storage: StorageUnderTest) -> None:
+    storage.measure(0, storage.scan(0, overwrite_bytes=100))

@@ -1,0 +1,496 @@
+"""Scans: pages of one instant, in order, whole, bounded; views that end."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from tests.storage.databases import flip_byte, open_engine, sst_files
+from vaultdb import limits
+from vaultdb.errors import CorruptData
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.machine import AppliedPosition, Changes
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.reads import scans as scans_module
+from vaultdb.storage.reads.scans import PAGE_BYTES, ScanRequest, ScanScheduler, parse_scan
+from vaultdb.wire import ipc
+
+NEVER_NS = 1 << 62
+FIRST_VIEW = 1_000
+SLICE_KEYS = 10
+
+
+class Page(NamedTuple):
+    batch: int
+    applied_index: int
+    revision: int
+    view: int
+    rows: list[tuple[bytes, bytes | None, int]]
+    more: bool
+    found: int
+    next: bytes = b""
+
+    @property
+    def keys(self) -> list[bytes]:
+        return [key for key, _, _ in self.rows]
+
+
+class Desk:
+    """Scans over an engine, at a time that the test sets."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self.counters = StorageCounters()
+        self.now_ns = 0
+        self.answers: list[Page] = []
+        self.batches = 0
+        self.room_is_left = True
+        self.scans = ScanScheduler(engine, self.counters, self._reply, FIRST_VIEW, 1 << 40, lambda: self.room_is_left)
+
+    def _reply(self, sender: bytes, message: list[Any]) -> None:
+        kind, instance_id, *rest = message
+        assert (sender, kind, instance_id) == (b"api", ipc.PAGE, 7)
+        self.answers.append(Page(*rest))
+
+    def begin(
+        self,
+        start: bytes = b"",
+        end: bytes = b"",
+        *,
+        view: int = 0,
+        keys_max: int = 1_000_000,
+        flags: int = 0,
+        at_least: int = 0,
+        deadline_ns: int = NEVER_NS,
+    ) -> None:
+        self.batches += 1
+        scan = ScanRequest(0, 0, deadline_ns, b"api", 7, self.batches, view, start, end, keys_max, flags, at_least)
+        self.scans.begin(scan, self.now_ns)
+
+    def turns(self) -> int:
+        """Until nothing is under way; how many it took."""
+        turns = 0
+        while self.scans.busy:
+            self.scans.advance(self.now_ns)
+            turns += 1
+        return turns
+
+    def page(self, start: bytes = b"", end: bytes = b"", **wanted: Any) -> Page:
+        self.begin(start, end, **wanted)
+        self.turns()
+        (page,) = self.answers
+        self.answers.clear()
+        assert page.batch == self.batches
+        return page
+
+    def pages(self, start: bytes = b"", end: bytes = b"", *, flags: int = 0, **wanted: Any) -> Iterator[Page]:
+        """All pages of the range, from one view."""
+        view = 0
+        while True:
+            page = self.page(start, end, view=view, flags=flags | ipc.KEEP, **wanted)
+            yield page
+            if not page.more:
+                assert page.view == 0
+                return
+            view = page.view
+            if flags & ipc.REVERSE:
+                end = page.next
+            else:
+                start = page.next
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[Engine]:
+    opened = open_engine(tmp_path / "db")
+    yield opened
+    opened.close()
+
+
+@pytest.fixture
+def desk(engine: Engine) -> Iterator[Desk]:
+    made = Desk(engine)
+    yield made
+    made.scans.close()
+
+
+def number_keys(count: int, value_bytes: int = 10) -> Changes:
+    return {b"key%06d" % number: (random.Random(number).randbytes(value_bytes), 1) for number in range(count)}
+
+
+def fill(engine: Engine, changes: Changes) -> None:
+    index, revision, clock_ms = engine.position()
+    engine.write(changes, AppliedPosition(index + 1, revision + 1, clock_ms))
+
+
+@pytest.mark.parametrize("flags", [0, ipc.REVERSE])
+def test_a_page_ends_at_its_last_row_and_says_whether_there_are_more(desk: Desk, flags: int) -> None:
+    """Planted bug: `more` whenever the page is full; a client asks once more for nothing."""
+    fill(desk.engine, number_keys(5))
+    keys = sorted(number_keys(5), reverse=bool(flags))
+    assert [(page.keys, page.more) for page in desk.pages(keys_max=2, flags=flags)] == [
+        (keys[:2], True), (keys[2:4], True), (keys[4:], False),
+    ]  # fmt: skip
+    assert [(len(page.keys), page.more) for page in desk.pages(keys_max=5, flags=flags)] == [(5, False)]
+    assert [(len(page.keys), page.more) for page in desk.pages(keys_max=4, flags=flags)] == [(4, True), (1, False)]
+
+
+def test_an_empty_range_is_one_empty_page(desk: Desk) -> None:
+    assert desk.page() == Page(1, 0, 0, 0, [], False, 0)
+    fill(desk.engine, {b"b": (b"1", 1)})
+    for start, end in ((b"c", b""), (b"", b"b"), (b"b", b"b"), (b"c", b"a"), (b"b\0", b"c")):
+        for flags in (0, ipc.REVERSE, ipc.COUNT_ONLY, ipc.KEYS_ONLY, ipc.REVERSE | ipc.KEYS_ONLY):
+            page = desk.page(start, end, flags=flags)
+            assert (page.rows, page.more, page.found) == ([], False, 0), (start, end, flags)
+
+
+def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk: Desk) -> None:
+    """Keys of any bytes, up to those next to other kinds of rows."""
+    keys = [b"\0", b"a", b"a/", b"a/1", b"a/\xff", b"a0", b"\xfe", b"\xff", b"\xff\0", b"\xff\xff", b"\xff" * 40]
+    desk.engine.write(
+        dict.fromkeys(keys, (b"v", 1)),
+        AppliedPosition(1, 1, 0),
+        {b"\x02sx": b"session", b"\x03x": b"due"},
+        [(1, 0, [*(item for key in keys for item in (key, b"v"))])],
+    )
+    for prefix in (b"", b"a", b"a/", b"\xff", b"\xff\xff", b"b"):
+        expected = [key for key in keys if key.startswith(prefix)]
+        for flags in (0, ipc.KEYS_ONLY):
+            assert desk.page(prefix, end_of_prefix(prefix), flags=flags).keys == expected
+            assert desk.page(prefix, end_of_prefix(prefix), flags=flags | ipc.REVERSE).keys == expected[::-1]
+        assert desk.page(prefix, end_of_prefix(prefix), flags=ipc.COUNT_ONLY).found == len(expected)
+
+
+@pytest.mark.parametrize("flags", [0, ipc.REVERSE])
+def test_a_page_has_its_bytes_at_most_or_one_row(desk: Desk, flags: int) -> None:
+    """Planted bug: counting rows only; a page of large values is larger than a message may be."""
+    sizes = [10, PAGE_BYTES - 100, 200, PAGE_BYTES * 3, 1, 1, PAGE_BYTES, 5]
+    fill(desk.engine, {b"%d" % number: (bytes(size), 1) for number, size in enumerate(sizes)})
+    seen = []
+    for page in desk.pages(flags=flags):
+        taken = sum(len(value or b"") for _, value, _ in page.rows)
+        assert taken <= PAGE_BYTES or len(page.rows) == 1
+        seen += page.keys
+    assert seen == sorted((b"%d" % number for number in range(len(sizes))), reverse=bool(flags))
+
+
+def test_keys_only_and_deadlines(desk: Desk) -> None:
+    changes: Changes = {
+        b"plain": (b"1", 5), b"short": (b"2", 6, 1_234, 0), b"leased": (b"3", 7, 0, 99), b"large": (bytes(1 << 20), 8),
+    }  # fmt: skip
+    fill(desk.engine, changes)
+    assert desk.page(b"m").rows == [(b"plain", b"1", 5), (b"short", b"2", 6)]
+    assert desk.page(b"le", b"m").rows == [(b"leased", b"3", 7)]
+    keys = [(b"large", None, 8), (b"leased", None, 7), (b"plain", None, 5), (b"short", None, 6)]
+    assert desk.page(flags=ipc.KEYS_ONLY).rows == keys, "large values do not count in a page without values"
+    assert desk.engine.read(list(changes)) == list(changes.values())
+
+
+def test_only_what_was_written_since(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The last page says so, though rows that are not wanted follow."""
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    fill(desk.engine, {b"%03d" % number: (b"v", number) for number in range(100)})
+    wanted = [b"%03d" % number for number in range(90, 100)]
+    assert [(page.keys, page.more) for page in desk.pages(keys_max=5, at_least=90)] == [
+        (wanted[:5], True), (wanted[5:], False),
+    ]  # fmt: skip
+    reverse = desk.page(at_least=90, flags=ipc.REVERSE, keys_max=10)
+    assert (reverse.keys, reverse.more) == (wanted[::-1], False)
+    assert desk.page(at_least=90, flags=ipc.COUNT_ONLY).found == 10
+    assert desk.page(at_least=100).rows == []
+
+
+@pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.KEYS_ONLY])
+def test_all_pages_show_one_instant_however_much_is_written(desk: Desk, flags: int) -> None:
+    """Planted bug: pages that are read from the state as it is now. Keys that moved are there twice, or not at all."""
+    source = random.Random(3)
+    before: Changes = {b"%04d" % number: (b"old", 1) for number in range(0, 2_000, 2)}
+    fill(desk.engine, before)
+    seen: list[bytes] = []
+    for page in desk.pages(flags=flags, keys_max=37):
+        seen += page.keys
+        assert (page.applied_index, page.revision) == (1, 1)
+        assert all(revision == 1 and value in (b"old", None) for _, value, revision in page.rows)
+        fill(
+            desk.engine,
+            {b"%04d" % source.randrange(2_000): source.choice([None, (b"new", 9)]) for _ in range(100)},
+        )
+        desk.engine.flush()
+    assert seen == sorted(before, reverse=bool(flags & ipc.REVERSE))
+    assert len(desk.page().rows) != len(before)
+
+
+@given(
+    keys=st.sets(st.binary(min_size=1, max_size=3), max_size=40),
+    start=st.binary(max_size=3),
+    end=st.binary(max_size=3),
+    keys_max=st.integers(1, 7),
+    flags=st.sampled_from([0, ipc.REVERSE, ipc.KEYS_ONLY, ipc.KEYS_ONLY | ipc.REVERSE]),
+    at_least=st.integers(0, 4),
+)
+@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_pages_are_what_sorting_gives(
+    tmp_path_factory: pytest.TempPathFactory,
+    monkeypatch: pytest.MonkeyPatch,
+    keys: set[bytes],
+    start: bytes,
+    end: bytes,
+    keys_max: int,
+    flags: int,
+    at_least: int,
+) -> None:
+    """Slices, pages and filters in every combination; slices of three keys, so that all borders meet."""
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 3)
+    engine = open_engine(tmp_path_factory.mktemp("db"))
+    desk = Desk(engine)
+    try:
+        revisions = {key: sum(key) % 5 for key in keys}
+        fill(engine, {key: (key, revision) for key, revision in revisions.items()})
+        within = [key for key in keys if start <= key and (not end or key < end) and revisions[key] >= at_least]
+        expected = sorted(within, reverse=bool(flags & ipc.REVERSE))
+        found: list[Any] = []
+        for page in desk.pages(start, end, flags=flags, keys_max=keys_max, at_least=at_least):
+            assert len(page.rows) <= keys_max
+            assert page.more == (len(found) + len(page.rows) < len(expected))
+            assert page.found == len(page.rows)
+            found += page.rows
+        assert found == [(key, None if flags & ipc.KEYS_ONLY else key, revisions[key]) for key in expected]
+        assert desk.page(start, end, flags=ipc.COUNT_ONLY, at_least=at_least).found == len(expected)
+    finally:
+        desk.scans.close()
+        engine.close()
+
+
+@pytest.mark.parametrize("flags", [0, ipc.KEYS_ONLY, ipc.REVERSE])
+def test_rows_that_are_rare_are_looked_for_in_pages_of_a_second(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch, flags: int
+) -> None:
+    """Planted bugs: a page that must have rows: over a large range every question ends at its deadline, without an
+    answer. And a next page that begins behind the last row: the same keys are looked at again for ever.
+    """
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    fill(desk.engine, number_keys(100))
+    rare = sorted(number_keys(100))[0 if flags & ipc.REVERSE else -1]
+    fill(desk.engine, {rare: (b"new", 2)})
+    start = end = b""
+    view, pages = 0, 0
+    while True:
+        desk.begin(start, end, view=view, flags=flags | ipc.KEEP, at_least=2, deadline_ns=desk.now_ns + 5 * NS_PER_S)
+        while desk.scans.busy:
+            desk.scans.advance(desk.now_ns)
+            desk.now_ns += NS_PER_S // 2
+        page = desk.answers.pop()
+        pages += 1
+        if not page.more:
+            break
+        assert page.rows == []
+        assert page.view == (view or page.view)
+        view = page.view
+        start, end = (start, page.next) if flags & ipc.REVERSE else (page.next, end)
+    assert (page.keys, page.view) == ([rare], 0)
+    assert pages == 5, "two slices of ten keys each"
+    desk.begin(at_least=2, deadline_ns=desk.now_ns + NS_PER_S)
+    desk.scans.advance(desk.now_ns)
+    desk.scans.advance(desk.now_ns + NS_PER_S // 2)
+    assert desk.answers[0].more, "half of the time until the deadline"
+
+
+def test_a_count_takes_many_turns_and_pages_are_served_in_between(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: counting in one go; nobody else is answered before it has ended."""
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 50)
+    fill(desk.engine, number_keys(1_000))
+    desk.begin(flags=ipc.COUNT_ONLY)
+    desk.begin(keys_max=3)
+    assert desk.turns() == 21
+    fill(desk.engine, {b"later": (b"x", 2)})
+    page, counted = desk.answers
+    assert (page.batch, page.found, len(page.rows)) == (2, 3, 3)
+    assert counted == Page(1, 1, 1, 0, [], False, 1_000)
+
+
+def test_a_count_is_of_the_instant_it_began(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    fill(desk.engine, number_keys(100))
+    desk.begin(flags=ipc.COUNT_ONLY)
+    while desk.scans.busy:
+        fill(desk.engine, dict.fromkeys(number_keys(100)))
+        desk.scans.advance(0)
+    assert [page.found for page in desk.answers] == [100]
+
+
+def test_an_unknown_view_is_told(desk: Desk) -> None:
+    fill(desk.engine, number_keys(3))
+    assert desk.page(view=99, flags=ipc.KEEP) == Page(1, 1, 1, ipc.NO_VIEW, [], False, 0)
+    view = desk.page(keys_max=1, flags=ipc.KEEP).view
+    assert view >= FIRST_VIEW
+    desk.scans.release(view)
+    desk.scans.release(view)
+    assert desk.page(view=view).view == ipc.NO_VIEW
+    assert desk.counters.scans_refused_total == 2
+
+
+def test_a_view_is_kept_only_if_it_is_asked_for_and_something_is_left(desk: Desk) -> None:
+    fill(desk.engine, number_keys(3))
+    assert desk.page(keys_max=1).view == 0
+    assert desk.page(flags=ipc.KEEP).view == 0
+    view = desk.page(keys_max=1, flags=ipc.KEEP).view
+    assert desk.page(view=view, keys_max=1).view == 0, "the last page was asked for without KEEP"
+    assert desk.page(view=view).view == ipc.NO_VIEW
+    assert desk.scans.statistics()["views"] == 0
+
+
+def test_an_idle_view_is_dropped_and_one_in_use_is_not(desk: Desk) -> None:
+    fill(desk.engine, number_keys(10))
+    idle, used = (desk.page(keys_max=1, flags=ipc.KEEP).view for _ in range(2))
+    for second in (20, 40):
+        desk.now_ns = second * NS_PER_S
+        desk.scans.advance(desk.now_ns)
+        assert desk.page(view=used, keys_max=1, flags=ipc.KEEP).view == used
+    assert desk.page(view=idle).view == ipc.NO_VIEW
+    assert desk.scans.statistics()["views_dropped_total"] == 1
+
+
+def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(desk: Desk) -> None:
+    """Planted bug: one page every 29 s keeps all that is deleted or written over on the disk, for ever."""
+    fill(desk.engine, number_keys(1_000))
+    page = desk.page(keys_max=1, flags=ipc.KEEP)
+    for _ in range(scans_module.VIEW_AGE_NS // (29 * NS_PER_S)):
+        desk.now_ns += 29 * NS_PER_S
+        page = desk.page(start=page.keys[-1] + b"\0", view=page.view, keys_max=1, flags=ipc.KEEP)
+        assert page.view > 0
+    desk.now_ns += 29 * NS_PER_S
+    desk.scans.advance(desk.now_ns)
+    assert desk.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
+
+
+def test_no_view_is_kept_while_the_disk_is_full(desk: Desk) -> None:
+    """Planted bug: what compactions cannot delete for the sake of views keeps the disk full."""
+    fill(desk.engine, number_keys(10))
+    page = desk.page(keys_max=1, flags=ipc.KEEP)
+    desk.room_is_left = False
+    desk.now_ns += NS_PER_S
+    desk.scans.advance(desk.now_ns)
+    assert desk.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
+
+
+def test_one_view_too_many_takes_the_place_of_the_idlest_or_is_refused(desk: Desk) -> None:
+    """Planted bug: the limit forgotten; views pile up, each with memory of its own."""
+    fill(desk.engine, number_keys(10))
+    views = []
+    for number in range(limits.VIEWS_MAX):
+        desk.now_ns = number
+        views.append(desk.page(keys_max=1, flags=ipc.KEEP).view)
+    assert len(set(views)) == limits.VIEWS_MAX
+    assert desk.page(keys_max=1, flags=ipc.KEEP).view == ipc.BUSY_VIEWS
+    assert desk.page(keys_max=1).view == 0, "a single page needs none"
+    desk.now_ns = 6 * NS_PER_S
+    assert desk.page(view=views[0], keys_max=1, flags=ipc.KEEP).view == views[0]
+    assert desk.page(keys_max=1, flags=ipc.KEEP).view > 0
+    assert desk.page(view=views[1]).view == ipc.NO_VIEW
+    assert desk.page(view=views[0]).view == 0
+    assert desk.scans.statistics()["views"] == limits.VIEWS_MAX - 1
+
+
+def test_views_that_keep_much_memory_make_room_for_each_other(engine: Engine) -> None:
+    desk = Desk(engine)
+    desk.scans = ScanScheduler(engine, desk.counters, desk._reply, FIRST_VIEW, 1, lambda: True)
+    fill(engine, number_keys(1_000))
+    first = desk.page(keys_max=1, flags=ipc.KEEP).view
+    engine.flush()
+    assert engine.pinned_bytes > 0, "the view keeps the memtable that was flushed"
+    assert desk.page(keys_max=1, flags=ipc.KEEP).view == ipc.BUSY_VIEWS
+    desk.now_ns = 6 * NS_PER_S
+    assert desk.page(keys_max=1, flags=ipc.KEEP).view > first
+    assert desk.page(view=first).view == ipc.NO_VIEW
+    assert engine.pinned_bytes == 0
+    desk.scans.close()
+
+
+def test_a_scan_past_its_deadline_is_given_up(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    fill(desk.engine, number_keys(100))
+    view = desk.page(keys_max=1, flags=ipc.KEEP).view
+    desk.begin(flags=ipc.COUNT_ONLY, deadline_ns=5)
+    desk.begin(flags=ipc.KEEP, deadline_ns=5)
+    desk.begin(view=view, flags=ipc.KEEP, deadline_ns=5)
+    for _ in range(3):
+        desk.scans.advance(4)
+    desk.now_ns = 5
+    desk.turns()
+    assert desk.answers == []
+    assert desk.counters.scans_expired_total == 3
+    assert desk.scans.statistics()["views"] == 1, "who asked for a page of the one that was there may ask again"
+
+
+def test_a_released_view_serves_the_scan_that_is_using_it(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
+    fill(desk.engine, number_keys(100))
+    view = desk.page(keys_max=1, flags=ipc.KEEP).view
+    desk.begin(view=view, flags=ipc.KEEP, keys_max=50)
+    desk.scans.advance(0)
+    desk.scans.release(view)
+    desk.turns()
+    assert [(len(page.rows), page.more, page.view) for page in desk.answers] == [(50, True, 0)]
+
+
+def test_too_many_scans_at_once_are_refused(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scans_module, "_SCANS_MAX", 2)
+    for _ in range(3):
+        desk.begin()
+    assert [(page.batch, page.view) for page in desk.answers] == [(3, ipc.BUSY_VIEWS)]
+
+
+@pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.COUNT_ONLY, ipc.KEYS_ONLY])
+def test_a_damaged_block_is_no_end(tmp_path: Path, flags: int) -> None:
+    """Planted bug: the iterator's status is not asked. The page then says that nothing is left."""
+    engine = open_engine(tmp_path / "db")
+    fill(engine, number_keys(2_000, value_bytes=100))
+    engine.flush()
+    engine.close()
+    file = max(sst_files(tmp_path / "db"), key=lambda sst: sst.stat().st_size)
+    flip_byte(file, file.stat().st_size // 3)
+    engine = open_engine(tmp_path / "db")
+    desk = Desk(engine)
+    with pytest.raises(CorruptData):
+        list(desk.pages(flags=flags))
+    desk.scans.close()
+    engine.close()
+
+
+def live_keys(engine: Engine) -> object:
+    return engine.keys_in(b"", b"", 10_000)
+
+
+def live_rows(engine: Engine) -> object:
+    return engine.take(b"\x01", b"\x02", 10_000, 1 << 40)
+
+
+@pytest.mark.parametrize("walk", [live_keys, live_rows])
+def test_a_damaged_block_is_no_end_of_a_quick_walk_either(tmp_path: Path, walk: Callable[[Engine], object]) -> None:
+    """Planted bug: the end that rocksdict's fast iterator tells is believed; a range is deleted in part."""
+    engine = open_engine(tmp_path / "db")
+    fill(engine, number_keys(2_000, value_bytes=100))
+    engine.flush()
+    engine.close()
+    file = max(sst_files(tmp_path / "db"), key=lambda sst: sst.stat().st_size)
+    flip_byte(file, file.stat().st_size // 3)
+    engine = open_engine(tmp_path / "db")
+    with pytest.raises(CorruptData):
+        walk(engine)
+    engine.close()
+
+
+def test_what_is_no_scan_is_not_taken_for_one() -> None:
+    good: list[Any] = [ipc.SCAN, 7, 1, 0, 0, NEVER_NS, 0, b"", b"", 10, 0, 0]
+    assert parse_scan(b"api", good) == ScanRequest(0, 0, NEVER_NS, b"api", 7, 1, 0, b"", b"", 10, 0, 0)
+    for place in range(1, len(good)):
+        assert parse_scan(b"api", [*good[:place], None, *good[place + 1 :]]) is None
+    assert parse_scan(b"api", good[:-1]) is None
+    assert limits.MESSAGE_BYTES_MAX > PAGE_BYTES + limits.VALUE_BYTES_MAX

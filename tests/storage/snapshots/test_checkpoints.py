@@ -1,0 +1,327 @@
+"""Checkpoints made by the storage process: while all else goes on, exactly of their index, and never half of one."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.processes import PATIENCE_S, wait_until
+from tests.storage.databases import SMALL, FullDisk, entry, open_engine, plenty_of_room
+from tests.storage.harness import StorageNode
+from vaultdb.errors import CorruptData, IoFailed
+from vaultdb.kv import commands
+from vaultdb.kv.machine import AppliedPosition
+from vaultdb.runtime import checkpoint
+from vaultdb.runtime.checkpoint import Manifest, seal
+from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.storage.db import tuning
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.flusher import Flusher
+from vaultdb.storage.integrity.digest import StateDigest
+from vaultdb.storage.snapshots import checkpoints
+from vaultdb.storage.snapshots.checkpoints import CheckpointMaker, CheckpointRequest, remove_unfinished
+from vaultdb.wire import ipc
+
+pytestmark = pytest.mark.sources
+
+NEVER_MS = 3_600_000
+
+
+class Bench:
+    """An engine, its flusher, and checkpoints of it; the test turns the loop."""
+
+    def __init__(self, directory: Path, disk_space: DiskSpace) -> None:
+        self.directory = directory
+        self.engine = open_engine(directory / "db")
+        self.flusher = Flusher(self.engine, SMALL, disk_space)
+        self.checkpoints = CheckpointMaker(directory / "checkpoints", "local", 3, self.engine, self.flusher, disk_space)
+        self.answers: list[list[Any]] = []
+
+    def ask(self, name: str, batch: int = 1) -> None:
+        self.checkpoints.submit(CheckpointRequest(7, batch, name, self.answers.append))
+
+    def turn(self) -> None:
+        self.flusher.poll(monotonic_ns())
+        self.checkpoints.advance()
+
+    def turn_until_answered(self, answers: int = 1, meanwhile: Callable[[], None] = lambda: None) -> list[Any]:
+        def is_answered() -> bool:
+            meanwhile()
+            self.turn()
+            return len(self.answers) >= answers
+
+        wait_until(is_answered, "the checkpoint is answered")
+        return self.answers[-1]
+
+    def close(self) -> None:
+        self.checkpoints.close()
+        self.flusher.abandon()
+        self.engine.close()
+
+
+@pytest.fixture
+def bench(tmp_path: Path) -> Iterator[Bench]:
+    made = Bench(tmp_path, plenty_of_room(tmp_path))
+    yield made
+    made.close()
+
+
+def names(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.iterdir()) if directory.exists() else []
+
+
+def test_an_empty_database_has_a_checkpoint_too(bench: Bench) -> None:
+    bench.ask("first")
+    assert bench.turn_until_answered() == [ipc.CHECKPOINT_REPLY, 7, 1, True, "first", 0, 0]
+    directory = bench.directory / "checkpoints" / "first"
+    checkpoint.verify(directory, checkpoint.load(directory))
+    assert directory.parent.stat().st_mode & 0o777 == 0o700, "everybody can read all data"
+    copy = open_engine(directory)
+    assert copy.position() == AppliedPosition(0, 0, 0)
+    copy.close()
+
+
+def test_the_position_told_is_exactly_that_of_the_copy(bench: Bench) -> None:
+    """Writes come in all the time.
+
+    Planted bug: telling the position at which the checkpoint was asked for; entries would be applied twice.
+    """
+    index = 0
+
+    def write() -> None:
+        nonlocal index
+        index += 1
+        bench.engine.write({b"k%d" % (index % 100): (bytes(500), index)}, AppliedPosition(index, index, index))
+
+    for number in range(5):
+        bench.ask(f"c{number}", batch=number)
+        answer = bench.turn_until_answered(number + 1, write)
+        assert answer[:5] == [ipc.CHECKPOINT_REPLY, 7, number, True, f"c{number}"]
+        directory = bench.directory / "checkpoints" / f"c{number}"
+        manifest = checkpoint.load(directory)
+        checkpoint.verify(directory, manifest)
+        assert (manifest.cluster, manifest.node) == ("local", 3)
+        copy = open_engine(directory)
+        assert copy.position() == AppliedPosition(manifest.index, manifest.revision, manifest.clock_ms)
+        assert [manifest.index, manifest.revision] == answer[5:]
+        copy.close()
+    assert index > 10, "writes went on meanwhile"
+
+
+def test_nearly_everything_is_flushed_before_the_loop_stands_still(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Planted bug: no flush before the checkpoint, which then flushes the whole memtable in the loop."""
+    unflushed: list[int] = []
+    make = Engine.checkpoint
+
+    def watched(engine: Engine, path: Path) -> AppliedPosition:
+        unflushed.append(engine.memtable_bytes)
+        return make(engine, path)
+
+    monkeypatch.setattr(Engine, "checkpoint", watched)
+    bench.engine.write({b"%d" % number: (bytes(1_000), 1) for number in range(20_000)}, AppliedPosition(1, 1, 1))
+    bench.ask("one")
+    bench.turn_until_answered()
+    assert len(unflushed) == 1
+    assert unflushed[0] < 64 * 1024
+
+
+def test_while_it_would_have_to_wait_for_compactions_it_is_not_begun(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """RocksDB lets a checkpoint wait until level 0 has room for another file. Planted bug: the process stands still
+    meanwhile, is killed for its silence, and is ordered to make it again.
+    """
+    files = tuning.LEVEL0_FILES_SLOW - 1
+    monkeypatch.setattr(Engine, "_property", lambda _self, name: files if name == "num-files-at-level0" else 0)
+    bench.engine.auto_compaction = True
+    bench.engine.write({b"k": (b"v", 1)}, AppliedPosition(1, 1, 1))
+    bench.ask("one")
+
+    def is_flushed() -> bool:
+        bench.turn()
+        return bench.flusher.flushed_index == 1
+
+    wait_until(is_flushed, "the flush before it")
+    bench.turn()
+    assert names(bench.directory / "checkpoints") == []
+    files -= 1
+    assert bench.turn_until_answered()[3]
+
+
+def test_several_are_made_one_after_the_other_and_too_many_are_refused(bench: Bench) -> None:
+    for number in range(checkpoints._REQUESTS_MAX + 1):
+        bench.ask(f"c{number}", batch=number)
+    assert bench.answers == [[ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are waiting to be made already", 0, 0]]
+    bench.turn_until_answered(checkpoints._REQUESTS_MAX + 1)
+    assert [answer[2:5] for answer in bench.answers[1:]] == [[number, True, f"c{number}"] for number in range(8)]
+    assert names(bench.directory / "checkpoints") == [f"c{number}" for number in range(8)]
+    assert bench.checkpoints.statistics()["made_total"] == 8
+
+
+@pytest.mark.parametrize("name", ["", "..", "../up", "a/b", "a.b", "making.x", "x" * 200])
+def test_only_plain_names_are_taken(bench: Bench, name: str) -> None:
+    bench.ask(name)
+    assert bench.answers[0][3] is False
+    assert "cannot be the name" in bench.answers[0][4]
+    assert not bench.checkpoints.busy
+
+
+def test_a_name_is_used_once(bench: Bench) -> None:
+    bench.ask("one")
+    bench.turn_until_answered()
+    bench.ask("one", batch=2)
+    assert bench.turn_until_answered(2)[3:5] == [False, "there is a checkpoint of the name one already"]
+    checkpoint.load(bench.directory / "checkpoints" / "one")
+
+
+def test_what_a_predecessor_left_unfinished_is_removed(tmp_path: Path) -> None:
+    for name in ("peer-1", "making.peer-2", "making.peer-3.tmp"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "000012.sst").touch()
+    remove_unfinished(tmp_path)
+    assert names(tmp_path) == ["peer-1"]
+    remove_unfinished(tmp_path / "not there")
+
+
+@pytest.mark.parametrize("error", [IoFailed("No space left on device"), OSError(28, "No space left on device")])
+def test_a_failure_is_answered_and_leaves_nothing(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    def fail(_engine: Engine, path: Path) -> AppliedPosition:
+        path.mkdir()
+        (path / "000012.sst").touch()
+        raise error
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Engine, "checkpoint", fail)
+        bench.ask("one")
+        answer = bench.turn_until_answered()
+    assert answer[3] is False
+    assert "No space left on device" in answer[4]
+    assert answer[5:] == [0, 0]
+    assert names(bench.directory / "checkpoints") == []
+    bench.ask("one", batch=2)
+    assert bench.turn_until_answered(2)[3] is True
+
+
+def test_a_failure_to_seal_is_answered_and_leaves_nothing(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_arguments: object) -> None:
+        raise OSError(28, "No space left on device", "manifest.json.new")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(checkpoint, "write", fail)
+        bench.ask("one")
+        answer = bench.turn_until_answered()
+    assert answer[3:] == [False, "manifest.json.new: No space left on device", 0, 0]
+    assert names(bench.directory / "checkpoints") == []
+
+
+def test_closing_waits_for_no_long_hashing(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stop has a deadline. What was given up has no manifest, and goes at the next start.
+
+    Planted bug: waiting for the sealing to its end.
+    """
+    hashing, go_on = threading.Event(), threading.Event()
+
+    def slow(directory: Path, manifest: Manifest, *, on_bytes: Callable[[int], None]) -> Manifest:
+        hashing.set()
+        assert go_on.wait(PATIENCE_S)
+        return seal(directory, manifest, on_bytes=on_bytes)
+
+    monkeypatch.setattr(checkpoints, "seal", slow)
+    bench.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
+    bench.ask("one")
+    while not hashing.is_set():
+        bench.turn()
+    bench.checkpoints._closed.set()
+    go_on.set()
+    bench.checkpoints.close()
+    assert names(bench.directory / "checkpoints") == ["making.one"]
+    assert not (bench.directory / "checkpoints" / "making.one" / checkpoint.MANIFEST_NAME).exists()
+    remove_unfinished(bench.directory / "checkpoints")
+    assert names(bench.directory / "checkpoints") == []
+
+
+def test_damage_that_is_met_is_no_mere_failure(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(_engine: Engine, _path: Path) -> AppliedPosition:
+        raise CorruptData("000012.sst")
+
+    monkeypatch.setattr(Engine, "checkpoint", fail)
+    bench.ask("one")
+    with pytest.raises(CorruptData):
+        bench.turn_until_answered()
+
+
+def test_without_room_it_is_refused_at_once(tmp_path: Path) -> None:
+    made = Bench(tmp_path, FullDisk(tmp_path, 1_000))
+    made.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
+    made.ask("one")
+    assert made.turn_until_answered()[3:] == [False, "less than 1000 bytes are free on the disk", 0, 0]
+    assert made.flusher.flushed_index == 0
+    made.close()
+
+
+# Over real sockets.
+
+
+@pytest.fixture
+def node() -> Iterator[StorageNode]:
+    storage = StorageNode(flush_interval_ms=NEVER_MS)
+    yield storage
+    storage.close()
+
+
+ENTRIES = [
+    entry(commands.put([(b"key%d" % (number % 50), bytes(200))]), stamp_ms=number, origin=1) for number in range(1, 201)
+]
+
+
+@pytest.mark.system
+def test_both_neighbours_can_order_one_and_each_gets_its_answer(node: StorageNode) -> None:
+    node.start()
+    node.consensus.stream(1, ENTRIES[:100])
+    node.consensus.expect_applied(100)
+    batch = node.api.ask(ipc.CHECKPOINT, "backup-1")
+    assert node.api.expect(ipc.CHECKPOINT_REPLY) == [batch, True, "backup-1", 100, 100]
+    node.consensus.order(ipc.CHECKPOINT, 99, 5, "peer-2")
+    assert node.consensus.checkpoint_made() == [True, "peer-2", 100, 100]
+    node.consensus.stream(101, ENTRIES[100:])
+    node.consensus.expect_applied(200)
+    assert node.api.status()["checkpoints"]["made_total"] == 2
+    applied, _, keys, hexdigest = digest_of(node.node.checkpoints_dir / "backup-1")
+    assert (applied, keys) == (100, 50)
+    assert hexdigest == digest_of(node.node.checkpoints_dir / "peer-2")[3]
+
+
+def digest_of(directory: Path) -> tuple[int, int, int, str]:
+    engine = open_engine(directory)
+    digest = StateDigest(engine)
+    while not digest.advance():
+        pass
+    engine.close()
+    return digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("step", ["checkpoint.made", "checkpoint.hashed", "checkpoint.sealed", "checkpoint.finished"])
+def test_killed_at_any_step_there_is_a_whole_checkpoint_or_none(node: StorageNode, step: str) -> None:
+    node.start(dies_at=step)
+    node.consensus.stream(1, ENTRIES)
+    node.consensus.expect_applied(200)
+    node.consensus.order(ipc.CHECKPOINT, 99, 5, "peer-2")
+    assert node.ended()[0] == -signal.SIGKILL
+    node.consensus.forget()
+    node.start()
+    found = names(node.node.checkpoints_dir)
+    assert found == (["peer-2"] if step == "checkpoint.finished" else [])
+    if found:
+        directory = node.node.checkpoints_dir / "peer-2"
+        checkpoint.verify(directory, checkpoint.load(directory))

@@ -1,0 +1,243 @@
+"""A received state takes the database's place: at once as a whole, or not at all (failures, row 28)."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.storage.databases import entry, open_engine, received_state, sst_files
+from tests.storage.harness import StorageNode
+from vaultdb.errors import CorruptData, ExitCode
+from vaultdb.kv import commands
+from vaultdb.kv.machine import AppliedPosition
+from vaultdb.runtime.checkpoint import MANIFEST_NAME
+from vaultdb.storage.snapshots import installation
+from vaultdb.wire import ipc
+
+NEVER_MS = 3_600_000
+ENTRIES = [
+    entry(
+        commands.put([(b"key%03d" % (number % 97), b"value%d" % number)]),
+        commands.delete([b"key%03d" % (number % 13)]),
+        stamp_ms=number,
+        origin=1,
+    )
+    for number in range(400)
+]
+RECEIVED_INDEX = 300
+STEPS = ["install.begun", "install.moved_away", "install.moved_in", "install.durable", "install.deleting",
+         "install.deleted", "install.confirmed"]  # fmt: skip
+
+
+@pytest.fixture
+def node() -> Iterator[StorageNode]:
+    storage = StorageNode(flush_interval_ms=NEVER_MS)
+    yield storage
+    storage.close()
+
+
+def receive_state(node: StorageNode, name: str = "s1") -> None:
+    received_state(node.node.received_dir / name, ENTRIES[:RECEIVED_INDEX], scratch=node.directory / f"scratch-{name}")
+
+
+def apply(node: StorageNode, first: int, last: int) -> None:
+    node.consensus.stream(first, ENTRIES[first - 1 : last])
+    node.consensus.expect_applied(last)
+
+
+def leftovers(node: StorageNode) -> list[str]:
+    """What lies in the data directory and is not the database."""
+    found = {path.name for path in node.node.data_dir.iterdir()} - {"db", "received", "log", "lock"}
+    received = {path.name for path in node.node.received_dir.iterdir()}
+    return sorted(found | received | {name for name in (MANIFEST_NAME,) if (node.node.database_dir / name).exists()})
+
+
+@pytest.fixture(scope="module")
+def reference_digest() -> Iterator[list[object]]:
+    """Of a replica that has applied every entry, and was never given a state."""
+    storage = StorageNode(flush_interval_ms=NEVER_MS)
+    try:
+        storage.start()
+        apply(storage, 1, len(ENTRIES))
+        yield storage.api.digest()
+    finally:
+        storage.close()
+
+
+@pytest.mark.system
+def test_a_replica_that_was_given_a_state_equals_one_that_was_not(
+    node: StorageNode, reference_digest: list[object]
+) -> None:
+    """The process stays, its engine, cache and sockets are new: what it had cached is not served any more.
+
+    Planted bug: keeping the cache; key000 is then answered as it was.
+    """
+    node.start()
+    apply(node, 1, 100)
+    before = node.api.values(node.api.read(b"key080"))
+    receive_state(node)
+    assert node.child is not None
+    pid = node.child.pid
+    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    assert node.consensus.expect_subscription() == [RECEIVED_INDEX, RECEIVED_INDEX]
+    assert (node.child.pid, node.child.poll()) == (pid, None)
+    after = node.api.values(node.api.read(b"key080"))
+    assert (before[0], after[0]) == (100, RECEIVED_INDEX)
+    assert before[2] != after[2]
+    apply(node, RECEIVED_INDEX + 1, len(ENTRIES))
+    assert node.api.digest() == reference_digest
+    assert leftovers(node) == []
+    node.kill()
+    assert node.start() == [RECEIVED_INDEX, RECEIVED_INDEX]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("index", [RECEIVED_INDEX, 100])
+def test_a_state_that_is_not_ahead_changes_nothing(node: StorageNode, index: int) -> None:
+    node.start()
+    apply(node, 1, RECEIVED_INDEX)
+    node.consensus.order(ipc.INSTALL, "is-not-even-there", index)
+    assert node.consensus.expect_subscription() == [RECEIVED_INDEX, 0]
+    assert node.api.values(node.api.read(b"nothing")) == [RECEIVED_INDEX, node.api.status()["revision"], [None]]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("step", STEPS)
+def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
+    node: StorageNode, step: str, reference_digest: list[object]
+) -> None:
+    """Whichever it is, it is whole, says so in its subscription, and goes on to the same end. Nothing is left over but
+    the received state, as long as it was not installed: whoever ordered it does so again.
+    """
+    node.start(dies_at=step)
+    apply(node, 1, 100)
+    receive_state(node)
+    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    assert node.ended()[0] == -signal.SIGKILL
+    node.consensus.forget()
+    applied, flushed = node.start()
+    assert applied == flushed
+    assert applied in (100, RECEIVED_INDEX), "RocksDB flushes what it closes"
+    if applied != RECEIVED_INDEX:
+        assert step in ("install.begun", "install.moved_away")
+        assert leftovers(node) == ["s1"]
+        node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+        assert node.consensus.expect_subscription() == [RECEIVED_INDEX, RECEIVED_INDEX]
+    assert leftovers(node) == []
+    apply(node, RECEIVED_INDEX + 1, len(ENTRIES))
+    assert node.api.digest() == reference_digest
+
+
+@pytest.mark.system
+def test_killed_while_the_old_state_is_put_back(node: StorageNode) -> None:
+    """Two crashes one after the other, the second within the recovery from the first."""
+    node.start(dies_at="install.durable")
+    apply(node, 1, 100)
+    receive_state(node)
+    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    assert node.ended()[0] == -signal.SIGKILL
+    node.consensus.forget()
+    node.launch(dies_at="install.deleting")
+    assert node.ended()[0] == -signal.SIGKILL
+    node.consensus.forget()
+    assert node.start() == [RECEIVED_INDEX, RECEIVED_INDEX]
+    assert leftovers(node) == []
+
+
+@pytest.mark.system
+def test_two_states_one_after_the_other(node: StorageNode, reference_digest: list[object]) -> None:
+    node.start()
+    receive_state(node)
+    received_state(node.node.received_dir / "s2", ENTRIES, scratch=node.directory / "scratch-s2")
+    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
+    node.consensus.order(ipc.INSTALL, "s2", len(ENTRIES))
+    assert node.consensus.expect_subscription()[0] == len(ENTRIES)
+    assert node.api.digest() == reference_digest
+    assert leftovers(node) == []
+
+
+@pytest.mark.system
+def test_what_waited_is_asked_again_of_the_new_life(node: StorageNode) -> None:
+    """The api sees its connection break, as when storage was restarted, and asks again: nothing is answered twice."""
+    node.start()
+    node.api.read(b"key080", min_index=RECEIVED_INDEX)
+    assert node.api.status()["counters"]["reads_waiting"] == 1
+    monitor = node.api.socket.get_monitor_socket()
+    receive_state(node)
+    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
+    assert monitor.poll(10_000), "the connection breaks"
+    assert node.api.values(node.api.read(b"key080", min_index=RECEIVED_INDEX))[0] == RECEIVED_INDEX
+    node.api.socket.disable_monitor()
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("damage", ["no manifest", "no file", "short file", "another index", "outside"])
+def test_a_received_state_that_cannot_be_is_refused_and_the_database_stays(node: StorageNode, damage: str) -> None:
+    node.start()
+    apply(node, 1, 10)
+    receive_state(node)
+    directory = node.node.received_dir / "s1"
+    name, index = "s1", RECEIVED_INDEX
+    if damage == "no manifest":
+        (directory / MANIFEST_NAME).unlink()
+    elif damage == "no file":
+        sst_files(directory)[0].unlink()
+    elif damage == "short file":
+        sst_files(directory)[0].write_bytes(b"1")
+    elif damage == "another index":
+        index += 1
+    else:
+        name = "../received/s1"
+    node.consensus.order(ipc.INSTALL, name, index)
+    code, written = node.ended()
+    assert code == ExitCode.CORRUPT_DATA, written
+    node.consensus.forget()
+    assert node.start()[0] in (0, 10)
+
+
+@pytest.mark.system
+def test_a_state_that_is_not_there_any_more_is_asked_for_again(node: StorageNode) -> None:
+    """Consensus had a newer one, or none, by the time that the order came. It decides anew, but not for ever.
+
+    Planted bug: taking it for damage, for which the node stays down until somebody rebuilds it.
+    """
+    node.start()
+    apply(node, 1, 10)
+    node.consensus.order(ipc.INSTALL, "s0", RECEIVED_INDEX)
+    assert node.consensus.expect_subscription()[0] == 10
+    receive_state(node)
+    node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
+    assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
+    for _ in range(30):
+        node.consensus.order(ipc.INSTALL, "s2", RECEIVED_INDEX + 1)
+    code, written = node.ended()
+    assert code == ExitCode.CORRUPT_DATA, written
+    assert "never there" in written
+
+
+def test_a_state_that_is_not_what_its_manifest_says_is_noticed(tmp_path: Path) -> None:
+    """Planted bug: no comparison; the entries after the manifest's index would be applied to another state."""
+    received_state(tmp_path / "db", ENTRIES[:5], scratch=tmp_path / "scratch")
+    engine = open_engine(tmp_path / "db")
+    position = engine.position()
+    with pytest.raises(CorruptData, match="its manifest says"):
+        installation.confirm(tmp_path / "db", position._replace(applied_index=4))
+    installation.confirm(tmp_path / "db", position)
+    installation.confirm(tmp_path / "db", AppliedPosition(9, 9, 9))  # once confirmed, it moves on
+    engine.close()
+
+
+def test_a_manifest_in_a_database_disturbs_nobody(tmp_path: Path) -> None:
+    received_state(tmp_path / "db", ENTRIES[:50], scratch=tmp_path / "scratch")
+    for _ in range(2):
+        engine = open_engine(tmp_path / "db")
+        assert engine.position().applied_index == 50
+        engine.write({b"more": (b"1" * 100_000, 99)}, engine.position())
+        engine.flush()
+        engine.close()
+        assert (tmp_path / "db" / MANIFEST_NAME).exists()

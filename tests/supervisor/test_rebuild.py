@@ -1,0 +1,85 @@
+"""Which step of a rebuild runs next."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from vaultdb.config import Config, NodeAddress, NodeConfig
+from vaultdb.errors import ExitCode
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.supervisor_link import SupervisorLink
+from vaultdb.supervisor.policy import RestartPolicy
+from vaultdb.supervisor.rebuild import RebuildScheduler
+from vaultdb.supervisor.slot import REBUILD, ProcessMain, ProcessSlot
+
+NOW_NS = 1_000 * NS_PER_S
+
+
+def replace(_node: NodeConfig, _supervision: SupervisorLink) -> int:
+    raise NotImplementedError
+
+
+def rejoin(_node: NodeConfig, _supervision: SupervisorLink) -> int:
+    raise NotImplementedError
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> NodeConfig:
+    return Config(nodes=(NodeAddress(0, "node0", "127.0.0.1", 1, 2, 3),), data_dir=str(tmp_path)).node(0)
+
+
+def made(node: NodeConfig) -> tuple[RebuildScheduler, ProcessSlot]:
+    slot = ProcessSlot(REBUILD, rejoin, RestartPolicy(REBUILD, node.config.supervisor))
+    return RebuildScheduler(node, slot, replace, rejoin), slot
+
+
+def state_of(slot: ProcessSlot) -> tuple[ProcessMain, int | None]:
+    return slot.main, slot.restart_at_ns
+
+
+def test_the_data_is_replaced_and_then_the_node_rejoins(node: NodeConfig) -> None:
+    rebuilding, slot = made(node)
+    assert not slot.is_needed
+    rebuilding.begin("record 17 is damaged", NOW_NS)
+    assert state_of(slot) == (replace, NOW_NS)
+    assert slot.is_needed
+    slot.restart_at_ns = None
+    assert rebuilding.ended(ExitCode.CLEAN, NOW_NS), "the others start from nothing"
+    assert state_of(slot) == (rejoin, NOW_NS)
+    slot.restart_at_ns = None
+    assert not rebuilding.ended(ExitCode.CLEAN, NOW_NS)
+    assert slot.restart_at_ns is None
+    assert not slot.is_needed
+
+
+@pytest.mark.parametrize("exit_code", [ExitCode.UNAVAILABLE, ExitCode.BROKEN_INVARIANT, -9])
+def test_what_cannot_be_done_now_is_tried_later(node: NodeConfig, exit_code: int) -> None:
+    """Planted: processes that start on data that was not replaced."""
+    rebuilding, slot = made(node)
+    rebuilding.begin(None, NOW_NS)
+    slot.restart_at_ns = None
+    assert not rebuilding.ended(exit_code, NOW_NS)
+    assert slot.main is replace
+    assert slot.restart_at_ns is not None
+    assert slot.restart_at_ns > NOW_NS
+
+
+def test_new_data_that_is_damaged_too_is_not_replaced_at_once(node: NodeConfig) -> None:
+    """Planted: a disk that damages everything, and nodes that copy everything to it again and again."""
+    rebuilding, slot = made(node)
+    rebuilding.begin(None, NOW_NS)
+    rebuilding.ended(ExitCode.CLEAN, NOW_NS)
+    rebuilding.begin(None, NOW_NS)
+    assert slot.restart_at_ns is not None
+    assert slot.restart_at_ns > NOW_NS
+
+
+def test_a_node_that_was_stopped_in_the_middle_goes_on(node: NodeConfig) -> None:
+    rebuilding, slot = made(node)
+    rebuilding.resume(NOW_NS)
+    assert slot.restart_at_ns is None, "nothing was begun"
+    node.rebuild_path.touch()
+    rebuilding.resume(NOW_NS)
+    assert state_of(slot) == (rejoin, NOW_NS)

@@ -1,0 +1,79 @@
+"""Logs orders to the cluster, with the user who gave them: changes of members, leader, formats, tokens, roles and
+retention, and backups.
+
+Each is one event of the log, component "audit".
+"""
+
+from __future__ import annotations
+
+from typing import Self, TypeGuard
+
+from vaultdb.api.auth.authorized_node import Principal
+from vaultdb.api.http.endpoints import auth, cluster
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.cluster import AdminPlan
+from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.errors import Unknown
+from vaultdb.runtime.logs import audit_logger
+
+_REQUEST_CHARACTERS_MAX = 1_000
+_EVENTS = {
+    cluster.CHANGE: "change of members",
+    cluster.TRANSFER: "leadership handed over",
+    cluster.UPGRADE: "newer formats switched on",
+    cluster.BACKUP: "backup",
+    cluster.LOG_LEVEL: "log level changed",
+    cluster.RETAIN: "retention set",
+    cluster.FORGET: "retention removed",
+    cluster.PURGE: "past of a key purged",
+    auth.CREATE: "token made",
+    auth.REVOKE: "token revoked",
+    auth.SET_ROLE: "role set",
+    auth.DELETE_ROLE: "role deleted",
+}
+"""The events for orders that were carried out. Other orders are logged with an event that says so, and have this one as
+`order`.
+"""
+_REFUSED = "order refused"
+_UNKNOWN = "order with unknown outcome"
+
+
+class AdminAudit:
+    """A context for one order. At its end, however that comes, one event is logged."""
+
+    def __init__(
+        self,
+        plan: AdminPlan | TokenRequest,
+        path: bytes,
+        request: bytes,
+        request_id: bytes,
+        principal: Principal | None,
+        address: str,
+    ) -> None:
+        """`request` is the body, or the parameters if there is none. `principal` is None if the node requires no
+        tokens.
+        """
+        self._event = _EVENTS[plan.operation]
+        self._fields = {
+            "identity": None if principal is None else principal.name,
+            "address": address,
+            "request_id": request_id.decode(),
+            "path": path.decode(errors="replace"),
+            "asked": request.decode(errors="replace")[:_REQUEST_CHARACTERS_MAX],
+        }
+        self.status = 0
+        """The status of the answer, or 0 if nobody waited for it."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if 200 <= self.status < 300:
+            audit_logger().info(self._event, status=self.status, **self._fields)
+        else:
+            event = _UNKNOWN if self.status in (0, 500, Unknown.http_status) else _REFUSED
+            audit_logger().info(event, order=self._event, status=self.status, **self._fields)
+
+
+def is_audited(plan: object) -> TypeGuard[AdminPlan | TokenRequest]:
+    return isinstance(plan, AdminPlan | TokenRequest) and plan.kind is not RequestKind.READ

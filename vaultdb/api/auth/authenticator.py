@@ -1,0 +1,267 @@
+"""Authentication for nodes that require a token: finds the visitor that a request's token belongs to, and with it the
+node restricted to that token's rights (authorized_node.py).
+
+All tokens are one value of the replicated state (token_table.py); this module keeps the copy that was read last.
+Storage marks each change in shared memory before it answers anybody (wire/applied_table.py), so one look at the mark of
+that value tells whether the copy is current: a revoked token stops working on every node that has applied the
+revocation. If the mark has moved, the tokens are first read from storage again. A node that hears of no leader cannot
+know of revocations, and accepts no token after `security.cut_off_ms`. The root token cannot be revoked, so it still
+works for the requests that an operator needs to diagnose and repair such a node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import secrets
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
+
+from vaultdb import limits
+from vaultdb.api.auth import token_table
+from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
+from vaultdb.api.auth.login_throttle import LoginThrottle
+from vaultdb.api.auth.rights import ALL_RIGHTS
+from vaultdb.api.auth.token_table import ROOT, AccessToken
+from vaultdb.api.gateway.readiness import NotReady
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node, read
+from vaultdb.api.model.results import Fields
+from vaultdb.config import SecuritySettings
+from vaultdb.errors import Busy, Rejected, Unauthorized, Unavailable, shown
+from vaultdb.net import tokens
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
+from vaultdb.runtime.logs import audit_logger
+from vaultdb.wire.applied_table import AppliedTable
+
+_SCHEME = b"bearer"
+_CERTIFICATE_SCHEME = b"Certificate "
+"""Takes the place of a scheme. Only this process can produce what follows it."""
+_TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
+_STATUS = b"/status"
+_REPAIR_PATHS = frozenset(
+    (_STATUS, b"/metrics", b"/digest", b"/log-level", b"/cluster/health", b"/cluster/members", b"/cluster/backup")
+)
+"""The root token is accepted for these without a leader."""
+_DAY_MS = 24 * 3600 * 1000
+_CACHED_HEADERS_MAX = 4 * limits.TOKENS_MAX
+"""The number of authorization headers to remember, each with a valid token."""
+
+
+class LeaderContact(Protocol):
+    """The contact with a leader, as api/gateway/readiness.py tracks it."""
+
+    confirmed_ns: int
+    """A linearizable read that began at this time was answered."""
+
+    def probe(self) -> asyncio.Future[Any]: ...
+
+    def not_ready(self) -> NotReady | None: ...
+
+
+class Authenticator:
+    """Authenticates requests. Use it from the event loop only."""
+
+    def __init__(
+        self, node: Node, contact: LeaderContact, settings: SecuritySettings, applied: AppliedTable | None
+    ) -> None:
+        """`node` is the one that visitors use, each through a guard."""
+        self._node = node
+        self._contact = contact
+        self._cut_off_ns = settings.cut_off_ms * NS_PER_MS
+        self._change_mark = None if applied is None else applied.track(limits.TOKENS_KEY)
+        self._root = AccessToken(ROOT, settings.root_token_sha256, ALL_RIGHTS, 0, 0)
+        self._root_principal = self._make_principal(self._root)
+        self._read_at_index = -1
+        self._revision = 0
+        """The store's revision when the tokens were read."""
+        self._value_revision = -1
+        self._principals: dict[str, Principal] = {}
+        """Visitors by the hash of their token."""
+        self._by_header: dict[bytes, Principal] = {}
+        """Visitors by the authorization header that they sent."""
+        self._certificate_key = secrets.token_bytes(32)
+        self._throttle = LoginThrottle()
+        self._log = audit_logger()
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether the tokens that were read last are certainly current, so that `authenticate` may be called."""
+        mark = self._change_mark
+        return (
+            mark is not None
+            and (mark.words[0] == mark.sequence or mark.is_current())
+            and monotonic_ns() - self._contact.confirmed_ns < self._cut_off_ns
+        )
+
+    def cached_principal(self, headers: Mapping[bytes, bytes]) -> Principal | None:
+        """The visitor of a token that is known and certainly still valid, or None: then `refresh_and_authenticate`
+        decides.
+        """
+        principal = self._by_header.get(headers.get(b"authorization", b""))
+        return principal if principal is not None and self.is_fresh and not principal.is_expired(wall_ms) else None
+
+    async def refresh_and_authenticate(
+        self, headers: Mapping[bytes, bytes], address: str, path: bytes = b""
+    ) -> Principal:
+        """Like `authenticate`, but first read the tokens again if they may have changed. Also raises Unavailable."""
+        if self.is_fresh:
+            return self.authenticate(headers, address)
+        token = _bearer(headers.get(b"authorization", b""))
+        if token and path in _REPAIR_PATHS and tokens.digest_of(token) == self._root.sha256:
+            return self._root_principal
+        try:
+            await self.refresh()
+        except Unavailable as refusal:
+            # A node that waits to be added cannot check tokens, but `vaultdb add` must find out that it waits.
+            # Nor can one that has lost its data, for which the monitor has to advise `rebuild`.
+            consensus = ((await self._node.status())["consensus"] or {}) if path == _STATUS else {}
+            if consensus.get("awaited_cluster_id"):
+                refusal.naming(awaits_cluster=True)
+            if consensus.get("lost_data"):
+                refusal.naming(lost_data=True)
+            raise
+        return self.authenticate(headers, address)
+
+    def authenticate(self, headers: Mapping[bytes, bytes], address: str) -> Principal:
+        """The visitor whose token is in these headers. Raises Unauthorized, or Busy for an address that was refused too
+        often.
+        """
+        header = headers.get(b"authorization", b"")
+        principal = self._by_header.get(header)
+        if principal is None:
+            principal = (
+                self._authenticate_certificate(header)
+                if header.startswith(_CERTIFICATE_SCHEME)
+                else self.authenticate_token(_bearer(header), address)
+            )
+            if len(self._by_header) >= _CACHED_HEADERS_MAX:
+                self._by_header.clear()
+            self._by_header[header] = principal
+        elif principal.is_expired(wall_ms):
+            raise self._login_error("the token has expired", address, principal.name)
+        return principal
+
+    def certificate_header(self, name: str) -> bytes:
+        """The `authorization` header for requests that come without one, from a client whose certificate has this name.
+
+        It stands for the token of that name.
+        """
+        return (
+            _CERTIFICATE_SCHEME
+            + hmac.digest(self._certificate_key, name.encode(), "sha256").hex().encode()
+            + b" "
+            + name.encode()
+        )
+
+    def principal_of_certificate(self, name: str) -> Principal | None:
+        """The visitor whose valid token a certificate of this name stands for, if there is one. No certificate stands
+        for the root token, which must always be sent.
+        """
+        for principal in self._principals.values():
+            if principal.name == name and principal.token is not self._root and not principal.is_expired(wall_ms):
+                return principal
+        return None
+
+    def _authenticate_certificate(self, header: bytes) -> Principal:
+        """Raises Unauthorized."""
+        name = header[len(_CERTIFICATE_SCHEME) :].partition(b" ")[2].decode(errors="replace")
+        if not hmac.compare_digest(header, self.certificate_header(name)):
+            raise Unauthorized(_TOKEN_REQUIRED)
+        principal = self.principal_of_certificate(name)
+        if principal is None:
+            raise Unauthorized(f"{_TOKEN_REQUIRED}. No token has the name of this certificate, {shown(name)}")
+        return principal
+
+    def authenticate_token(self, token: bytes, address: str) -> Principal:
+        """The visitor of this token. Raises the same errors as `authenticate`. Hashes are compared, so the time that
+        this takes tells an attacker nothing.
+        """
+        if not token:
+            raise Unauthorized(_TOKEN_REQUIRED)
+        principal = self._principals.get(tokens.digest_of(token))
+        if principal is None:
+            raise self._login_error("the token is not valid: it was revoked, or never made here", address)
+        if principal.is_expired(wall_ms):
+            raise self._login_error("the token has expired", address, principal.name)
+        return principal
+
+    def current_principal(self, principal: Principal) -> Principal | None:
+        """The current visitor of the same token, whose rights may have changed with its role. None if the token is no
+        longer valid, according to the tokens that were read last.
+        """
+        found = self._principals.get(principal.token.sha256)
+        return None if found is None or found.is_expired(wall_ms) else found
+
+    def expiring_tokens(self) -> list[Fields]:
+        """Tokens that their users have to replace soon, as far as this node has read them: in the last 30 days, and in
+        the second half of their lives. Those made for less than a day are replaced by programs.
+        """
+        now_ms = wall_ms()
+        found = []
+        for token in (principal.token for principal in self._principals.values() if principal.token.expires_ms):
+            lifetime_ms, left_ms = token.expires_ms - token.created_ms, token.expires_ms - now_ms
+            if lifetime_ms >= _DAY_MS and -_DAY_MS < left_ms < min(30 * _DAY_MS, lifetime_ms // 2):
+                found.append({"name": token.name, "ends_ms": token.expires_ms})
+        return found
+
+    def is_current(self, principal: Principal) -> bool:
+        """Whether its token is still valid, and has the same rights."""
+        return self.current_principal(principal) is principal
+
+    async def revalidate(self, principal: Principal) -> bool:
+        """Like `is_current`, but first read the tokens again if they may have changed. False if they cannot be read."""
+        if not self.is_fresh:
+            try:
+                await self.refresh()
+            except Rejected:
+                return False
+        return self.is_current(principal)
+
+    async def refresh(self) -> None:
+        """Read the tokens as they are now. Raises Unavailable."""
+        if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
+            await asyncio.wait((self._contact.probe(),))
+            if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
+                unready = self._contact.not_ready()
+                reason = "this node hears of no leader" if unready is None else unready.reason
+                refusal = Unavailable(f"{reason}, so this node cannot know which tokens are valid; ask another")
+                lost = None if unready is None else unready.rebuild
+                raise refusal if lost is None else refusal.naming(rebuild=lost)
+        level = ConsistencyLevel("session", min_revision=self._revision)
+        found = (await read(self._node, (limits.TOKENS_KEY,), level)).result()
+        if found.applied_index >= self._read_at_index:
+            self._read_at_index, self._revision = found.applied_index, found.revision
+            if self._change_mark is not None:
+                self._change_mark.record_read(found.applied_index)
+            if found.value_revision != self._value_revision:
+                self._value_revision = found.value_revision
+                self._replace_tokens(token_table.decode(found.value).tokens)
+
+    def _replace_tokens(self, valid: Sequence[AccessToken]) -> None:
+        """Replace the visitors, but keep those whose token has not changed."""
+        before, self._principals = self._principals, {}
+        self._by_header.clear()
+        for token in valid:
+            principal = before.get(token.sha256)
+            if principal is None or principal.token != token:
+                principal = self._make_principal(token)
+            self._principals[token.sha256] = principal
+        self._principals[self._root.sha256] = self._root_principal
+
+    def _make_principal(self, token: AccessToken) -> Principal:
+        principal = Principal(token)
+        principal.node = AuthorizedNode(self._node, principal, self.revalidate)
+        return principal
+
+    def _login_error(self, reason: str, address: str, name: str | None = None) -> Rejected:
+        if not self._throttle.record_failure(address, monotonic_ns()):
+            return Busy("too many tokens from this address were refused; wait before the next")
+        self._log.warning("login refused", why=reason, address=address, identity=name)
+        return Unauthorized(reason)
+
+
+def _bearer(header: bytes) -> bytes:
+    """Return the token in an `authorization` header, or nothing if the header has another scheme."""
+    scheme, _, token = header.partition(b" ")
+    return token.strip() if scheme.lower() == _SCHEME else b""

@@ -1,0 +1,277 @@
+"""Restricts the node to what one token may do. Every request passes through here, whether it came over HTTP or Redis'
+protocol. The planned operations are checked, with every key that they name, not the names of routes and commands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Any, TypeVar
+
+from vaultdb.api.auth import token_admin
+from vaultdb.api.auth.rights import BACKUP, JOIN, MEMBERS, METRICS
+from vaultdb.api.auth.token_table import AccessToken
+from vaultdb.api.gateway import retention
+from vaultdb.api.gateway.backup import Backup
+from vaultdb.api.gateway.reads import OnValues
+from vaultdb.api.gateway.scans.scanner import RangePage, error_line
+from vaultdb.api.gateway.scans.views import PageReply
+from vaultdb.api.gateway.watches.stream import WatchEncoder
+from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.cluster import PURGE, AdminRequest
+from vaultdb.api.http.endpoints.scans import HistorySpec, RangePlan, ScanSpec, WatchSpec
+from vaultdb.api.http.protocol import sse
+from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
+from vaultdb.api.http.protocol.streams import ResponseStream
+from vaultdb.api.model import idempotency as once_names
+from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.results import Digest, Fields, ReadIndex, ReadValues
+from vaultdb.errors import Forbidden, Unauthorized
+from vaultdb.kv.commands import Command
+from vaultdb.wire import ipc
+
+T = TypeVar("T")
+
+
+class Principal:
+    """The user of a token, for as long as the token is valid."""
+
+    __slots__ = ("name", "node", "rights", "token")
+
+    node: AuthorizedNode
+
+    def __init__(self, token: AccessToken) -> None:
+        self.token = token
+        self.name = token.name
+        self.rights = token.rights
+
+    def is_expired(self, wall_ms: Callable[[], int]) -> bool:
+        return self.token.expires_ms > 0 and self.token.expires_ms <= wall_ms()
+
+    def scope_headers(self, headers: Mapping[bytes, bytes]) -> Mapping[bytes, bytes]:
+        """The headers, with the Idempotency-Key replaced by one that only this visitor can have."""
+        key = headers.get(once_names.KEY_HEADER)
+        return headers if key is None else {**headers, once_names.KEY_HEADER: self.scope_idempotency_key(key)}
+
+    def scope_idempotency_key(self, key: bytes) -> bytes:
+        """Replace an idempotency key by one that only this token can have. Nobody else can then get its answer, block
+        it, or guess the names that are derived from it. An invalid key is returned unchanged.
+        """
+        if not once_names.is_valid_key(key):
+            return key
+        secret = bytes.fromhex(self.token.sha256)
+        return hashlib.blake2b(key, digest_size=32, key=secret).hexdigest().encode()
+
+
+class AuthorizedNode(AwaitableKeys):
+    """Implements `Node` for one token. Operations that the token does not allow end with Forbidden."""
+
+    def __init__(self, node: Node, principal: Principal, revalidate: Callable[[Principal], Awaitable[bool]]) -> None:
+        self._node = node
+        self._principal = principal
+        self._rights = principal.rights
+        self._is_authorized = partial(revalidate, principal)
+        self.reveals_leases = b"" in principal.rights.write
+
+    # Keys.
+
+    @property
+    def commands_in_use(self) -> int:
+        return self._node.commands_in_use
+
+    def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
+        """Also None if one of the keys may not be read; `submit_read` then says so."""
+        rights = self._rights
+        if rights.reads_all or all(map(rights.may_read, keys)):
+            return self._node.read_cached(keys, level)
+        return None
+
+    def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+        allowed = keys if self._rights.reads_all else [*takewhile(self._rights.may_read, keys)]
+        if allowed:
+            self._node.submit_read(allowed, level, callback)
+            return
+        try:
+            self._rights.check_read(keys[0])
+        except Forbidden as refusal:
+            asyncio.get_running_loop().call_soon(callback, None, refusal)
+
+    def propose(
+        self,
+        commands: Sequence[Command],
+        callback: OnOutcomes,
+        idempotency_keys: IdempotencyKeys = None,
+        *,
+        queued: bool = False,
+        by: str = "",
+    ) -> None:
+        """Forbidden commands end with Forbidden; the others are carried out in their order.
+        They have the name of the token.
+        """
+        by = by or self._principal.name
+        refusals: dict[int, Forbidden] = {}
+        for position, command in enumerate(commands):
+            try:
+                self._rights.check_command(command)
+            except Forbidden as refusal:
+                refusals[position] = refusal
+        if not refusals:
+            self._node.propose(commands, callback, idempotency_keys, queued=queued, by=by)
+            return
+        allowed = [position for position in range(len(commands)) if position not in refusals]
+
+        def tell(outcomes: list[WriteOutcome]) -> None:
+            remaining = iter(outcomes)
+            callback(
+                [refusals[position] if position in refusals else next(remaining) for position in range(len(commands))]
+            )
+
+        if allowed:
+            allowed_idempotency_keys = (
+                None if idempotency_keys is None else [idempotency_keys[position] for position in allowed]
+            )
+            allowed_commands = [commands[position] for position in allowed]
+            self._node.propose(allowed_commands, tell, allowed_idempotency_keys, queued=queued, by=by)
+        else:
+            asyncio.get_running_loop().call_soon(tell, [])
+
+    async def log_time_ms(self) -> int:
+        return await self._node.log_time_ms()
+
+    # Ranges.
+
+    @property
+    def scans(self) -> AuthorizedNode:
+        """The guard itself, which has the methods of api/gateway/scans/scanner.py."""
+        return self
+
+    def range_of(self, plan: ScanSpec) -> Range:
+        return self._node.scans.range_of(plan)
+
+    async def keys(self, plan: ScanSpec) -> PageReply:
+        self._rights.check_range(*plan.range)
+        return await self._node.scans.keys(plan)
+
+    async def rows(self, plan: ScanSpec) -> AsyncIterator[list[Row]]:
+        self._rights.check_range(*plan.range)
+        async for rows in self._node.scans.rows(plan):
+            yield rows
+
+    async def count(self, plan: ScanSpec) -> tuple[PageReply, ReadIndex]:
+        self._rights.check_range(*plan.range)
+        return await self._node.scans.count(plan)
+
+    async def page(self, plan: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
+        self._check_scan(plan)
+        return await self._node.scans.page(plan, convert)
+
+    async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> AuthorizedStream:
+        """Watch a range of keys, told in this form. The stream ends with the token, as with `open`."""
+        self._rights.check_range(*plan.range)
+        return AuthorizedStream(await self._node.watch(plan, encoder), self._is_authorized, encoder)
+
+    def _check_scan(self, plan: ScanSpec) -> None:
+        """Check the right to the whole range of a scan. With a cursor, that is the range of the first page, which
+        another token may have read.
+        """
+        self._rights.check_range(*self._node.scans.range_of(plan))
+
+    async def open(self, plan: RangePlan) -> HttpResponse | ResponseStream:
+        """Open a scan or a watch, or look into the past. A stream ends with the token: nothing that was written after
+        the revocation is sent.
+        """
+        if isinstance(plan, ScanSpec):
+            self._check_scan(plan)
+        elif isinstance(plan, HistorySpec) and plan.what != ipc.DIFFERENCES:
+            self._rights.check_read(plan.range.start)
+        else:
+            self._rights.check_range(*plan.range)
+        opened = await self._node.open(plan)
+        if isinstance(opened, HttpResponse):
+            return opened
+        encoder = None if isinstance(plan, ScanSpec) else sse
+        return AuthorizedStream(opened, self._is_authorized, encoder)
+
+    # The node and its cluster.
+
+    async def ready(self) -> None:
+        await self._node.ready()
+
+    async def status(self) -> Fields:
+        self._rights.check(METRICS)
+        return await self._node.status()
+
+    async def health(self, token: str) -> Fields:
+        self._rights.check(METRICS)
+        return await self._node.health(token)
+
+    async def digest(self) -> Digest:
+        self._rights.check(METRICS)
+        return await self._node.digest()
+
+    async def admin(self, request: AdminRequest) -> Fields:
+        """Any token may ask who the members are, since clients look for the leader. A token for joining is used up
+        before its node is added, even if adding the node then fails.
+        """
+        if request.operation == PURGE:
+            self._rights.check_purge(request.argument)
+            return await retention.execute(self._node, request, by=self._principal.name)
+        if request.adds_one_member and JOIN in self._rights.may and MEMBERS not in self._rights.may:
+            await token_admin.consume_join_token(self._node, self._principal.token)
+        elif not request.needs_no_right:
+            self._rights.check(MEMBERS)
+        return await self._node.admin(request)
+
+    async def backup(self, *, is_stale: bool) -> Backup:
+        self._rights.check(BACKUP)
+        return await self._node.backup(is_stale=is_stale)
+
+    async def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
+        return await token_admin.handle_request(self._node, self._principal.token, plan, body)
+
+
+class AuthorizedStream:
+    """A stream that ends when its reader's token does, between two changes or rows."""
+
+    def __init__(self, stream: Any, is_authorized: Callable[[], Awaitable[bool]], encoder: WatchEncoder | None) -> None:
+        """`encoder` is the form of a watch, or None for a scan."""
+        self._stream = stream
+        self._is_authorized = is_authorized
+        self._encoder = encoder
+
+    @property
+    def headers(self) -> HeaderList:
+        headers: HeaderList = self._stream.headers
+        return headers
+
+    @property
+    def position(self) -> int:
+        position: int = self._stream.position
+        return position
+
+    @property
+    def is_mid_change(self) -> bool:
+        """Whether more of the same change follows."""
+        return self._encoder is not None and bool(self._stream.is_mid_change)
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        was_within = False
+        async for chunk in self._stream.chunks():
+            if not await self._is_authorized():
+                reason = "the token was revoked, has expired or has other rights now, or this node cannot know"
+                if not was_within:
+                    yield error_line(Unauthorized(reason)) if self._encoder is None else self._encoder.dropped(reason)
+                return
+            was_within = self.is_mid_change
+            yield chunk
+
+    def close(self) -> None:
+        self._stream.close()

@@ -1,0 +1,163 @@
+"""The rights of a token: to keys by their prefixes, and to the cluster by name. Pure.
+
+The right to write allows putting a value without learning anything about the key. Operations that reveal something
+about a key, even only that it existed, also need the right to read it: deleting, incrementing, comparing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.errors import Forbidden, shown
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Command
+
+MEMBERS, BACKUP, TOKENS, METRICS, JOIN = "members", "backup", "tokens", "metrics", "join"
+CLUSTER_RIGHTS = (MEMBERS, BACKUP, TOKENS, METRICS, JOIN)
+"""In this order: change members, leader and formats; take a backup, which has every key; make and revoke tokens; see
+the state of the nodes; add one member, once.
+"""
+
+MESSAGE_PREFIX = limits.MESSAGE_PREFIX
+"""The prefix that makes the name of a channel the key of its messages (api/resp/pubsub/broker.py). The rules for that
+key are those for the name.
+"""
+
+
+def message_key(channel: bytes, number: int) -> bytes:
+    """The key of a message. `number` tells apart those that one transaction sends on the same channel."""
+    return MESSAGE_PREFIX + channel + (MESSAGE_PREFIX + b"%d" % number if number else b"")
+
+
+def channel_of(key: bytes) -> bytes:
+    """The channel of the message under this key."""
+    return key[len(MESSAGE_PREFIX) :].partition(MESSAGE_PREFIX)[0]
+
+
+class Rights(NamedTuple):
+    read: tuple[bytes, ...] = ()
+    """Prefixes of keys. b"" allows every key."""
+    write: tuple[bytes, ...] = ()
+    may: frozenset[str] = frozenset()
+    purge: tuple[bytes, ...] = ()
+    """Prefixes of the keys whose history may be purged. The right "members" allows that for every key."""
+
+    @property
+    def reads_all(self) -> bool:
+        return b"" in self.read
+
+    def covers(self, other: Rights) -> bool:
+        """Whether these rights include all of `other`."""
+        return (
+            all(prefix.startswith(self.read) for prefix in other.read)
+            and all(prefix.startswith(self.write) for prefix in other.write)
+            and all(map(self.may_purge, other.purge))
+            and other.may <= (self.may | {JOIN} if MEMBERS in self.may else self.may)
+        )
+
+    def may_read(self, key: bytes) -> bool:
+        return key.startswith(self.read) or _allows_internal_key(key, self.read)
+
+    def may_write(self, key: bytes) -> bool:
+        return key.startswith(self.write) or _allows_internal_key(key, self.write)
+
+    def may_purge(self, key: bytes) -> bool:
+        return MEMBERS in self.may or key.startswith(self.purge)
+
+    # All of these raise Forbidden, whether or not the keys exist.
+
+    def check(self, name: str) -> None:
+        """Check one of NAMES."""
+        if name not in self.may:
+            raise Forbidden(f'this token lacks the right "{name}"')
+
+    def check_read(self, key: bytes) -> None:
+        if not self.may_read(key):
+            raise Forbidden(f"this token may not read {shown(key)}").naming(key=key.decode(errors="replace"))
+
+    def check_write(self, key: bytes) -> None:
+        if not self.may_write(key):
+            raise Forbidden(f"this token may not write {shown(key)}").naming(key=key.decode(errors="replace"))
+
+    def check_purge(self, key: bytes) -> None:
+        if not self.may_purge(key):
+            message = f'this token may not purge {shown(key)}: it needs the right "purge" for it, or "{MEMBERS}"'
+            raise Forbidden(message).naming(key=key.decode(errors="replace"))
+
+    def check_range(self, start: bytes, end: bytes, *, writes: bool = False) -> None:
+        """Check the range from `start` up to but not including `end`, which is b"" for no end. A single rule must allow
+        all of it.
+        """
+        for access, prefixes in (("read", self.read), ("write", self.write if writes else (b"",))):
+            if not any(_prefix_contains(start, end, prefix) for prefix in prefixes):
+                allowed = ", ".join(f"prefix={prefix.decode(errors='replace')}" for prefix in prefixes[:3])
+                hint = f"; it may with {allowed}" if allowed else ""
+                raise Forbidden(f"this token may not {access} all of that range{hint}")
+
+    def check_command(self, command: Command) -> None:
+        """Check every key that a command names. Unknown commands are refused."""
+        match command:
+            case [commands.PUT, flat, *_]:
+                for key in flat[::2]:
+                    self.check_write(key)
+            case [commands.TXN, compares, then, otherwise]:
+                for compare in compares:
+                    self.check_read(compare[0])
+                for operation in (*then, *otherwise):
+                    self._check_operation(operation)
+            case [commands.DELETE, keys]:
+                for key in keys:
+                    self._check_read_write(key)
+            case [commands.INCREMENT, key, *_]:
+                self._check_read_write(key)
+            case [commands.DELETE_RANGE, start, end, _]:
+                self.check_range(start, end, writes=True)
+            case [kind, *_] if kind in _KEYLESS_COMMANDS:
+                if not self.write:
+                    raise Forbidden("this token may not write, so it needs no lease and no session")
+            case _:
+                raise Forbidden("this token may not do that")
+
+    def _check_operation(self, operation: Sequence[Any]) -> None:
+        kind, key = operation[:2]
+        if kind in (commands.GET, commands.GET_REVISION):
+            self.check_read(key)
+        elif kind == commands.PUT:
+            self.check_write(key)
+        else:
+            self._check_read_write(key)
+
+    def _check_read_write(self, key: bytes) -> None:
+        """Check a change that reveals what was there before. A message never does."""
+        self.check_write(key)
+        if not key.startswith(MESSAGE_PREFIX):
+            self.check_read(key)
+
+
+ALL_RIGHTS = Rights((b"",), (b"",), frozenset(CLUSTER_RIGHTS))
+
+_KEYLESS_COMMANDS = (
+    commands.LEASE_GRANT,
+    commands.LEASE_KEEP,
+    commands.LEASE_REVOKE,
+    commands.SESSION_OPEN,
+    commands.SESSION_KEEP,
+    commands.SESSION_CLOSE,
+)
+"""Their names are drawn at random, and told to nobody else."""
+
+
+def _allows_internal_key(key: bytes, prefixes: tuple[bytes, ...]) -> bool:
+    """Whether the rules of these prefixes allow a key that begins with none of them."""
+    return (
+        key.startswith(MESSAGE_PREFIX) and key[len(MESSAGE_PREFIX) :].startswith(prefixes)
+    ) or key == limits.ANSWER_KEY
+
+
+def _prefix_contains(start: bytes, end: bytes, prefix: bytes) -> bool:
+    if not prefix:
+        return True
+    last = commands.end_of_prefix(prefix)
+    return start >= prefix and (not last or (end != b"" and end <= last))

@@ -1,0 +1,89 @@
+"""Makes, lists and revokes tokens, and sets roles. Each change is one transaction on the value that holds all
+of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from vaultdb import limits
+from vaultdb.api.auth import token_table
+from vaultdb.api.auth.rights import TOKENS, Rights
+from vaultdb.api.auth.token_table import AccessToken, TokenSpec, TokenTable
+from vaultdb.api.http.endpoints import auth
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.model.levels import LINEARIZABLE
+from vaultdb.api.model.node import KeyAccess, read, update_internal_key
+from vaultdb.api.model.results import Fields
+from vaultdb.errors import ChangeRefused, Forbidden
+from vaultdb.net import tokens
+from vaultdb.runtime.clock import wall_ms
+from vaultdb.versions import COMMANDS_WITH_PURGE_RIGHT
+
+
+async def handle_request(node: KeyAccess, caller: AccessToken, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
+    """Carry out a request, and return the HTTP status and the document to answer with. Raises Rejected, or Unknown for
+    a change that may have happened.
+    """
+    operation, name = plan.operation, plan.name
+    if operation == auth.SELF:
+        return 200, caller.document()
+    caller.rights.check(TOKENS)
+    if operation in (auth.LIST, auth.LIST_ROLES):
+        found = token_table.decode((await read(node, (limits.TOKENS_KEY,), LINEARIZABLE)).result().value)
+        if operation == auth.LIST:
+            return 200, {"tokens": [token.document() for token in found.tokens]}
+        return 200, {"roles": [role.document() for role in found.roles]}
+    if operation == auth.CREATE:
+        return 201, await _create(node, caller, token_table.parse_token_request(body))
+    if operation == auth.SET_ROLE:
+        role = token_table.parse_role_request(name, body)
+        _check_may_grant(caller, role.rights)
+        return 200, {
+            **role.document(),
+            "revision": await _update_table(node, lambda current: token_table.with_role(current, role)),
+        }
+    without = token_table.without_token if operation == auth.REVOKE else token_table.without_role
+    return 200, {"name": name, "revision": await _update_table(node, lambda current: without(current, name))}
+
+
+async def _create(node: KeyAccess, caller: AccessToken, spec: TokenSpec) -> Fields:
+    now_ms, text = wall_ms(), tokens.generate()
+    expires_ms = 0 if spec.ttl_ms is None else now_ms + spec.ttl_ms
+    new = AccessToken(spec.name, tokens.digest_of(text), spec.rights, expires_ms, now_ms, spec.role or "")
+
+    def with_new(current: TokenTable) -> TokenTable:
+        nonlocal new
+        if new.role:
+            new = replace(new, rights=current.role(new.role).rights)
+        _check_may_grant(caller, new.rights)
+        return token_table.with_token(current, new, now_ms)
+
+    revision = await _update_table(node, with_new)
+    return {**new.document(), "token": text, "revision": revision}
+
+
+def _check_may_grant(caller: AccessToken, rights: Rights) -> None:
+    """Raises Forbidden if the token that asks may not grant these rights."""
+    if not caller.rights.covers(rights):
+        raise Forbidden("a token can give no right that it does not have itself")
+
+
+async def consume_join_token(node: KeyAccess, token: AccessToken) -> None:
+    """Use up a token that is valid only once. Raises Unauthorized if it was used before, even at the same moment."""
+    await _update_table(node, lambda current: token_table.without_used_token(current, token))
+
+
+async def _update_table(node: KeyAccess, change_table: Callable[[TokenTable], TokenTable]) -> int:
+    """Change the table, and return the revision from which the change is in effect."""
+
+    def changed(value: bytes | None) -> bytes:
+        new = change_table(token_table.decode(value))
+        holders: list[AccessToken | token_table.AccessRole] = [*new.tokens, *new.roles]
+        # An older node would ignore the right, and drop it when it changes the table.
+        if node.commands_in_use < COMMANDS_WITH_PURGE_RIGHT and any(one.rights.purge for one in holders):
+            raise ChangeRefused('the right "purge" needs a newer format; run `vaultdb cluster upgrade` first')
+        return token_table.encode(new)
+
+    return await update_internal_key(node, limits.TOKENS_KEY, changed)

@@ -1,0 +1,251 @@
+"""All tokens and roles of the cluster, as they stand under one key of the replicated state that no client can name.
+Pure.
+
+    {"tokens": [{"name", "sha256", "role", "read": [prefix], "write": [prefix], "purge": [prefix], "may": [right],
+                 "expires_ms", "created_ms"}],
+     "roles": [{"name", "read", "write", "purge", "may"}]}
+
+"purge" is missing in tables that were written by release 0.2.0 or earlier.
+
+They are a single value, which each node keeps in memory, so an unknown token is refused without asking anybody. A token
+with a role has the rights that the role has now; its own are ignored. Times are of the wall clock, in ms; `expires_ms`
+is 0 for a token that does not expire.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+
+from pydantic import Field, TypeAdapter, ValidationError
+from pydantic.dataclasses import dataclass
+
+from vaultdb import limits
+from vaultdb.api.auth.rights import JOIN, Rights
+from vaultdb.config import STRICT, Name
+from vaultdb.errors import BadRequest, Conflict, NotFound, TooLarge, TooMany, Unauthorized, shown
+
+T = TypeVar("T")
+Prefixes = Annotated[
+    tuple[Annotated[str, Field(max_length=limits.KEY_BYTES_MAX)], ...], Field(max_length=limits.TOKEN_RULES_MAX)
+]
+
+
+@dataclass(frozen=True, config=STRICT)
+class RoleSpec:
+    """The rights of a role, as a request asks for them."""
+
+    read: Prefixes = ()
+    write: Prefixes = ()
+    purge: Prefixes = ()
+    may: tuple[Literal["members", "backup", "tokens", "metrics"], ...] = ()
+
+    @property
+    def rights(self) -> Rights:
+        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may), _prefixes(self.purge))
+
+
+@dataclass(frozen=True, config=STRICT)
+class TokenSpec:
+    """A token, as a request asks for it."""
+
+    name: Name
+    role: Name | None = None
+    """The role whose rights the token gets. Without a role it has the rights that follow."""
+    read: Prefixes = ()
+    write: Prefixes = ()
+    purge: Prefixes = ()
+    may: tuple[Literal["members", "backup", "tokens", "metrics", "join"], ...] = ()
+    ttl_ms: Annotated[int, Field(ge=1, le=limits.TTL_MS_MAX)] | None = None
+    """The token's lifetime from now on, by the wall clock. Without it the token does not expire."""
+
+    @property
+    def rights(self) -> Rights:
+        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may), _prefixes(self.purge))
+
+
+@dataclasses.dataclass(frozen=True)
+class AccessToken:
+    name: str
+    sha256: str
+    rights: Rights
+    expires_ms: int
+    created_ms: int
+    role: str = ""
+    """The role whose rights these are. Empty if they are the token's own."""
+
+    def document(self) -> dict[str, Any]:
+        """The token as people may see it: everything but the hash."""
+        times = {"expires_ms": self.expires_ms, "created_ms": self.created_ms}
+        return {"name": self.name, "role": self.role or None} | _document(self.rights) | times
+
+
+class AccessRole(NamedTuple):
+    name: str
+    rights: Rights
+
+    def document(self) -> dict[str, Any]:
+        return {"name": self.name} | _document(self.rights)
+
+
+class TokenTable(NamedTuple):
+    tokens: Sequence[AccessToken] = ()
+    roles: Sequence[AccessRole] = ()
+
+    def role(self, name: str) -> AccessRole:
+        """Raises NotFound."""
+        found = next((role for role in self.roles if role.name == name), None)
+        if found is None:
+            raise NotFound(f"there is no role named {shown(name)}")
+        return found
+
+
+JOIN_TTL_MS = 3_600_000
+"""The lifetime of a token that lets a node join, unless another one is asked for."""
+
+ROOT = "root"
+"""The name of the token that the configuration names (config.SecuritySettings)."""
+
+_TOKEN_SPEC = TypeAdapter(TokenSpec)
+_ROLE_SPEC = TypeAdapter(RoleSpec)
+_NAME: TypeAdapter[str] = TypeAdapter(Name)
+
+
+def parse_role_request(name: str, body: bytes) -> AccessRole:
+    """Parse a request for a role. Raises BadRequest, naming the field."""
+    try:
+        _NAME.validate_python(name)
+    except ValidationError as error:
+        raise BadRequest(f"the role's name {_first_message(error)}").naming(field="name") from error
+    found = _validate(_ROLE_SPEC, body, '{"read": ["prices/"]}')
+    return AccessRole(name, found.rights)
+
+
+def parse_token_request(body: bytes) -> TokenSpec:
+    """Parse a request for a token. Raises BadRequest, naming the field."""
+    found = _validate(_TOKEN_SPEC, body, '{"name": "desk7", "read": ["prices/"]}')
+    if found.role is not None:
+        if any(found.rights):
+            raise BadRequest('a token has the rights of its role, or its own: leave out "role", or the others')
+        return found
+    if not any(found.rights):
+        raise BadRequest(
+            'the token could do nothing: name a "role", prefixes in "read", "write" or "purge", or rights in "may"'
+        )
+    if JOIN in found.may:
+        if found.read or found.write or found.purge or len(found.may) > 1:
+            raise BadRequest(f'a token with the right "{JOIN}" has no other: it is void once it was used')
+        return found if found.ttl_ms is not None else dataclasses.replace(found, ttl_ms=JOIN_TTL_MS)
+    return found
+
+
+def decode(value: bytes | None) -> TokenTable:
+    """The table in a value. None stands for an empty table: nobody has made a token or role yet."""
+    document = {} if value is None else json.loads(value)
+    roles = [AccessRole(row["name"], _rights(row)) for row in document.get("roles", ())]
+    rights = {role.name: role.rights for role in roles}
+    tokens = [
+        AccessToken(
+            row["name"],
+            row["sha256"],
+            rights[role] if (role := row.get("role") or "") else _rights(row),
+            row["expires_ms"],
+            row["created_ms"],
+            role,
+        )
+        for row in document.get("tokens", ())
+    ]
+    return TokenTable(tokens, roles)
+
+
+def encode(table: TokenTable) -> bytes:
+    """Raises TooLarge."""
+    rows = [{"sha256": token.sha256, **token.document()} for token in table.tokens]
+    for row in rows:
+        if row["role"]:
+            row |= _document(Rights())
+    document = {"tokens": rows, "roles": [role.document() for role in table.roles]}
+    value = json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
+    if len(value) > limits.VALUE_BYTES_MAX:
+        raise TooLarge(f"all tokens together would take {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}")
+    return value
+
+
+def with_role(table: TokenTable, new: AccessRole) -> TokenTable:
+    """The table with `new`, in place of any role with that name. Raises TooMany."""
+    others = [role for role in table.roles if role.name != new.name]
+    if len(others) >= limits.ROLES_MAX:
+        raise TooMany(f"there are {len(others)} roles already; that is the limit")
+    tokens = [dataclasses.replace(one, rights=new.rights) if one.role == new.name else one for one in table.tokens]
+    return TokenTable(tokens, [*others, new])
+
+
+def without_role(table: TokenTable, name: str) -> TokenTable:
+    """The table without a role. Raises NotFound, or Conflict while a token has it."""
+    gone = table.role(name)
+    if users := [token.name for token in table.tokens if token.role == name]:
+        raise Conflict(f"tokens have the role {shown(name)}: {', '.join(users[:5])}; revoke them first")
+    return table._replace(roles=[role for role in table.roles if role is not gone])
+
+
+def with_token(table: TokenTable, new: AccessToken, now_ms: int) -> TokenTable:
+    """The table with `new`, and without expired tokens. Raises Conflict if the name is taken, or TooMany."""
+    kept = [token for token in table.tokens if not 0 < token.expires_ms <= now_ms]
+    if new.name == ROOT or any(token.name == new.name for token in kept):
+        raise Conflict(f"there is a token named {shown(new.name)} already; revoke it first, or choose another name")
+    if len(kept) >= limits.TOKENS_MAX:
+        raise TooMany(f"there are {len(kept)} tokens already; that is the limit")
+    return table._replace(tokens=[*kept, new])
+
+
+def without_token(table: TokenTable, name: str) -> TokenTable:
+    """The table without a token. Raises NotFound."""
+    kept = [token for token in table.tokens if token.name != name]
+    if len(kept) == len(table.tokens):
+        raise NotFound(f"there is no token named {shown(name)}")
+    return table._replace(tokens=kept)
+
+
+def without_used_token(table: TokenTable, used: AccessToken) -> TokenTable:
+    """The table without `used`, a token that is valid only once. Raises Unauthorized if it has been used already."""
+    kept = [token for token in table.tokens if token.sha256 != used.sha256]
+    if len(kept) == len(table.tokens):
+        raise Unauthorized("the token is void: it was good for one node")
+    return table._replace(tokens=kept)
+
+
+def _validate(adapter: TypeAdapter[T], body: bytes, example: str) -> T:
+    try:
+        return adapter.validate_json(body)
+    except ValidationError as error:
+        fault = error.errors()[0]
+        if fault["type"] == "json_invalid":
+            raise BadRequest(f"the body is not JSON such as {example}") from error
+        field = ".".join(map(str, fault["loc"])) or "the body"
+        raise BadRequest(f"{field}: {_first_message(error)}").naming(field=field) from error
+
+
+def _first_message(error: ValidationError) -> str:
+    text = error.errors()[0]["msg"]
+    return text[0].lower() + text[1:]
+
+
+def _rights(row: Mapping[str, Any]) -> Rights:
+    return Rights(
+        _prefixes(row["read"]), _prefixes(row["write"]), frozenset(row["may"]), _prefixes(row.get("purge", ()))
+    )
+
+
+def _document(rights: Rights) -> dict[str, Any]:
+    return {
+        "read": [prefix.decode() for prefix in rights.read],
+        "write": [prefix.decode() for prefix in rights.write],
+        "purge": [prefix.decode() for prefix in rights.purge],
+        "may": sorted(rights.may),
+    }
+
+
+def _prefixes(texts: Sequence[str]) -> tuple[bytes, ...]:
+    return tuple(dict.fromkeys(text.encode() for text in texts))

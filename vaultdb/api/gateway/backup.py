@@ -1,0 +1,281 @@
+"""Backups over HTTP: a checkpoint of this node's storage, sent as an uncompressed tar while all else goes on.
+
+    POST /cluster/backup    manifest.json, then the files that it names, in its order
+
+The index of a linearizable read is confirmed before the checkpoint is made, so the backup includes everything that was
+acknowledged before the request began. With `?consistency=stale` no other node is asked, and the backup has what this
+node has applied. A checkpoint is a directory of hard links, checkpoints/backup-<random>-<number>: it belongs to one
+request and is deleted with it, however that ends. The disk is read in threads, and the event loop sends, so a slow
+client holds no thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import json
+import secrets
+import shutil
+import tarfile
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from vaultdb import __version__, limits
+from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.http.endpoints.cluster import MEMBERS_HERE, AdminRequest
+from vaultdb.api.http.protocol.responses import API_HEADER
+from vaultdb.api.model.results import CheckpointInfo, Fields
+from vaultdb.errors import Busy, CorruptData, IoFailed, Unavailable
+from vaultdb.runtime import checkpoint, disks
+from vaultdb.runtime.checkpoint import MANIFEST_NAME, Manifest, ManifestFile
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
+from vaultdb.runtime.logs import logger
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import pack
+
+T = TypeVar("T")
+
+PREFIX = "backup-"
+BACKUPS_MAX = 2
+"""The most backups under way on one node. Each uses a thread, and keeps files that RocksDB no longer needs."""
+CHECKPOINT_TIMEOUT_MS = 600_000
+"""The time for a checkpoint: storage flushes, and reads all its files to compute their checksums."""
+CHUNK_BYTES = 256 * limits.KIB
+SLOW_CLIENT_GRACE_S = 60
+"""How long to tolerate a client that takes less than limits.BACKUP_RATE_BYTES_MIN a second."""
+SWEEP_INTERVAL_S = 30
+"""The longest time that a checkpoint remains if it is finished after its request was given up."""
+
+_BLOCK_BYTES = tarfile.BLOCKSIZE
+_END_BLOCKS = 2
+
+
+# The question to storage.
+
+
+class CheckpointQuery(IpcQuery[CheckpointInfo]):
+    """CHECKPOINT. If the storage process is replaced, the new one is asked for a checkpoint with another name."""
+
+    def __init__(self, name: str, deadline_ns: int) -> None:
+        """Asks for a checkpoint in a directory called `name` followed by a number. Parts of it may be left behind if
+        the future ends with Unavailable.
+        """
+        super().__init__(deadline_ns, ipc.CHECKPOINT, (name,), _parse_checkpoint, _checkpoint_timed_out)
+
+    def frame(self, instance_id: int, number: int) -> bytes:
+        return pack((self.kind, instance_id, number, f"{self.fields[0]}-{number}"))
+
+
+def _parse_checkpoint(succeeded: bool, text: str, index: int, revision: int) -> CheckpointInfo:
+    if not succeeded:
+        raise Unavailable(f"no checkpoint could be made: {text}")
+    return CheckpointInfo(text, index, revision)
+
+
+def _checkpoint_timed_out(sent: bool) -> CheckpointInfo:
+    what = "did not make a checkpoint in time" if sent else "is not there"
+    raise Unavailable(f"the storage process of this node {what}")
+
+
+# The answer to the client.
+
+
+class Backup:
+    """A backup that is being sent to a client. Its holder must `close` it."""
+
+    def __init__(
+        self,
+        directory: Path,
+        manifest: Manifest,
+        release: Callable[[], None],
+        reserve_bytes: int = 0,
+        threads: Executor | None = None,
+    ) -> None:
+        """`manifest` has the bytes to send. `release` is called once, by `close`, in any thread. The backup is aborted
+        if less than `reserve_bytes` are free on the disk. `threads` may wait for the disk.
+        """
+        self._threads = threads
+        self.manifest = manifest
+        self._reserve_bytes = reserve_bytes
+        self._directory = directory
+        self._release: Callable[[], None] | None = release
+        self._manifest_bytes = json.dumps(manifest.document(), indent=1).encode()
+
+    @property
+    def size_bytes(self) -> int:
+        sizes = [len(self._manifest_bytes), *(file.bytes for file in self.manifest.files)]
+        blocks = sum(1 + -(-size // _BLOCK_BYTES) for size in sizes)
+        return (blocks + _END_BLOCKS) * _BLOCK_BYTES
+
+    @property
+    def headers(self) -> list[tuple[bytes, bytes]]:
+        manifest = self.manifest
+        name = f"vaultdb-{manifest.cluster}-{manifest.revision}.tar"
+        return [
+            API_HEADER,
+            (b"content-type", b"application/x-tar"),
+            (b"content-length", b"%d" % self.size_bytes),
+            (b"content-disposition", f'attachment; filename="{name}"'.encode()),
+            (b"vaultdb-revision", b"%d" % manifest.revision),
+            (b"vaultdb-applied-index", b"%d" % manifest.index),
+        ]
+
+    def chunks(self) -> Iterator[bytes]:
+        """The tar in pieces, which are read from the disk on demand. Raises IoFailed or OSError if a file does not
+        match the manifest, and Unavailable if the backup is no longer worth its room on the disk. The pieces sent until
+        then are not a valid backup.
+        """
+        started_ns = monotonic_ns()
+        sent_bytes = 0
+        for chunk in self._tar():
+            self._check_limits(sent_bytes, (monotonic_ns() - started_ns) / NS_PER_S)
+            yield chunk
+            sent_bytes += len(chunk)
+
+    async def chunks_from_thread(self) -> AsyncIterator[bytes]:
+        """Like `chunks`, for an event loop."""
+        loop, chunks = asyncio.get_running_loop(), self.chunks()
+        while chunk := await loop.run_in_executor(self._threads, next, chunks, b""):
+            yield chunk
+
+    def _tar(self) -> Iterator[bytes]:
+        yield _tar_header(MANIFEST_NAME, len(self._manifest_bytes))
+        yield self._manifest_bytes + _padding(len(self._manifest_bytes))
+        for file in self.manifest.files:
+            yield _tar_header(file.name, file.bytes)
+            yield from self._content(file)
+        yield bytes(_END_BLOCKS * _BLOCK_BYTES)
+
+    def close(self) -> None:
+        """Release the checkpoint. Idempotent. This accesses the disk."""
+        release, self._release = self._release, None
+        if release is not None:
+            release()
+
+    def _check_limits(self, sent_bytes: int, seconds: float) -> None:
+        if seconds > SLOW_CLIENT_GRACE_S and sent_bytes < seconds * limits.BACKUP_RATE_BYTES_MIN:
+            raise Unavailable(f"its client has taken no more than {sent_bytes} bytes in {seconds:.0f} s")
+        if disks.free_bytes(self._directory) < self._reserve_bytes:
+            raise Unavailable(f"less than {self._reserve_bytes} bytes (disk.reserve_bytes) are free on the disk")
+
+    def _content(self, file: ManifestFile) -> Iterator[bytes]:
+        remaining_bytes = file.bytes
+        with (self._directory / file.name).open("rb", buffering=0) as content:
+            while remaining_bytes:
+                chunk = content.read(min(CHUNK_BYTES, remaining_bytes))
+                if not chunk:
+                    raise IoFailed(f"{file.name} of a checkpoint lacks {remaining_bytes} bytes")
+                remaining_bytes -= len(chunk)
+                yield chunk if remaining_bytes else chunk + _padding(file.bytes)
+
+
+class BackupSource(Protocol):
+    """The part of the gateway that backups need."""
+
+    async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo: ...
+
+    async def admin(self, request: AdminRequest) -> Fields: ...
+
+
+class BackupManager:
+    """Owns the directories backup-* of a node. Use it from the event loop. It reads and deletes files in threads of its
+    own.
+    """
+
+    def __init__(self, source: BackupSource, directory: Path, reserve_bytes: int) -> None:
+        """`directory` is where storage makes checkpoints. Backups that an earlier process left there are deleted."""
+        self._source = source
+        self._directory = directory
+        self._reserve_bytes = reserve_bytes
+        self._names: set[str] = set()
+        """The names of the backups under way. Threads may share the set, because only single operations on it
+        are used.
+        """
+        self._threads = ThreadPoolExecutor(BACKUPS_MAX, "backup")
+        self._log = logger("api.backup")
+        self._sweeping: Future[None] = self._threads.submit(self._delete_leftovers)
+        self._sweep_ns = monotonic_ns() + SWEEP_INTERVAL_S * NS_PER_S
+
+    def sweep(self, now_ns: int) -> None:
+        """Must be called now and then. Deletes checkpoints that were finished after their requests were given up."""
+        if now_ns >= self._sweep_ns and self._sweeping.done():
+            self._sweep_ns = now_ns + SWEEP_INTERVAL_S * NS_PER_S
+            self._sweeping = self._threads.submit(self._delete_leftovers)
+
+    async def begin(self, *, is_stale: bool = False) -> Backup:
+        """Make a checkpoint for a backup. With `is_stale`, it has whatever this node has applied, and needs no leader.
+
+        Raises Busy while BACKUPS_MAX are under way, Unavailable, or another Rejected.
+        """
+        if len(self._names) >= BACKUPS_MAX:
+            raise Busy(f"{BACKUPS_MAX} backups are under way on this node already")
+        name = PREFIX + secrets.token_hex(8)
+        self._names.add(name)
+        try:
+            await self.run(self._delete_leftovers)
+            created_checkpoint = await self._source.checkpoint(name, CHECKPOINT_TIMEOUT_MS, is_stale=is_stale)
+            members = await self._source.admin(AdminRequest(MEMBERS_HERE, None))
+            return await self.run(partial(self._load, name, created_checkpoint, str(members.get("cluster_id", ""))))
+        except BaseException:
+            self._release(name)
+            raise
+
+    async def run(self, read: Callable[[], T]) -> T:
+        """Call a function in one of the threads that may wait for the disk."""
+        return await asyncio.get_running_loop().run_in_executor(self._threads, read)
+
+    def close(self) -> None:
+        """Wait for deletions under way. Backups that are released later are left to the next process."""
+        self._threads.shutdown(wait=True)
+
+    def _load(self, name: str, created_checkpoint: CheckpointInfo, cluster_id: str) -> Backup:
+        directory = self._directory / created_checkpoint.name
+        try:
+            manifest = checkpoint.load(directory)
+        except (OSError, CorruptData) as error:
+            raise Unavailable(f"the checkpoint cannot be read: {error}") from error
+        created = datetime.fromtimestamp(wall_ms() // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        described = dataclasses.replace(manifest, cluster_id=cluster_id, created=created, version=__version__)
+        return Backup(directory, described, partial(self._release, name), self._reserve_bytes, self._threads)
+
+    def _release(self, name: str) -> None:
+        """Delete the directories of a backup, and then allow another one in its place."""
+
+        def delete() -> None:
+            self._delete(lambda found: found.startswith(name))
+            self._names.discard(name)
+
+        with contextlib.suppress(RuntimeError):  # the threads have been closed
+            self._threads.submit(delete)
+
+    def _delete_leftovers(self) -> None:
+        """Delete backups of an earlier process, and checkpoints that were made too late. A name is registered before
+        its directory can exist.
+        """
+        self._delete(lambda found: found.rpartition("-")[0] not in self._names)
+
+    def _delete(self, matches: Callable[[str], bool]) -> None:
+        try:
+            for path in self._directory.iterdir():
+                if path.name.startswith(PREFIX) and matches(path.name):
+                    shutil.rmtree(path)
+        except FileNotFoundError:  # no checkpoint was ever made here, or storage has just taken its own back
+            return
+        except OSError as error:
+            self._log.warning("a checkpoint cannot be deleted", error=str(error))
+
+
+def _tar_header(name: str, size_bytes: int) -> bytes:
+    member = tarfile.TarInfo(name)
+    member.size = size_bytes
+    member.mode = 0o600
+    return member.tobuf(tarfile.GNU_FORMAT)  # the only format whose header is always one block
+
+
+def _padding(size_bytes: int) -> bytes:
+    return bytes(-size_bytes % _BLOCK_BYTES)

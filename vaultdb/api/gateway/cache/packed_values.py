@@ -1,0 +1,128 @@
+"""Keeps values in one block of memory, at a third of the size that small ones take as Python objects.
+
+The records follow each other in a ring, so the newest overwrite the oldest. A record's *position* counts all bytes that
+were ever added, which tells whether it is still there. An index finds it: the checksum of a key chooses a set of _WAYS
+slots, and each slot has a position and one byte of the checksum. Keys are compared in full, so a collision can cost a
+miss, but never gives a wrong value. (The design is that of MICA's cache mode.)
+
+A key that would push out another one is accepted only if it is its set's *candidate*, which it may have become when it
+was refused before. So a pass over all keys, each read once, does not replace those that are read all the time.
+"""
+
+from __future__ import annotations
+
+import mmap
+from random import Random
+from struct import Struct
+from zlib import crc32
+
+from vaultdb.api.model.results import Versioned
+
+_HEAD = Struct("<HIIQQ")
+"""Begins each record: the size of the key, of the record's space and of the value, the revision of the value, and the
+index at which it was read. The key and the value follow.
+"""
+_HEAD_BYTES = _HEAD.size
+_BINDING = Struct("<QQ")
+"""Deadline and lease."""
+_BOUND = 1 << 30
+"""Added to the size of the value if a _BINDING follows it."""
+_MISSING = 1 << 31
+"""Stands for the size of the value if there is no such key."""
+_WAYS = 8
+_BYTES_PER_SLOT = 96
+"""The index has a slot for so many bytes of the capacity. Values of 100 bytes then use two thirds of the slots."""
+_INDEX_BYTES_PER_SET = 9 * _WAYS + 4
+_TAGS = [bytes([tag]) for tag in range(256)]
+_NOT_FOUND = (-1, 0, 0, 0, 0, 0)
+
+
+class PackedValues:
+    """Takes memory from the system only as it is used."""
+
+    def __init__(self, capacity_bytes: int) -> None:
+        self._sets = sets = capacity_bytes // (_WAYS * _BYTES_PER_SLOT) + 1
+        self._tags = _memory(sets * _WAYS)
+        self._positions = memoryview(_memory(8 * sets * _WAYS)).cast("Q")
+        self._candidates = memoryview(_memory(4 * sets)).cast("I")
+        """The checksum of each set's candidate."""
+        self._random = Random(0)
+        self._ring_bytes = max(capacity_bytes - sets * _INDEX_BYTES_PER_SET, 1)
+        self._ring = _memory(self._ring_bytes)
+        self._oldest = self._next = self._ring_bytes
+        """Positions. Those before `_oldest` are overwritten, or were never used."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The most memory that it has taken so far."""
+        return self._sets * _INDEX_BYTES_PER_SET + min(self._next - self._ring_bytes, self._ring_bytes)
+
+    def get(self, key: bytes, checksum: int) -> tuple[int, Versioned | None] | None:
+        """The index at which the key was read, and what was found there; None if the key is not here. `checksum`: its
+        CRC-32.
+        """
+        slot, at, _, value_bytes, revision, read_at = self._find(key, checksum)
+        if slot < 0:
+            return None
+        if value_bytes < _BOUND:
+            return read_at, (self._ring[at : at + value_bytes], revision)
+        if value_bytes == _MISSING:
+            return read_at, None
+        end = at + value_bytes - _BOUND
+        return read_at, (self._ring[at:end], revision, *_BINDING.unpack_from(self._ring, end))
+
+    def put(self, key: bytes, read_at: int, versioned: Versioned | None) -> None:
+        """Keep what was read, if there is room. Otherwise, what was read earlier may stay."""
+        if versioned is None:
+            body, value_bytes, revision = key, _MISSING, 0
+        else:
+            body, value_bytes, revision = key + versioned[0], len(versioned[0]), versioned[1]
+            if len(versioned) > 2:
+                body, value_bytes = body + _BINDING.pack(*versioned[2:]), value_bytes + _BOUND
+        size_bytes, checksum = _HEAD_BYTES + len(body), crc32(key)
+        slot, _, slot_bytes, _, _, _ = self._find(key, checksum)
+        if slot_bytes < size_bytes:
+            slot, slot_bytes = self._add(slot, checksum, size_bytes), size_bytes
+        if slot >= 0:
+            at = self._positions[slot] % self._ring_bytes
+            self._ring[at : at + size_bytes] = _HEAD.pack(len(key), slot_bytes, value_bytes, revision, read_at) + body
+
+    def _find(self, key: bytes, checksum: int) -> tuple[int, int, int, int, int, int]:
+        """The slot of the key, where its value begins, and the rest of its _HEAD; or _NOWHERE."""
+        slot = checksum % self._sets * _WAYS
+        end = slot + _WAYS
+        while (slot := self._tags.find(_TAGS[checksum >> 24], slot, end)) >= 0:
+            position = self._positions[slot]
+            if position >= self._oldest:
+                at = position % self._ring_bytes
+                key_bytes, slot_bytes, value_bytes, revision, read_at = _HEAD.unpack_from(self._ring, at)
+                at += _HEAD_BYTES + key_bytes
+                if self._ring[at - key_bytes : at] == key:
+                    return slot, at, slot_bytes, value_bytes, revision, read_at
+            slot += 1
+        return _NOT_FOUND
+
+    def _add(self, slot: int, checksum: int, size_bytes: int) -> int:
+        """Make room for a record, and return its slot, or -1 if it is not accepted. `slot`: the key's, or -1."""
+        ring_bytes, position = self._ring_bytes, self._next
+        if size_bytes > ring_bytes:
+            return -1
+        if position % ring_bytes + size_bytes > ring_bytes:  # no record goes round the end
+            position += ring_bytes - position % ring_bytes
+        oldest = position + size_bytes - ring_bytes
+        if slot < 0:
+            number = checksum % self._sets
+            positions = self._positions[number * _WAYS : (number + 1) * _WAYS]
+            if self._candidates[number] != checksum and (oldest > self._oldest or min(positions) >= self._oldest):
+                if self._random.getrandbits(1):  # if it always did, two keys that take turns would never get in
+                    self._candidates[number] = checksum
+                return -1
+            slot = number * _WAYS + positions.tolist().index(min(positions))
+            self._tags[slot] = checksum >> 24
+        self._positions[slot] = position
+        self._next, self._oldest = position + size_bytes, max(self._oldest, oldest)
+        return slot
+
+
+def _memory(size_bytes: int) -> mmap.mmap:
+    return mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE)

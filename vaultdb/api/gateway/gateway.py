@@ -1,0 +1,410 @@
+"""Passes requests from the front ends to the node's other processes, and their answers back. Requests of one turn of
+the event loop travel together.
+
+A write ends in one of three ways. Done: its RESULTS came. Rejected: consensus refused the batch, or it was never sent.
+Unknown: it was sent, and its deadline passed or consensus died; it may still happen, and it is never sent again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count
+from typing import Any, TypeVar
+
+from vaultdb import limits
+from vaultdb.api.gateway import backup, retention
+from vaultdb.api.gateway.concurrency import ConcurrencyLimit
+from vaultdb.api.gateway.history import HistoryClient
+from vaultdb.api.gateway.ipc.batcher import TickBatcher
+from vaultdb.api.gateway.ipc.channel import IpcChannel, IpcTransport, PendingMessage
+from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.gateway.reads import OnValues, ReadBatcher
+from vaultdb.api.gateway.scans.scanner import Scanner
+from vaultdb.api.gateway.scans.views import ViewRegistry
+from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
+from vaultdb.api.gateway.watches.changes import ChangesReply
+from vaultdb.api.gateway.watches.hub import WatchHub
+from vaultdb.api.gateway.watches.stream import WatchEncoder, WatchStream
+from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteBatcher, WriteOutcome
+from vaultdb.api.http.endpoints.cluster import AdminRequest
+from vaultdb.api.http.endpoints.scans import HistorySpec, RangePlan, ScanSpec, WatchSpec
+from vaultdb.api.http.protocol import responses
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.streams import ResponseStream
+from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.node import read
+from vaultdb.api.model.results import ApiCounters, CheckpointInfo, Digest, Fields, ProcessStatuses
+from vaultdb.config import ApiSettings
+from vaultdb.errors import REJECTIONS, BadRequest, BrokenInvariant, Busy, Rejected, Unavailable, Unknown, VaultError
+from vaultdb.kv.commands import Command
+from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns
+from vaultdb.versions import FIRST
+from vaultdb.wire import ipc
+from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.codec import unpack
+from vaultdb.wire.lease import SharedLeaderLease
+
+T = TypeVar("T")
+
+STATUS_TIMEOUT_MS = 500
+DIGEST_TIMEOUT_MS = 60_000
+ADMIN_REQUESTS_MAX = 4
+"""The number of requests about the members under way. The leader makes one change at a time, so more of them would only
+wait.
+"""
+DIGESTS_MAX = 2
+"""The number of state hashes that may be computed at once. Each is a scan of the whole store."""
+REVISION_KEY = b"\x00watch"
+"""A key that is read, and never written, to learn the current revision."""
+
+
+class Gateway(AwaitableKeys):
+    """Owns both links and every request under way.
+
+    Belongs to the event loop's thread; `sweep` must be called some ten times a second.
+    """
+
+    reveals_leases = True
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        consensus: IpcTransport,
+        storage: IpcTransport,
+        settings: ApiSettings,
+        *,
+        instance_id: int,
+        counters: ApiCounters,
+        applied: AppliedTable | None = None,
+        lease: SharedLeaderLease | None = None,
+        commands_in_use: Callable[[], int] = lambda: FIRST.commands,
+    ) -> None:
+        """With `applied`, values can be cached; with `lease`, linearizable reads need not ask consensus.
+        `commands_in_use` tells the version of the commands.
+        """
+        self._commands_in_use = commands_in_use
+        self.instance_id = instance_id
+        self._applied = applied
+        self._reads_seen = 0
+        """The number of reads counted at the last sweep, or -1 if something else was read since."""
+        self._operations_max = limits.API_REQUESTS_MAX
+        """New operations are refused while this many are under way, since they would wait too long."""
+        self._loop = loop
+        self._counters = counters
+        self._timeout_ns = settings.request_timeout_ms * NS_PER_MS
+        numbers = count(1)
+        self._consensus = IpcChannel(consensus, instance_id, numbers, counters)
+        self._storage = IpcChannel(storage, instance_id, numbers, counters)
+        self._writes = WriteBatcher(self._consensus, counters)
+        self._flush_soon = TickBatcher(loop, self._flush).schedule
+        self._reads = ReadBatcher(
+            loop, self._consensus, self._storage, counters, settings, applied, lease, self._flush_soon
+        )
+        self.read_cached = self._reads.read_cached
+        """See api/model/node.py. Most reads need nothing else, so callers get the method itself and no wrapper."""
+        self.readiness = self._reads.readiness
+        views = ViewRegistry(self._storage, self._reads, counters)
+        self._history = HistoryClient(self._storage, self._reads, settings.request_timeout_ms)
+        self.scans = Scanner(views, self._history, settings.request_timeout_ms)
+        self.watches = WatchHub(
+            loop,
+            self._storage,
+            self.revision,
+            is_busy=lambda: self.operations > 0,
+            watches_max=min(limits.WATCHES_MAX, settings.connections_max * 3 // 4),
+        )
+        self._admin_limit = ConcurrencyLimit(ADMIN_REQUESTS_MAX, "requests about the members are under way")
+        self._digest_limit = ConcurrencyLimit(DIGESTS_MAX, "state hashes are being computed")
+        self.closed = False
+        self._handlers: dict[int, Callable[..., None]] = {
+            **dict.fromkeys(_REPLY_KINDS, self._on_reply),
+            ipc.RESULTS: self._writes.on_results,
+            ipc.QUEUED: self._on_queued,
+            ipc.REJECTED: self._on_rejected,
+            ipc.PAGE: views.on_page,
+        }
+        self._consensus.start(self._on_message)
+        self._storage.start(self._on_message)
+
+    @property
+    def commands_in_use(self) -> int:
+        return self._commands_in_use()
+
+    def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+        if (make_error := self._admission_error()) is not None:
+            self._loop.call_soon(callback, None, make_error())
+            return
+        self._reads.submit(keys, level, callback)
+        self._flush_soon()
+
+    def propose(
+        self,
+        commands: Sequence[Command],
+        callback: OnOutcomes,
+        idempotency_keys: IdempotencyKeys = None,
+        *,
+        queued: bool = False,
+        by: str = "",
+    ) -> None:
+        make_error = self._admission_error(len(commands)) or self._writes.add(
+            commands, callback, idempotency_keys, queued=queued, by=by
+        )
+        if make_error is None:
+            self._flush_soon()
+        else:
+            outcomes: list[WriteOutcome] = [make_error() for _ in commands]
+            self._loop.call_soon(callback, outcomes)
+
+    async def revision(self) -> int:
+        """The current revision or a higher one: no write that was acknowledged before the call is above it. Raises
+        Rejected.
+        """
+        return (await read(self, (REVISION_KEY,), LINEARIZABLE)).revision
+
+    async def changes(self, from_revision: int) -> ChangesReply | None:
+        """See History.ask."""
+        self._reads_seen = -1
+        return await self.watches.changes.fetch(from_revision)
+
+    async def open(self, plan: RangePlan) -> HttpResponse | ResponseStream:
+        """Scan or watch a range of keys, or look into its past. Raises Rejected."""
+        self._check_open()
+        if isinstance(plan, WatchSpec) and plan.is_over:
+            return responses.empty(204)
+        self._reads_seen = -1
+        if isinstance(plan, HistorySpec):
+            return await self._history.open(plan)
+        opened = await (self.scans.open(plan) if isinstance(plan, ScanSpec) else self.watches.open(plan))
+        if not plan.head or isinstance(opened, HttpResponse):
+            return opened
+        opened.close()
+        return HttpResponse(200, opened.headers, b"")
+
+    async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> WatchStream:
+        """Watch a range of keys, told in this form. Raises Rejected."""
+        self._check_open()
+        self._reads_seen = -1
+        return await self.watches.open(plan, encoder)
+
+    async def wait_until_serving(self, timeout_ms: int) -> None:
+        """Wait until a linearizable read has been answered or refused, for at most `timeout_ms`."""
+        with contextlib.suppress(Rejected):
+            await self._reads.probe(deadline_after_ms(timeout_ms))
+
+    async def ready(self) -> None:
+        """Raises Unavailable, with the reason, if a linearizable read cannot be served within a second."""
+        self._check_open()
+        with in_stage(CONSENSUS):
+            await asyncio.wait((self.readiness.probe(),))
+        if (unready := self.readiness.not_ready()) is not None:
+            raise Unavailable(unready.reason)
+
+    async def process_statuses(self) -> ProcessStatuses:
+        """Ask both processes to describe themselves; None for one that does not answer soon."""
+        consensus_reply = self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields)
+        storage = self._query_process(self._storage, ipc.STATUS, STATUS_TIMEOUT_MS, Fields)
+        with in_stage(CONSENSUS):
+            consensus = await consensus_reply
+        with in_stage(STORAGE):
+            return ProcessStatuses(consensus, await storage)
+
+    async def log_time_ms(self) -> int:
+        """The log time or slightly less, never more. Raises Unavailable."""
+        time_ms = (await self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields) or {}).get(
+            "log_time_ms"
+        )
+        if time_ms is None:
+            raise Unavailable("the consensus process of this node did not tell the log time")
+        return int(time_ms)
+
+    async def digest(self) -> Digest:
+        """The hash of this node's state. Raises Busy while DIGESTS_MAX are being computed, and Unavailable if no answer
+        comes in time.
+        """
+        with self._digest_limit, in_stage(STORAGE):
+            answer = await self._query_process(self._storage, ipc.DIGEST, DIGEST_TIMEOUT_MS, Digest)
+        if answer is None:
+            raise Unavailable("the storage process of this node did not answer in time")
+        return answer
+
+    async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:
+        """Have storage make a checkpoint that holds every write acknowledged before the call, or, if `is_stale`, those
+        that it has applied. Raises Unavailable; files whose names begin with `name` may then be left behind.
+        """
+        self._check_open()
+        newest = 0
+        if not is_stale:
+            newest = (await self._reads.probe(monotonic_ns() + self._timeout_ns)).applied_index
+        query = backup.CheckpointQuery(name, deadline_after_ms(timeout_ms))
+        self._storage.submit(query)
+        made = await query.future
+        if made.index < newest:
+            raise Unavailable("the storage process of this node was replaced meanwhile; try again")
+        return made
+
+    async def admin(self, request: AdminRequest) -> Fields:
+        """Answer a question, or carry out an order. Those about the members go to consensus. Raises Rejected, or
+        Unknown for an order that may have been carried out.
+        """
+        self._check_open()
+        if request.operation in retention.OPERATIONS:
+            return await retention.execute(self, request)
+        deadline_ns = monotonic_ns() + self._timeout_ns
+        fields = (deadline_ns, *request)
+        query = IpcQuery(deadline_ns, ipc.ADMIN, fields, Fields, partial(_admin_timed_out, request.is_mutation))
+        if request.is_mutation:
+            query.resend_after_ns = None
+        with self._admin_limit, in_stage(CONSENSUS):
+            self._consensus.submit(query)
+            return await query.future
+
+    @property
+    def operations(self) -> int:
+        return len(self._writes.in_flight) + self._reads.in_flight
+
+    def stats(self) -> Fields:
+        return {
+            "operations": self.operations,
+            "cached_reads": self._reads.cached,
+            "outbox_bytes": self._writes.size_bytes,
+            "outbox_messages": self._consensus.unsent + self._storage.unsent,
+        }
+
+    def sweep(self, now_ns: int) -> None:
+        """End requests whose deadline has passed, and repeat questions that were not answered."""
+        if self._applied is not None and (self._counters.reads != self._reads_seen or len(self.watches)):
+            self._reads_seen = self._counters.reads
+            self._applied.record_read(now_ns)
+        self._consensus.sweep(now_ns)
+        self._storage.sweep(now_ns)
+        self.watches.sweep(now_ns)
+        self._adapt_limits()
+
+    def stop_streams(self) -> None:
+        """End all streams now, with a last event that says so."""
+        self.scans.stop()
+        self.watches.stop()
+
+    def close(self) -> None:
+        """End everything under way as if its deadline had passed, then close the links. Later requests are refused."""
+        self.closed = True  # first: the flush may answer callers who then ask for more
+        self._flush()
+        self.scans.stop()
+        self.watches.close()
+        self._consensus.close()
+        self._storage.close()
+        self._reads.abandon()
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise Unavailable("this node is stopping")
+
+    def _admission_error(self, count: int = 1) -> Callable[[], Rejected] | None:
+        """The reason why `count` more operations cannot be accepted, or None if they can."""
+        if self.closed:
+            return partial(Unavailable, "this node is stopping")
+        operations = self.operations
+        if operations + count > limits.API_REQUESTS_MAX:
+            return partial(Busy, f"{limits.API_REQUESTS_MAX} operations are under way already")
+        if operations >= self._operations_max:
+            return partial(Busy, "this node has more to do than it gets done in time")
+        return None
+
+    def _adapt_limits(self) -> None:
+        """Adapt the limits to the time that the last write waited: if that was twice as long as allowed, only half as
+        many operations may be under way. Without a leader no write ends, and the limits stay as they are.
+        """
+        operations, size_bytes = self.operations, self._writes.size_bytes
+        wait_ms = self._writes.last_wait_ns // NS_PER_MS
+        is_short = operations < limits.API_ADMITTED_REQUESTS_MIN and size_bytes < limits.API_ADMITTED_BYTES_MIN
+        if is_short or wait_ms <= limits.API_WAIT_MS:
+            self._operations_max, self._writes.bytes_max = limits.API_REQUESTS_MAX, limits.API_OUTBOX_BYTES_MAX
+        else:
+            scale = limits.API_WAIT_MS / wait_ms
+            self._operations_max = max(limits.API_ADMITTED_REQUESTS_MIN, int(operations * scale))
+            self._writes.bytes_max = max(limits.API_ADMITTED_BYTES_MIN, int(size_bytes * scale))
+
+    def _flush(self) -> None:
+        """Send all gathered calls, in as few messages as possible."""
+        deadline_ns = monotonic_ns() + self._timeout_ns
+        self._writes.flush(deadline_ns)
+        self._reads.flush(deadline_ns)
+
+    def _query_process(
+        self, channel: IpcChannel, kind: int, timeout_ms: int, parse_reply: Callable[..., T]
+    ) -> asyncio.Future[T | None]:
+        """Have a process describe itself. None if no answer comes in time."""
+        query: IpcQuery[T | None] = IpcQuery(deadline_after_ms(timeout_ms), kind, (), parse_reply, lambda _: None)
+        if self.closed:
+            query.expire(sent=False)
+        else:
+            channel.submit(query)
+        return query.future
+
+    def _on_message(self, frame: bytes) -> None:
+        """Raises BrokenInvariant if the frame is no valid ipc message, since the sibling processes run our own code."""
+        try:
+            kind, instance_id, *fields = unpack(frame)
+            handler = self._handlers[kind]
+        except (BadRequest, TypeError, ValueError, KeyError) as error:
+            raise BrokenInvariant(
+                f"a sibling process sent {len(frame)} bytes that are no message: {error!r}"
+            ) from error
+        if instance_id == self.instance_id:
+            handler(*fields)
+        else:
+            self._counters.stray += 1
+
+    def _take_pending(self, number: int) -> PendingMessage | None:
+        """The open batch with this number, which ends."""
+        batch = self._consensus.take(number) or self._storage.take(number)
+        self._counters.stray += batch is None
+        return batch
+
+    def _on_reply(self, number: int, *fields: Any) -> None:
+        if (batch := self._take_pending(number)) is not None:
+            batch.on_reply(*fields)
+
+    def _on_queued(self, number: int, accepted: bool) -> None:
+        """The RESULTS of a proposal that was not accepted are still to come."""
+        proposal = self._consensus.peek(number)
+        self._counters.stray += proposal is None
+        if proposal is not None:
+            proposal.on_reply(accepted)
+
+    def _on_rejected(self, number: int, code: str, message: str, retry_after_s: int | None) -> None:
+        if (batch := self._take_pending(number)) is not None:
+            batch.on_rejected(partial(_decode_rejection, code, message, retry_after_s))
+
+
+_REPLY_KINDS = (
+    ipc.READ_STATE,
+    ipc.VALUES,
+    ipc.STATUS_REPLY,
+    ipc.DIGEST_REPLY,
+    ipc.CHANGES,
+    ipc.HISTORY_REPLY,
+    ipc.CHECKPOINT_REPLY,
+    ipc.ADMIN_DONE,
+)
+"""The messages that answer the batch whose number they have."""
+
+
+def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
+    """A request about the members has had no answer."""
+    if not sent:
+        raise Unavailable("the consensus process of this node is not there; the request was not sent")
+    if is_change:
+        raise Unknown("no answer came in time; the change may have happened, or may still happen")
+    raise Unavailable("no leader answered in time")
+
+
+def _decode_rejection(code: str, message: str, retry_after_s: int | None) -> VaultError:
+    """The error as it was raised on the other side of the process boundary."""
+    error = Unknown(message) if code == Unknown.code else REJECTIONS.get(code, Unavailable)(message)
+    error.retry_after_s = retry_after_s
+    return error

@@ -1,0 +1,221 @@
+"""Answers questions about earlier revisions, for which storage searches its history (storage/history/reader.py)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from vaultdb.api.gateway.concurrency import ConcurrencyLimit
+from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.gateway.reads import ReadBatcher
+from vaultdb.api.gateway.scans import cursors
+from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
+from vaultdb.api.http.endpoints.scans import HistorySpec
+from vaultdb.api.http.protocol import params, responses
+from vaultdb.api.http.protocol.json_rows import author_members, member
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.model.results import ReadIndex, ReadResult
+from vaultdb.errors import BadRequest, Busy, Compacted, Unavailable
+from vaultdb.runtime.clock import deadline_after_ms, wall_ms
+from vaultdb.wire import ipc
+
+QUERIES_MAX = 8
+"""The most questions under way. Each may read the whole history."""
+_CLOCK_SKEW_MS_MAX = 30_000
+"""A time that is at most this far in the future means "now" by a clock that is ahead."""
+
+State = Sequence[Any] | int | None
+"""See storage/history/search.py."""
+
+
+class HistoryReply(NamedTuple):
+    """HISTORY_REPLY, as storage sends it."""
+
+    applied_index: int
+    revision: int
+    oldest: int
+    rows: list[Any]
+    next: Any
+    purges: Sequence[Any] = ()
+
+
+class HistoryClient:
+    """Its methods raise Rejected."""
+
+    def __init__(self, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int) -> None:
+        self._storage = storage
+        self._reads = reads
+        self._timeout_ms = timeout_ms
+        self._limit = ConcurrencyLimit(QUERIES_MAX, "questions about the past are under way on this node")
+
+    async def open(self, spec: HistorySpec) -> HttpResponse:
+        """Answer a request."""
+        with self._limit:
+            spec = await self._resolve_times(spec)
+            found, index = await self._query(spec)
+            if spec.what == ipc.VERSIONS and spec.revision >= 0 and not found.rows:
+                # There was no such key, or its value was older than the history and is not kept.
+                _state_at(spec, (await self._query(spec._replace(what=ipc.VALUE)))[0])
+            return _ANSWERS[spec.what](spec, found, index)
+
+    async def keys(self, spec: HistorySpec) -> tuple[int, HistoryReply, ReadIndex]:
+        """Keys as they were, and the revision of that state. There may be none, and more behind them."""
+        with self._limit:
+            spec = await self._resolve_times(spec)
+            found, index = await self._query(spec)
+        if isinstance(found.next, int):
+            raise _compacted(
+                f"what some keys were at revision {spec.revision} is no longer kept on this node", found.next
+            )
+        return spec.revision, found, index
+
+    async def _resolve_times(self, spec: HistorySpec) -> HistorySpec:
+        """The plan with revisions in the place of times."""
+        if spec.moment_ms is not None:
+            spec = spec._replace(revision=(await self._revisions_at(spec, spec.moment_ms))[0])
+        if spec.until_ms is not None:
+            revisions = await self._revisions_at(spec, spec.until_ms)
+            spec = spec._replace(until=spec.revision if spec.revision in revisions else revisions[0])
+        if spec.revision > spec.until != ipc.NOW:
+            raise BadRequest(f"the state to begin with is that of revision {spec.revision}, after {spec.until}")
+        return spec
+
+    async def _revisions_at(self, spec: HistorySpec, time_ms: int) -> range:
+        """Revisions at which the keys of the plan were as they were at the time. The first is never after the time."""
+        lookup = spec._replace(what=ipc.REVISION_AT_TIME, revision=max(0, time_ms), until=ipc.NOW)
+        found, _ = await self._query(lookup)
+        now_ms = max(wall_ms(), found.rows[0][2] if found.rows else 0)
+        if time_ms > now_ms + _CLOCK_SKEW_MS_MAX and found.next is None:
+            raise BadRequest(f"the requested time is in the future; the cluster's time is {params.format_time(now_ms)}")
+        if found.rows:
+            first, last, _ = found.rows[0]
+            return range(first, last + 1)
+        if found.oldest > found.revision:
+            raise Compacted("this node has no history yet: nothing has changed since the store began or was restored")
+        if found.next is None:
+            raise Compacted("this node knows no times; they are recorded once `vaultdb cluster upgrade` was called")
+        oldest, oldest_ms = found.next
+        if oldest == ipc.AMBIGUOUS_TIME:
+            raise Compacted(
+                f"it is not certain what was at {params.format_time(time_ms)}, because the clocks of two leaders differed by"
+                " more than 5 s; ask for a revision, which the history of a key has"
+            )
+        error = _compacted(f"what was at {params.format_time(time_ms)} is not kept on this node", oldest)
+        raise error.naming(oldest_time=params.format_time(oldest_ms))
+
+    async def _query(self, spec: HistorySpec) -> tuple[HistoryReply, ReadIndex]:
+        deadline_ns = deadline_after_ms(self._timeout_ms)
+        with in_stage(CONSENSUS):
+            index = await self._reads.index(spec.level, deadline_ns)
+        min_revision = spec.level.min_revision
+
+        def on_timeout(sent: bool) -> HistoryReply:
+            raise Unavailable(self._reads.timeout_message(sent, min_revision))
+
+        start, end = spec.range
+        about = (spec.what, start if spec.start is None else spec.start, end, spec.revision, spec.until, spec.limit)
+        waits_for = (index.index, min_revision, deadline_ns)
+        query = IpcQuery(deadline_ns, ipc.HISTORY_QUERY, (*waits_for, *about), HistoryReply, on_timeout)
+        self._storage.submit(query)
+        with in_stage(STORAGE):
+            found = await query.future
+        if not found.applied_index and index.age_ms is None:
+            raise self._reads.no_state_error()
+        _check(spec, found)
+        return found, index
+
+
+def _check(spec: HistorySpec, found: HistoryReply) -> None:
+    """Raises the reason why there is no answer."""
+    if found.oldest < 0:
+        raise Busy("too many questions about the past are under way on this node already")
+    if spec.what == ipc.REVISION_AT_TIME:
+        return
+    latest = max(spec.revision, spec.until)
+    if latest > found.revision:
+        raise BadRequest(f"there is no revision {latest} yet; the store is at {found.revision}")
+    if 0 <= spec.revision < found.oldest - 1:
+        raise _compacted(f"revision {spec.revision} is no longer kept on this node", found.oldest - 1)
+
+
+def _compacted(message: str, oldest_revision: int) -> Compacted:
+    error = Compacted(f"{message}; the oldest that is kept is {oldest_revision}")
+    return error.naming(oldest_revision=oldest_revision)
+
+
+def _state_at(spec: HistorySpec, found: HistoryReply) -> Sequence[Any] | None:
+    """The state in the answer to a VALUE. Raises Compacted."""
+    state: State = found.rows[0][1] if found.rows else None
+    if isinstance(state, int):
+        reason = "is no longer kept on this node"
+        if later := [purge for purge in found.purges if purge[0] > spec.revision]:
+            revision, time_ms, by = later[-1]
+            reason = f"was purged at {params.format_time(time_ms) if time_ms else f'revision {revision}'}"
+            reason += f" by {by}" if by else ""
+        raise _compacted(f"what the key was at revision {spec.revision}, if it existed, {reason}", state)
+    return state
+
+
+def _value(spec: HistorySpec, found: HistoryReply, index: ReadIndex) -> HttpResponse:
+    assert spec.read is not None
+    value, revision, *_ = _state_at(spec, found) or (None, 0)
+    result = ReadResult(value, revision, found.applied_index, found.revision, index.age_ms)
+    return responses.read(spec.read, result, at=spec.revision)
+
+
+def _history(spec: HistorySpec, found: HistoryReply, _: ReadIndex) -> HttpResponse:
+    rows = []
+    for revision, clock_ms, value, time_ms, by in found.rows:
+        time = f',"time":"{params.format_time(time_ms)}"' if time_ms else ""
+        time += f',"time_ms":{clock_ms}' if clock_ms else ""
+        what = '"deleted":true' if value is None else member("value", value)
+        rows.append(f'{{"revision":{revision}{time}{author_members(by)},{what}}}')
+    fields = {
+        "revision": found.revision if spec.revision < 0 else spec.revision,
+        "oldest_revision": found.oldest - 1,
+        "more": found.next is not None,
+        "next_revision": found.next,
+        "purges": [_purge(*purge) for purge in found.purges],
+    }
+    return _document(member("key", spec.range.start), "changes", rows, fields)
+
+
+def _purge(revision: int, time_ms: int, by: str | None) -> dict[str, Any]:
+    fields = {"revision": revision, "time": time_ms and params.format_time(time_ms), "by": by}
+    return {name: value for name, value in fields.items() if value}
+
+
+def _diff(spec: HistorySpec, found: HistoryReply, _: ReadIndex) -> HttpResponse:
+    until = found.revision if spec.until < 0 else spec.until
+    if purged := [after for _, _, after in found.rows if isinstance(after, int)]:
+        raise _compacted(f"what some keys were at revision {until} is no longer kept on this node", max(purged))
+    rows = [
+        f'{{{member("key", key)},"before":{_state(before)},"after":{_state(after)}}}'
+        for key, before, after in found.rows
+        if isinstance(before, int) or (before and before[0]) != (after and after[0])
+    ]
+    fields = {"more": found.next is not None, "cursor": None if found.next is None else cursors.to_base64(found.next)}
+    return _document(f'"from_revision":{spec.revision},"to_revision":{until}', "keys", rows, fields)
+
+
+def _state(state: State) -> str:
+    if state is None:
+        return "null"
+    if isinstance(state, int):
+        return f'{{"oldest_revision":{state}}}'
+    value, revision, *bounds = state
+    bound = ',"bound":true' if bounds else ""
+    return f'{{{member("value", value)},"revision":{revision}{bound}}}'
+
+
+def _document(first: str, name: str, rows: Sequence[str], fields: dict[str, Any]) -> HttpResponse:
+    return responses.json_text(f'{{{first},"{name}":[{",".join(rows)}],{json.dumps(fields)[1:-1]}}}')
+
+
+_ANSWERS: dict[int, Callable[[HistorySpec, HistoryReply, ReadIndex], HttpResponse]] = {
+    ipc.VALUE: _value,
+    ipc.VERSIONS: _history,
+    ipc.DIFFERENCES: _diff,
+}

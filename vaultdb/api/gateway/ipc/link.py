@@ -1,0 +1,100 @@
+"""A DEALER socket to one sibling process, driven by the event loop.
+
+ZMQ_FD is edge-triggered: whatever touches the socket may swallow the edge, so EVENTS is looked at again after every
+message and after every send, before the loop may sleep.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+import zmq
+from zmq.utils.monitor import parse_monitor_message
+
+from vaultdb import limits
+from vaultdb.wire import ipc, sockets
+
+
+class DealerLink:
+    """Owns the socket and its monitor. Use it from the event loop's thread only.
+
+    From the monitor's report of a broken connection until its report of a new one, nothing is sent: in between the
+    socket may still take messages for the peer that is gone.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> None:
+        self._loop = loop
+        self._socket = sockets.connect_dealer(context, endpoint, ipc.API)
+        self._monitor: zmq.Socket[bytes] = self._socket.get_monitor_socket(
+            zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED
+        )
+        self._broken = False
+        self._poll_is_scheduled = False
+        self._on_message: Callable[[bytes], None]
+        self._on_writable: Callable[[], None]
+        self._on_lost: Callable[[], None]
+
+    def start(
+        self, on_message: Callable[[bytes], None], on_writable: Callable[[], None], on_lost: Callable[[], None]
+    ) -> None:
+        """Have the loop call these functions from now on: `on_lost` when an established connection breaks. Call this
+        only once.
+        """
+        self._on_message, self._on_writable, self._on_lost = on_message, on_writable, on_lost
+        self._loop.add_reader(_option(self._socket, zmq.FD), self._poll)
+        self._loop.add_reader(_option(self._monitor, zmq.FD), self._poll_monitor)
+        self._loop.call_soon(self._poll_monitor)  # there is no edge before the first look
+        self._schedule_poll()
+
+    def try_send(self, frame: bytes) -> bool:
+        """Send a frame if the socket takes it. If not, return False: `on_writable` is called when it is time to try
+        again.
+        """
+        if self._broken:
+            return False
+        sent = sockets.try_send(self._socket, frame)
+        if _option(self._socket, zmq.EVENTS) & sockets.READABLE:
+            self._schedule_poll()
+        return sent
+
+    def close(self) -> None:
+        self._loop.remove_reader(_option(self._socket, zmq.FD))
+        self._loop.remove_reader(_option(self._monitor, zmq.FD))
+        self._socket.disable_monitor()
+        self._monitor.close(linger=0)
+        self._socket.close(linger=0)
+
+    def _schedule_poll(self) -> None:
+        if not self._poll_is_scheduled:
+            self._poll_is_scheduled = True
+            self._loop.call_soon(self._poll)
+
+    def _poll(self) -> None:
+        """Take the messages that have come, up to a limit, then let waiting messages be sent."""
+        self._poll_is_scheduled = False
+        if self._socket.closed:
+            return
+        for _ in range(limits.DRAIN_MESSAGES_MAX):
+            events = _option(self._socket, zmq.EVENTS)
+            if not events & sockets.READABLE:
+                if events & sockets.WRITABLE and not self._broken:
+                    self._on_writable()
+                return
+            self._on_message(self._socket.recv_multipart(sockets.DONTWAIT)[-1])
+        self._schedule_poll()
+
+    def _poll_monitor(self) -> None:
+        if self._monitor.closed:
+            return
+        for message in sockets.drain(self._monitor):
+            self._broken = parse_monitor_message(message)["event"] == zmq.EVENT_DISCONNECTED
+            if self._broken:
+                self._on_lost()
+        self._schedule_poll()
+
+
+def _option(socket: zmq.Socket[bytes], option: int) -> int:
+    value = socket.getsockopt(option)
+    assert isinstance(value, int)
+    return value

@@ -1,0 +1,105 @@
+"""Cursors tell where the next page of a scan begins. Clients get them with one page, and send them for the next.
+
+A cursor is base64url, without padding, of a checksum and what it covers: a digest under a secret of this process, and
+the msgpack array of the fields of `ScanCursor`, preceded by a version. The checksum detects text that is no cursor. The
+digest detects cursors of other processes: views are numbers of one process, and only its own cursors may name them. A
+cursor without a view goes on with an earlier revision, and is valid on every node: its digest has no secret.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import secrets
+from typing import NamedTuple
+
+from vaultdb import limits
+from vaultdb.api.model.levels import LEVELS, REVISION_MAX
+from vaultdb.errors import BadRequest, CursorExpired
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import pack, unpack
+
+_VERSION = 2
+_CHECKSUM_BYTES = 8
+_DIGEST_BYTES = 16
+_CURSOR_CHARACTERS_MAX = 16_384
+
+
+class ScanCursor(NamedTuple):
+    """The rest of a scan over one view, or of the state at an earlier revision."""
+
+    view: int
+    """0 for an earlier revision."""
+    applied_index: int
+    revision: int
+    """Together with the index, identifies the state that the view shows. Views of another storage process may have the
+    same number.
+    """
+    start: bytes
+    end: bytes
+    flags: int
+    revision_at_least: int
+    consistency: str
+    """The read level at which the view was taken."""
+
+
+class CursorCodec:
+    """Encodes and decodes the cursors of one process."""
+
+    def __init__(self) -> None:
+        self._secret = secrets.token_bytes(32)
+
+    def encode(self, cursor: ScanCursor) -> str:
+        content = pack((_VERSION, *cursor))
+        covered = _digest(content, self._secret if cursor.view else b"") + content
+        return to_base64(_checksum(covered) + covered)
+
+    def decode(self, text: str) -> ScanCursor:
+        """Raises BadRequest for text that no process made, and CursorExpired for a cursor of another process."""
+        raw = from_base64(text)
+        checksum, covered = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
+        if len(covered) <= _DIGEST_BYTES or checksum != _checksum(covered):
+            raise _invalid_cursor()
+        digest, content = covered[:_DIGEST_BYTES], covered[_DIGEST_BYTES:]
+        if digest == _digest(content):
+            return _parse_historical(content)
+        if not secrets.compare_digest(digest, _digest(content, self._secret)):
+            raise CursorExpired("this cursor is of another node, or of this one before it was restarted")
+        _, *fields = unpack(content)
+        return ScanCursor(*fields)
+
+
+def to_base64(content: bytes) -> str:
+    return base64.urlsafe_b64encode(content).rstrip(b"=").decode()
+
+
+def from_base64(text: str) -> bytes:
+    """The opposite of `to_base64`. Raises BadRequest."""
+    if len(text) > _CURSOR_CHARACTERS_MAX:
+        raise _invalid_cursor()
+    try:
+        return base64.b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
+    except ValueError as error:
+        raise _invalid_cursor() from error
+
+
+def _parse_historical(content: bytes) -> ScanCursor:
+    """Anybody can make such a cursor, so each field is checked. It must not name the cluster's own keys."""
+    match unpack(content):
+        case [int(_), 0, int(index), int(revision), bytes(start), bytes(end), int(flags), 0, str(level)] if (
+            0 <= revision <= REVISION_MAX and end <= limits.KEYS_END and flags in (0, ipc.KEYS_ONLY) and level in LEVELS
+        ):
+            return ScanCursor(0, index, revision, start, end, flags, 0, level)
+    raise _invalid_cursor()
+
+
+def _digest(content: bytes, secret: bytes = b"") -> bytes:
+    return hashlib.blake2b(content, digest_size=_DIGEST_BYTES, key=secret).digest()
+
+
+def _checksum(covered: bytes) -> bytes:
+    return hashlib.blake2b(covered, digest_size=_CHECKSUM_BYTES).digest()
+
+
+def _invalid_cursor() -> BadRequest:
+    return BadRequest("cursor= is not a cursor that a page has given")

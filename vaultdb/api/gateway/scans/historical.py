@@ -1,0 +1,66 @@
+"""Scans of the state at an earlier revision."""
+
+from __future__ import annotations
+
+from vaultdb.api.gateway.history import HistoryClient
+from vaultdb.api.gateway.scans.cursors import ScanCursor
+from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX, HistorySpec
+from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.model.levels import STALE, ConsistencyLevel
+from vaultdb.api.model.ranges import Range
+from vaultdb.wire import ipc
+
+
+class HistoricalScan:
+    """The progress of one request, as with `views.Walk`. The state needs no view, because it does not change any more.
+
+    Each question to storage may read the whole history, so it asks for many rows, and keeps those that are not wanted
+    yet.
+    """
+
+    def __init__(
+        self,
+        history: HistoryClient,
+        begin: ScanCursor,
+        level: ConsistencyLevel,
+        moment_ms: int | None,
+        limit: int | None,
+    ) -> None:
+        self.cursor = begin
+        self.more = True
+        self.staleness_ms: int | None = None
+        self._history = history
+        self._level = level
+        self._moment_ms = moment_ms
+        self._keys_max = min(limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
+        self._rows: list[Row] = []
+        self._next: bytes | None = begin.start
+        """Where the rest begins that has not been asked for, if there is any."""
+
+    async def next(self, keys_max: int, _deadline_ns: int) -> list[Row]:
+        """The next rows, of which there may be none. Raises Rejected."""
+        if not self._rows:
+            await self._fetch()
+        taken, self._rows = self._rows[:keys_max], self._rows[keys_max:]
+        start = self._rows[0][0] if self._rows else self._next
+        self.more = start is not None
+        self.cursor = self.cursor._replace(start=start or b"")
+        return taken
+
+    async def _fetch(self) -> None:
+        cursor = self.cursor
+        span, self._moment_ms, moment_ms = Range(cursor.start, cursor.end), None, self._moment_ms
+        spec = HistorySpec(
+            ipc.KEYS, span, cursor.revision, level=self._level, limit=self._keys_max, moment_ms=moment_ms
+        )
+        revision, found, index = await self._history.keys(spec)
+        if cursor.revision < 0:
+            self.staleness_ms = index.age_ms
+        self.cursor = cursor._replace(revision=revision, applied_index=found.applied_index)
+        self._level = STALE._replace(min_revision=revision)
+        self._next = found.next
+        keys_only = bool(cursor.flags & ipc.KEYS_ONLY)
+        self._rows = [(key, None if keys_only else value, written) for key, value, written in found.rows]
+
+    def close(self) -> None:
+        """There is nothing to give back."""

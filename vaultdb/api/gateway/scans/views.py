@@ -1,0 +1,165 @@
+"""Views: each is one state of the store, which storage keeps while a scan reads it.
+
+This module tracks the users of each view: a request or, between two pages, a cursor. A view without users is released.
+Storage itself drops views that were not used for half a minute. After that, or when the storage process has ended, the
+cursor has expired.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Any, NamedTuple
+
+from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.gateway.reads import ReadBatcher
+from vaultdb.api.gateway.scans.cursors import ScanCursor
+from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
+from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.results import ApiCounters, ReadIndex
+from vaultdb.errors import Busy, CursorExpired, Unavailable
+from vaultdb.wire import ipc
+
+CURSORS_MAX = 32
+"""The most views kept for a next page. A new one replaces the least recently used one."""
+
+
+class PageReply(NamedTuple):
+    """PAGE, as storage sends it."""
+
+    applied_index: int
+    revision: int
+    view: int
+    rows: list[Row]
+    more: bool
+    keys: int
+    next: bytes
+
+
+class ViewRegistry:
+    """Owns the questions for pages, and the views that are in use or kept for a next page."""
+
+    def __init__(self, storage: IpcChannel, reads: ReadBatcher, counters: ApiCounters) -> None:
+        self._storage = storage
+        self._reads = reads
+        self._counters = counters
+        self.users: dict[int, int] = {}
+        """The number of requests that use each view."""
+        self._kept: OrderedDict[int, None] = OrderedDict()
+        """The views kept for cursors, the most recently used last."""
+
+    async def first_page(
+        self, level: ConsistencyLevel, fields: tuple[object, ...], index_deadline_ns: int, deadline_ns: int
+    ) -> tuple[PageReply, ReadIndex]:
+        """Ask storage for a page of a state that has reached this level. Raises Unavailable or Busy."""
+        with in_stage(CONSENSUS):
+            index = await self._reads.index(level, index_deadline_ns)
+        page = await self.fetch_page((0, *fields), index.index, level.min_revision, deadline_ns)
+        if not page.applied_index and index.age_ms is None:
+            raise self._reads.no_state_error()
+        return page, index
+
+    async def fetch_page(
+        self, fields: tuple[object, ...], index: int, min_revision: int, deadline_ns: int
+    ) -> PageReply:
+        """Ask storage for a page. Raises Unavailable, Busy, or CursorExpired if the view is gone."""
+
+        def on_timeout(sent: bool) -> PageReply:
+            raise Unavailable(self._reads.timeout_message(sent, min_revision))
+
+        waits_for = (index, min_revision, deadline_ns)
+        query = IpcQuery(deadline_ns, ipc.SCAN, (*waits_for, *fields), PageReply, on_timeout)
+        self._storage.submit(query)
+        with in_stage(STORAGE):
+            page = await query.future
+        if page.view == ipc.NO_VIEW:
+            raise CursorExpired("the view of this cursor is not kept any more; begin again without it")
+        if page.view < 0:
+            raise Busy("too many scans are under way on this node already")
+        return page
+
+    def on_page(self, number: int, *fields: Any) -> None:
+        query = self._storage.take(number)
+        if query is not None and query.is_awaited():
+            query.on_reply(*fields)
+            return
+        self._counters.stray += 1
+        self._release_unused(PageReply(*fields).view)
+
+    def acquire(self, view: int) -> None:
+        """Begin to use a view."""
+        self.users[view] = self.users.get(view, 0) + 1
+        if view in self._kept:
+            self._kept.move_to_end(view)
+
+    def release(self, view: int) -> None:
+        """End one use of a view. The view is released unless another request uses it or a cursor keeps it."""
+        self.users[view] -= 1
+        if not self.users[view]:
+            del self.users[view]
+            self._release_unused(view)
+
+    def keep(self, view: int) -> None:
+        """Keep a view for a cursor."""
+        self._kept[view] = None
+        self._kept.move_to_end(view)
+        if len(self._kept) > CURSORS_MAX:
+            oldest, _ = self._kept.popitem(last=False)
+            self._release_unused(oldest)
+
+    def forget(self, view: int) -> None:
+        """Forget a view that storage has shown completely and no longer keeps."""
+        self._kept.pop(view, None)
+
+    def _release_unused(self, view: int) -> None:
+        if view > 0 and view not in self.users and view not in self._kept:
+            self._storage.notify(ipc.RELEASE, view)
+
+
+class ViewScan:
+    """The progress of one request through a view. Its holder must `close` it."""
+
+    def __init__(self, views: ViewRegistry, begin: ScanCursor, level: ConsistencyLevel) -> None:
+        """If the view in `begin` is 0, a new one is taken, which has reached `level`."""
+        self.cursor = begin
+        """The part of the scan that has not been read yet."""
+        self.more = True
+        self.staleness_ms: int | None = None
+        """How stale the view may have been when it was taken. None if that is not known."""
+        self._views = views
+        self._level = level
+        self._is_closed = False
+        if begin.view:
+            views.acquire(begin.view)
+
+    async def next(self, keys_max: int, deadline_ns: int) -> list[Row]:
+        """The next rows, of which there may be none. `more` tells whether others may follow. Raises Rejected."""
+        cursor = self.cursor
+        fields = (cursor.start, cursor.end, keys_max, cursor.flags | ipc.KEEP, cursor.revision_at_least)
+        if cursor.view == 0:
+            page, index = await self._views.first_page(self._level, fields, deadline_ns, deadline_ns)
+            self.staleness_ms = index.age_ms
+            if page.view and not self._is_closed:
+                self._views.acquire(page.view)
+            cursor = cursor._replace(view=page.view, applied_index=page.applied_index, revision=page.revision)
+        else:
+            page = await self._views.fetch_page((cursor.view, *fields), 0, 0, deadline_ns)
+            if (page.applied_index, page.revision) != (cursor.applied_index, cursor.revision):
+                raise CursorExpired("the view of this cursor is not kept any more; begin again without it")
+        if page.more and page.view <= 0:  # the rest could only be read from a different state
+            raise CursorExpired("the view was given up while it was read; begin again")
+        self.more = page.more
+        if not page.more:
+            self._views.forget(cursor.view)
+        else:
+            cursor = cursor._replace(end=page.next) if cursor.flags & ipc.REVERSE else cursor._replace(start=page.next)
+        self.cursor = cursor
+        return page.rows
+
+    def close(self) -> None:
+        """Idempotent."""
+        if not self._is_closed:
+            self._is_closed = True
+            if self.cursor.view:
+                self._views.release(self.cursor.view)

@@ -1,0 +1,109 @@
+"""Asks storage what has changed, and keeps pages of the past that several watches read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.http.protocol.sse import ChangeEvent
+from vaultdb.runtime.clock import deadline_after_ms
+from vaultdb.wire import ipc
+
+PAGE_BYTES = 256 * limits.KIB
+"""The number of bytes asked for at once. A single event may be larger."""
+WAIT_MS = 5_000
+"""The time that storage waits for a change."""
+PAGES_KEPT = 8
+"""The number of pages kept: watches that resume after a node's restart begin near each other."""
+FETCHES_MAX = 4
+"""The number of pages of the past that are asked for at once, for all watches together."""
+_TIMEOUT_MARGIN_MS = 2_000
+
+
+class ChangesReply(NamedTuple):
+    """CHANGES, as storage sends it."""
+
+    revision: int
+    oldest: int
+    events: list[ChangeEvent]
+    purges: bool = False
+    """One of the events has purged a key: what was read before may have values that are to be forgotten."""
+
+
+class ChangeReader:
+    """Asks storage; keeps a few pages."""
+
+    def __init__(self, storage: IpcChannel) -> None:
+        self._storage = storage
+        self._pages: deque[ChangesReply] = deque(maxlen=PAGES_KEPT)
+        self._fetch_slots = asyncio.Semaphore(FETCHES_MAX)
+        self._in_flight: set[IpcQuery[ChangesReply | None]] = set()
+        self._stopped = False
+
+    async def fetch(self, from_revision: int, *, for_watches: bool = False) -> ChangesReply | None:
+        """The events from `from_revision` on. There are none if nothing happened for a while, or if they are not kept
+        any more, in which case `oldest` is above `from_revision`. None if storage did not answer. The keys of an event
+        are in the order in which they were written. With `for_watches` they are sorted, so that the part that matches a
+        range is a slice.
+        """
+        if self._stopped:
+            return None
+        fields = (from_revision, PAGE_BYTES, deadline_after_ms(WAIT_MS))
+        parse = partial(_changes_of, for_watches)
+        query = IpcQuery(
+            deadline_after_ms(WAIT_MS + _TIMEOUT_MARGIN_MS), ipc.POLL_CHANGES, fields, parse, lambda _: None
+        )
+        self._in_flight.add(query)
+        try:
+            self._storage.submit(query)
+            changes = await query.future
+            if changes is not None and (changes.purges or changes.oldest > from_revision):
+                self._pages.clear()  # a purge may also be among the changes that are no longer kept
+            return changes
+        finally:
+            self._in_flight.discard(query)
+
+    async def page(self, from_revision: int) -> ChangesReply | None:
+        """Like `fetch` for watches, for revisions of the past."""
+        async with self._fetch_slots:
+            for page in self._pages:
+                first, last = page.events[0][0], page.events[-1][0]
+                if first <= from_revision <= last:
+                    return page._replace(events=page.events[from_revision - first :])
+            changes = await self.fetch(from_revision, for_watches=True)
+            if changes is not None and changes.events:
+                self._pages.append(changes)
+            return changes
+
+    def stop(self) -> None:
+        """End all questions: nobody waits for their answers any more."""
+        self._stopped = True
+        for query in self._in_flight:
+            query.expire(sent=True)
+
+    def clear_cache(self) -> None:
+        """Forget the pages: nobody watches any more."""
+        self._pages.clear()
+
+
+def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> ChangesReply | None:
+    purges = any(limits.PURGE_KEY in event[2] for event in events)
+    return ChangesReply(revision, oldest, [_without_internal_keys(event, for_watches) for event in events], purges)
+
+
+def _without_internal_keys(event: Sequence[Any], for_watches: bool) -> ChangeEvent:
+    """The event without the keys that the cluster keeps for itself."""
+    revision, clock_ms, flat, by = event if len(event) == 4 else (*event, None)
+    if len(flat) == 2:
+        return revision, clock_ms, [] if flat[0].startswith(limits.KEYS_END) else flat, by
+    pairs = [pair for pair in zip(flat[::2], flat[1::2], strict=True) if not pair[0].startswith(limits.KEYS_END)]
+    if for_watches:
+        pairs.sort(key=itemgetter(0))
+    return revision, clock_ms, [part for pair in pairs for part in pair], by

@@ -1,0 +1,184 @@
+"""Manages all watches of a node: admission, fan-out, marks of progress and the end.
+
+Writers come first. A revision does not wake the watches: it marks their channel, and a fan-out that takes a bounded
+slice of them at a time, at a bounded rate, wakes those. In its turn, a watch sends everything that has happened until
+then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+
+from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.watches.changes import ChangeReader
+from vaultdb.api.gateway.watches.channel import ChannelIndex, Waiter, WatchChannel, WatchFilter
+from vaultdb.api.gateway.watches.encoded import EncodedChanges
+from vaultdb.api.gateway.watches.ring import EventRing
+from vaultdb.api.gateway.watches.stream import PROGRESS_S, WatchEncoder, WatchStream
+from vaultdb.api.http.endpoints.scans import WatchSpec
+from vaultdb.api.http.protocol import sse
+from vaultdb.errors import BadRequest, Busy, Unavailable
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+
+WAKES_PER_SLICE = 50
+PAUSE_FACTOR = 4
+"""While requests are under way, the fan-out rests this many times as long as its last slice took."""
+PAUSE_MAX_S = 0.5
+"""The longest rest. A slice that took longer was held up by something else, such as other programs or a stop of the
+process.
+"""
+BEGIN_BACK = 1_000
+"""The ring begins this many revisions before the current one, because watches that resume are a little behind."""
+SWEEP_INTERVAL_MS = 500
+
+
+class WatchHub:
+    """Owns all watches, and everything that they share."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        storage: IpcChannel,
+        revision: Callable[[], Awaitable[int]],
+        *,
+        is_busy: Callable[[], bool],
+        watches_max: int,
+    ) -> None:
+        """`revision` returns the current revision. `is_busy` tells whether requests are under way that should not wait
+        for watches.
+        """
+        self._loop = loop
+        self._revision = revision
+        self._is_busy = is_busy
+        self._watches_max = watches_max
+        self.changes = ChangeReader(storage)
+        self.stopping = False
+        self._channels = ChannelIndex()
+        self.encoded = EncodedChanges(loop, is_busy)
+        self.ring = EventRing(self.changes, self._channels, self._mark_dirty, self.encoded.on_dropped, self._wake_all)
+        self._watches: set[WatchStream] = set()
+        self._opening = 0
+        self._dirty: deque[WatchChannel] = deque()
+        self._to_wake: deque[Waiter] = deque()
+        """Watches to be woken of the channel whose turn it is."""
+        self._progress_due: deque[WatchStream] = deque()
+        """Watches to be woken for a mark of progress. They come before all others, because they are few."""
+        self._slice: asyncio.Handle | None = None
+        self._swept_ns = 0
+
+    def __len__(self) -> int:
+        return len(self._watches)
+
+    async def open(self, spec: WatchSpec, encoder: WatchEncoder = sse) -> WatchStream:
+        """Begin a watch. Raises Busy, Unavailable, or BadRequest for a position in the future."""
+        if self.stopping:
+            raise Unavailable("this node is stopping")
+        if len(self._watches) + self._opening >= self._watches_max:
+            raise Busy(f"{self._watches_max} watches are under way on this node already")
+        self._opening += 1
+        try:
+            watch = self._begin(spec, await self._revision(), encoder)
+        finally:
+            self._opening -= 1
+            self._stop_if_unused()
+        return watch
+
+    def _begin(self, spec: WatchSpec, current_revision: int, encoder: WatchEncoder) -> WatchStream:
+        position = current_revision if spec.position is None else spec.position
+        if position > current_revision:
+            raise BadRequest(
+                f"the watch would begin behind revision {position}; the store is at {current_revision}, and not there yet"
+            )
+        if not self.ring.is_running:
+            self.ring.start(max(0, current_revision - BEGIN_BACK))
+        watch_filter = WatchFilter(spec.range, spec.keys_only, encoder.change_body)
+        watch = WatchStream(self, watch_filter, position, conflates=spec.conflate, encoder=encoder)
+        self._watches.add(watch)
+        return watch
+
+    def _stop_if_unused(self) -> None:
+        if not self._watches and not self._opening:
+            self.ring.stop()
+            self.changes.clear_cache()
+
+    def sweep(self, now_ns: int) -> None:
+        """Must be called now and then. Wakes the watches that are due for a mark of progress."""
+        if now_ns - self._swept_ns >= SWEEP_INTERVAL_MS * NS_PER_MS:
+            self._swept_ns = now_ns
+            due_ns = now_ns - PROGRESS_S * NS_PER_S
+            if not self._progress_due:
+                self._progress_due.extend(watch for watch in self._watches if watch.sent_ns <= due_ns)
+                self._schedule_slice()
+
+    def stop(self) -> None:
+        """End every watch in its next turn, and begin no others."""
+        self.stopping = True
+        for watch in self._watches:
+            watch.wake()
+        self.changes.stop()
+
+    def close(self) -> None:
+        """Stop reading changes and waking watches."""
+        self.stop()
+        self.ring.stop()
+        self.encoded.close()
+        if self._slice is not None:
+            self._slice.cancel()
+
+    # Called by watches.
+
+    def subscribe(self, watch: WatchStream) -> WatchChannel:
+        channel = self._channels.get_or_create(watch.watch_filter)
+        channel.watches[watch] = None
+        return channel
+
+    def unsubscribe(self, watch: WatchStream, channel: WatchChannel) -> None:
+        del channel.watches[watch]
+        if not channel.watches:
+            self._channels.remove(channel)
+
+    def remove(self, watch: WatchStream) -> None:
+        self._watches.discard(watch)
+        self._stop_if_unused()
+
+    # The fan-out.
+
+    def _mark_dirty(self, channel: WatchChannel) -> None:
+        if not channel.is_dirty:
+            channel.is_dirty = True
+            self._dirty.append(channel)
+            self._schedule_slice()
+
+    def _wake_all(self) -> None:
+        self._progress_due = deque(self._watches)
+        self._schedule_slice()
+
+    def _schedule_slice(self) -> None:
+        if self._slice is None and (self._progress_due or self._to_wake or self._dirty):
+            self._slice = self._loop.call_soon(self._wake_some)
+
+    def _wake_some(self) -> None:
+        started_ns = monotonic_ns()
+        for _ in range(WAKES_PER_SLICE):
+            if self._progress_due:
+                self._progress_due.popleft().wake()
+                continue
+            while self._dirty and not self._to_wake:
+                channel = self._dirty.popleft()
+                channel.is_dirty = False  # a change during its turn gives it another one
+                self._to_wake.extend(channel.watches)
+            if not self._to_wake:
+                self._slice = None
+                return
+            self._to_wake.popleft().wake()
+        self._slice = self._loop.call_soon(self._schedule_next_slice, started_ns)
+
+    def _schedule_next_slice(self, started_ns: int) -> None:
+        """Schedule the next slice, after the watches that were woken have had their turn."""
+        if self._is_busy():
+            slice_s = (monotonic_ns() - started_ns) / NS_PER_S
+            self._slice = self._loop.call_later(min(slice_s * PAUSE_FACTOR, PAUSE_MAX_S), self._wake_some)
+        else:
+            self._slice = self._loop.call_soon(self._wake_some)

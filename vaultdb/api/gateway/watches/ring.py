@@ -1,0 +1,148 @@
+"""The only reader of changes, and the ring of the newest events.
+
+One question to storage is under way at a time, whatever the number of watches. Events are matched to the channels in
+slices, so that other requests get their turns of the loop. The ring is bounded by events, bytes and frames; events that
+have left it are read from storage by each watch itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
+
+from vaultdb import limits
+from vaultdb.api.gateway.watches.changes import ChangeReader, ChangesReply
+from vaultdb.api.gateway.watches.channel import ChannelIndex, MatchedChange, WatchChannel
+from vaultdb.api.http.protocol.sse import ChangeEvent
+from vaultdb.api.model.callbacks import critical_task
+from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns
+
+RING_EVENTS_MAX = 16_384
+RING_BYTES_MAX = 16 * limits.MIB
+"""The most bytes of keys and values in the ring."""
+FRAMES_MAX = 131_072
+"""The most frames in all channels together. An event has a frame in each channel that it matches."""
+SLICE_MS = 5
+"""The time spent on matching before others have their turn of the loop. An event is never divided."""
+PAUSE_S = 0.002
+"""The pause between an answer with events and the next question. Events that come meanwhile share one answer."""
+RETRY_S = 0.2
+"""The pause if there was no answer, or if an empty one came sooner than this. Asking again at once would be a busy
+loop.
+"""
+
+
+class EventRing:
+    """Owns the ring and the reader, which runs between `start` and `stop`."""
+
+    def __init__(
+        self,
+        reader: ChangeReader,
+        channels: ChannelIndex,
+        on_frames: Callable[[WatchChannel], None],
+        on_dropped: Callable[[MatchedChange], None],
+        on_gap: Callable[[], None],
+    ) -> None:
+        """`on_frames` is called for a channel with new frames, `on_dropped` for a frame that has left the ring, and
+        `on_gap` when the ring begins anew at a later revision.
+        """
+        self._changes = reader
+        self._channels = channels
+        self._on_frames = on_frames
+        self._on_dropped = on_dropped
+        self._on_gap = on_gap
+        self._events: deque[tuple[ChangeEvent, list[WatchChannel], int]] = deque()
+        """The events, each with the channels that have it, and its size."""
+        self._ring_bytes = 0
+        self._frames = 0
+        self._reader: asyncio.Task[None] | None = None
+        self.position = 0
+        """All events up to this revision have been given to their channels."""
+        self.generation = 0
+        """The number of times that the ring has begun. A watch that was in step in an earlier life no longer is."""
+
+    @property
+    def first(self) -> int:
+        """The revision of the first event in the ring, or of the next event if the ring is empty."""
+        return self.position + 1 - len(self._events)
+
+    @property
+    def is_running(self) -> bool:
+        return self._reader is not None
+
+    def start(self, position: int) -> None:
+        """Begin to read everything after this revision."""
+        self._reset(position)
+        self._reader = critical_task(self._read())
+
+    def stop(self) -> None:
+        if self._reader is not None:
+            self._reader.cancel()
+            self._reader = None
+            self._reset(0)
+
+    def events(self, from_revision: int, count: int) -> list[ChangeEvent]:
+        """At most `count` events of the ring, from a revision that is in it."""
+        begin = from_revision - self.first
+        return [event for event, _, _ in islice(self._events, begin, begin + count)]
+
+    async def _read(self) -> None:
+        while True:
+            started_ns = monotonic_ns()
+            changes = await self._changes.fetch(self.position + 1, for_watches=True)
+            if changes is None:
+                await asyncio.sleep(RETRY_S)
+            elif changes.oldest > self.position + 1:
+                self._skip_to(changes.oldest - 1)
+            elif changes.events:
+                await self._publish(changes)
+                if changes.purges:
+                    self._skip_to(self.position)
+                await asyncio.sleep(PAUSE_S)
+            elif monotonic_ns() - started_ns < RETRY_S * NS_PER_S:
+                await asyncio.sleep(RETRY_S)
+
+    async def _publish(self, changes: ChangesReply) -> None:
+        slice_end_ns = deadline_after_ms(SLICE_MS)
+        for event in changes.events:
+            if event[0] > self.position + 1:
+                self._skip_to(event[0] - 1)
+            if event[0] > self.position:
+                self._append(event)
+            if monotonic_ns() >= slice_end_ns:
+                await asyncio.sleep(0)
+                slice_end_ns = deadline_after_ms(SLICE_MS)
+
+    def _append(self, event: ChangeEvent) -> None:
+        channels = self._channels.publish(event)
+        size_bytes = sum(len(part) for part in event[2] if part is not None)
+        self._events.append((event, channels, size_bytes))
+        self._ring_bytes += size_bytes
+        self._frames += len(channels)
+        self.position = event[0]
+        while len(self._events) > 1 and (
+            len(self._events) > RING_EVENTS_MAX or self._ring_bytes > RING_BYTES_MAX or self._frames > FRAMES_MAX
+        ):
+            self._drop_oldest()
+        for channel in channels:
+            self._on_frames(channel)
+
+    def _drop_oldest(self) -> None:
+        _, channels, size_bytes = self._events.popleft()
+        self._ring_bytes -= size_bytes
+        self._frames -= len(channels)
+        for channel in channels:
+            self._on_dropped(channel.drop_oldest())
+
+    def _skip_to(self, position: int) -> None:
+        """Begin anew at `position`, because the changes before it are no longer kept as they were."""
+        self._reset(position)
+        self._on_gap()
+
+    def _reset(self, position: int) -> None:
+        while self._events:
+            self._drop_oldest()
+        self.position = position
+        self.generation += 1

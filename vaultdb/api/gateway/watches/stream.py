@@ -1,0 +1,350 @@
+"""One watch: its position in the history of the store, and the choice of what to send next.
+
+Everything up to `position` that matches has been handed to the connection. In step with the ring, it takes frames from
+the channel that it shares; behind it, it reads the ring or pages of storage by itself until it is in step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from typing import Protocol
+
+from vaultdb import limits
+from vaultdb.api.gateway.watches.changes import ChangeReader
+from vaultdb.api.gateway.watches.channel import EncodeBody, MatchedChange, WatchChannel, WatchFilter
+from vaultdb.api.gateway.watches.encoded import EncodedChanges
+from vaultdb.api.gateway.watches.ring import EventRing
+from vaultdb.api.http.protocol import sse
+from vaultdb.api.http.protocol.responses import API_HEADER, HeaderList
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+
+CHUNK_BYTES = 64 * limits.KIB
+"""The size of what a connection is given at once. A client must take one and a half of these in the time that
+it has.
+"""
+LENT_S = 30
+"""The time in which a large change must be taken if others wait for room."""
+CONFLATED_BYTES = 256 * limits.KIB
+"""The most bytes of keys and values in one conflated change. More make a second one."""
+EVENTS_PER_TURN = 500
+"""The number of events matched for one watch in one turn of the loop."""
+PROGRESS_S = 5
+"""A watch to which nothing was sent for this long is told how far it has come."""
+PAGE_S = PROGRESS_S
+"""The time to wait for a page of the past. After that a mark of progress is due, and then the page is asked
+for again.
+"""
+BEHIND_S = 120
+"""A watch that does not catch up with the ring in this time is dropped."""
+
+_HEADERS: HeaderList = [
+    API_HEADER,
+    (b"content-type", sse.CONTENT_TYPE),
+    (b"cache-control", b"no-store"),
+    (b"x-accel-buffering", b"no"),
+]
+
+
+class HubInterface(Protocol):
+    """The part of the hub that a single watch needs."""
+
+    ring: EventRing
+    changes: ChangeReader
+    encoded: EncodedChanges
+    stopping: bool
+
+    def subscribe(self, watch: WatchStream) -> WatchChannel:
+        """Have the watch woken when the channel has new frames."""
+        ...
+
+    def unsubscribe(self, watch: WatchStream, channel: WatchChannel) -> None: ...
+
+    def remove(self, watch: WatchStream) -> None: ...
+
+
+class WatchEncoder(Protocol):
+    """The form in which a watch is sent, such as the functions of api/http/protocol/sse.py."""
+
+    @property
+    def change_body(self) -> EncodeBody:
+        """The part of a change that is the same for all watches of one form."""
+        ...
+
+    def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes: ...
+
+    def progress(self, revision: int, previous: int) -> bytes: ...
+
+    def compacted(self, oldest_revision: int, reason: str) -> bytes: ...
+
+    def dropped(self, reason: str) -> bytes: ...
+
+
+class _WatchEnded(Exception):
+    """Ends the watch with this last event."""
+
+    def __init__(self, event: bytes) -> None:
+        super().__init__()
+        self.event = event
+
+
+class _WatchAborted(Exception):
+    """Ends the watch in the middle of an event. Clients ignore that event, because its end is missing."""
+
+
+class WatchStream:
+    """A watch that is being sent. It belongs to the task of its connection; the hub calls `wake`."""
+
+    __slots__ = (
+        "_behind_since_ns",
+        "_borrowed",
+        "_channel",
+        "_closed",
+        "_conflates",
+        "_encoder",
+        "_generation",
+        "_hub",
+        "_next",
+        "_waiter",
+        "_waits_for_memory",
+        "is_mid_change",
+        "position",
+        "previous",
+        "sent_ns",
+        "watch_filter",
+    )
+
+    def __init__(
+        self,
+        hub: HubInterface,
+        watch_filter: WatchFilter,
+        position: int,
+        *,
+        conflates: bool,
+        encoder: WatchEncoder = sse,
+    ) -> None:
+        """`watch_filter` must have the `change_body` of the form."""
+        self._hub = hub
+        self._encoder = encoder
+        self.watch_filter = watch_filter
+        self.position = position
+        self.previous = position
+        """The revision of the last change that was sent, or where the watch began."""
+        self._conflates = conflates
+        self._channel: WatchChannel | None = None
+        """None while the watch is not in step."""
+        self._next = 0
+        """The number of the next frame of the channel."""
+        self._generation = 0
+        self._waiter: asyncio.Future[None] | None = None
+        self._behind_since_ns = 0
+        self._borrowed: MatchedChange | None = None
+        """The large change that is being sent. Its head has been sent already."""
+        self._waits_for_memory = False
+        """Whether the watch waits for room for a large change."""
+        self._closed = False
+        self.is_mid_change = False
+        """Whether the last piece from `chunks` ended within a change. The next piece continues that change."""
+        self.sent_ns = monotonic_ns()
+
+    @property
+    def headers(self) -> HeaderList:
+        return [*_HEADERS, (b"vaultdb-revision", b"%d" % self.position)]
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        yield self._encoder.progress(self.position, self.previous)
+        try:
+            while True:
+                text = self._from_channel() if self._is_synced() else await self._catch_up()
+                if text is None and (self._waits_for_memory or self._is_synced()):
+                    await self._wait()
+                    text = self._from_channel() if self._is_synced() else None
+                if self._hub.stopping:
+                    raise _WatchEnded(
+                        self._encoder.dropped("this node is stopping; resume on another one, or here in a moment")
+                    )
+                if text is None and monotonic_ns() - self.sent_ns >= PROGRESS_S * NS_PER_S:
+                    text = self._encoder.progress(self.position, self.previous)
+                if text is not None:
+                    self.sent_ns = monotonic_ns()
+                    self.is_mid_change = self._borrowed is not None
+                    yield text
+                if self._borrowed is not None:
+                    async for piece in self._pieces(self._borrowed):
+                        yield piece
+        except _WatchEnded as ended:
+            yield ended.event
+        except _WatchAborted:
+            return
+
+    async def _pieces(self, change: MatchedChange) -> AsyncIterator[bytes]:
+        """Send the rest of a large change. Raises _CutOff."""
+        text, started_ns = change.encoded, monotonic_ns()
+        assert text is not None
+        for begin in range(0, len(text), CHUNK_BYTES):
+            is_late = monotonic_ns() - started_ns > LENT_S * NS_PER_S
+            if self._hub.stopping or (is_late and self._hub.encoded.has_waiters):
+                raise _WatchAborted
+            self.is_mid_change = begin + CHUNK_BYTES < len(text)
+            yield text[begin : begin + CHUNK_BYTES]
+            self.sent_ns = monotonic_ns()
+        self._release_borrowed()
+
+    def _release_borrowed(self) -> None:
+        change, self._borrowed = self._borrowed, None
+        if change is not None:
+            self._hub.encoded.release(change)
+
+    def close(self) -> None:
+        if not self._closed:
+            self._closed = True
+            self._unsubscribe()
+            self._release_borrowed()
+            self._hub.encoded.cancel_wait(self)
+            self._hub.remove(self)
+
+    def wake(self) -> None:
+        """Let the watch go on: there are frames, a mark of progress is due, or the watch must end."""
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def _wait(self) -> None:
+        if not self._hub.stopping:
+            self._waiter = asyncio.get_running_loop().create_future()
+            try:
+                await self._waiter
+            finally:
+                self._waiter = None
+                self._waits_for_memory = False
+
+    # While in step.
+
+    def _is_synced(self) -> bool:
+        """Whether the watch is in step. It falls out of step if the next frame that it needs has left the ring."""
+        channel = self._channel
+        if channel is None:
+            return False
+        if self._generation == self._hub.ring.generation and self._next >= channel.first:
+            return True
+        self._unsubscribe()
+        return False
+
+    def _from_channel(self) -> bytes | None:
+        """The next frames, as many as fit a chunk, or None if there are none."""
+        channel, ring = self._channel, self._hub.ring
+        assert channel is not None
+        text = None
+        if self._next < channel.end:
+            text, taken = self._encode(channel.since(self._next))
+            self._next += taken
+        if self._next == channel.end:
+            self.position = max(self.position, ring.position)
+        return text
+
+    def _unsubscribe(self) -> None:
+        channel, self._channel = self._channel, None
+        if channel is not None:
+            self._hub.unsubscribe(self, channel)
+            self._behind_since_ns = monotonic_ns()
+
+    # While behind.
+
+    async def _catch_up(self) -> bytes | None:
+        """Take a step towards the ring. None if nothing in it matched, or if the watch is in step now. Raises
+        _Ended.
+        """
+        ring = self._hub.ring
+        if self.position >= ring.position:
+            self._channel = self._hub.subscribe(self)
+            self._next, self._generation = self._channel.end, ring.generation
+            return None
+        if self._behind_since_ns == 0:
+            self._behind_since_ns = monotonic_ns()
+        elif monotonic_ns() - self._behind_since_ns > BEHIND_S * NS_PER_S:
+            behind = ring.position - self.position
+            raise _WatchEnded(self._encoder.dropped(f"too slow: still {behind} revisions behind after {BEHIND_S} s"))
+        if self.position + 1 >= ring.first:
+            events = ring.events(self.position + 1, EVENTS_PER_TURN)
+            await asyncio.sleep(0)
+        else:
+            try:
+                async with asyncio.timeout(PAGE_S):
+                    changes = await self._hub.changes.page(self.position + 1)
+            except TimeoutError:
+                return None
+            if changes is None:
+                return None
+            follows = changes.events[0][0] if changes.events else changes.oldest
+            if follows > self.position + 1:
+                raise _WatchEnded(
+                    self._encoder.compacted(follows, f"what follows revision {self.position} is not kept any more")
+                )
+            events = changes.events[:EVENTS_PER_TURN]
+        if not events:
+            return None
+        matched = [change for event in events if (change := self.watch_filter.match(event)) is not None]
+        text, taken = self._encode(matched)
+        if taken == len(matched):
+            self.position = max(self.position, events[-1][0])
+        return text
+
+    # In both cases.
+
+    def _encode(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
+        """Serialise some of the frames. Returns the text and the number of frames, and moves `position` and `previous`.
+        Of a large change only the head is returned: the rest is in `_borrowed`.
+        """
+        self._waits_for_memory = False
+        return self._encode_conflated(matched) if self._conflates else self._encode_each(matched)
+
+    def _encode_each(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
+        texts: list[bytes] = []
+        taken = size_bytes = 0
+        for change in matched:
+            if change.revision > self.position:
+                if texts and change.is_large:
+                    break
+                text = self._encode_change(change)
+                if text is None:
+                    break
+                texts.append(text)
+                size_bytes += len(text)
+            taken += 1
+            if self._borrowed is not None or size_bytes >= CHUNK_BYTES:
+                break
+        return b"".join(texts) or None, taken
+
+    def _encode_conflated(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
+        first = last = None
+        latest = sse.ConflatedChange()
+        taken = 0
+        for change in matched:
+            taken += 1
+            if change.revision > self.position:
+                first, last = first or change, change
+                latest.add(change.flat)
+                if latest.size_bytes >= CONFLATED_BYTES:
+                    break
+        if first is None or last is None:
+            return None, taken
+        if first is last:
+            text = self._encode_change(first)
+        else:
+            revision, clock_ms, *_ = last.event
+            merged = MatchedChange((revision, clock_ms, latest.flat, None), self.watch_filter)
+            text = self._encode_change(merged, first.revision)
+        return text, 0 if text is None else taken
+
+    def _encode_change(self, change: MatchedChange, from_revision: int | None = None) -> bytes | None:
+        """Serialise one change, or only the head of a large one. None if there is no room for a large change now."""
+        texts, revision = self._hub.encoded, change.revision
+        head = self._encoder.change_head(revision, self.previous, from_revision, change.parts)
+        if not change.is_large:
+            head += texts.encode(change)
+        elif texts.borrow(change, self) is None:
+            self._waits_for_memory = True
+            return None
+        else:
+            self._borrowed = change
+        self.position = self.previous = revision
+        return head

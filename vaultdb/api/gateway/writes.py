@@ -1,0 +1,273 @@
+"""Writes under way. Those of one turn are proposed in one message, and end by a result, a rejection or their
+deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from vaultdb import limits
+from vaultdb.api.gateway.ipc.channel import IpcChannel
+from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
+from vaultdb.api.model.callbacks import run_callbacks
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.results import ApiCounters, WriteResult
+from vaultdb.errors import FAILURES, Busy, ChangeRefused, Rejected, Unavailable, Unknown, VaultError
+from vaultdb.kv.commands import Command
+from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import array_of, pack, packer
+
+_packed = packer()
+"""For the event loop only."""
+_ARRAY_BYTES = 5
+"""The most that the head of an array needs."""
+_AUTHOR_BYTES = 40
+"""The most that the name of a token needs."""
+_REQUESTS_BYTES_MAX = limits.BATCH_BYTES_MAX - _ARRAY_BYTES - _AUTHOR_BYTES
+_FRAMING_BYTES = 6
+"""The most that a packed command needs for one key or value besides its bytes."""
+_COMMAND_BYTES = 32
+"""The most that the rest of a packed command needs."""
+_IDEMPOTENCY_KEY_BYTES = 384
+"""The most that the name of a write needs."""
+
+WriteOutcome = WriteResult | VaultError
+"""The outcome of one command."""
+OnOutcomes = Callable[[list[WriteOutcome]], None]
+"""Called with the outcomes of all commands, in their order."""
+IdempotencyKeys = Sequence[IdempotencyKey | None] | None
+"""The names of commands that are to be carried out only once, however often they are proposed. None if no command has
+one.
+"""
+
+
+@dataclass(slots=True, eq=False)
+class ProposeMessage:
+    """PROPOSE: writes of one turn."""
+
+    deadline_ns: int
+    queued: bool
+    payload: bytes
+    requests: list[int]
+    open_requests: int
+    complete: Callable[[list[int], Callable[[], WriteOutcome]], None]
+    """Ends those of the requests that are still open, each with an outcome of its own."""
+    started_ns: int
+    number: int = 0
+    sent_ns: int = 0
+    resend_after_ns: int | None = None
+
+    def frame(self, instance_id: int, number: int) -> bytes:
+        self.number = number
+        return pack((ipc.PROPOSE, instance_id, number, self.deadline_ns, self.queued, self.payload))
+
+    def is_awaited(self) -> bool:
+        return self.open_requests > 0
+
+    def on_reply(self, accepted: bool) -> None:
+        """Take the answer to a queued proposal. If `accepted` is false the queue is full, and the RESULTS of the commit
+        will answer.
+        """
+        if accepted:
+            self.complete(self.requests, lambda: WriteResult(0, 0, queued=True))
+
+    def on_rejected(self, error: Callable[[], VaultError]) -> None:
+        self.complete(self.requests, error)
+
+    def expire(self, sent: bool) -> None:
+        if sent:
+            error = partial(Unknown, "no answer came in time; the write may have happened, or may still happen")
+            self.complete(self.requests, error)
+        else:
+            message = "the consensus process of this node is not there; the write was not sent"
+            self.complete(self.requests, partial(Unavailable, message))
+
+
+@dataclass(slots=True, eq=False)
+class _PendingWrite:
+    """Commands that one caller proposes together. If they fit into one message, they share its fate."""
+
+    first: int
+    """The number of the first request. The others are numbered from there on."""
+    requests: list[bytes]
+    """The commands as they stand in a PROPOSAL, until the turn of the loop has ended."""
+    size_bytes: int
+    callback: OnOutcomes
+    outcomes: list[Any]
+    remaining: int
+    """The number of commands that have not ended."""
+    stages: StageTimer | None
+    by: str
+    """The name of the token that they came with, or "" if this node requires none."""
+
+
+class WriteBatcher:
+    """Owns every write from its arrival to its end. The total size of the writes stays within `bytes_max`."""
+
+    def __init__(self, channel: IpcChannel, counters: ApiCounters) -> None:
+        self._channel = channel
+        self._counters = counters
+        self._last_request = 0
+        self.in_flight: dict[int, _PendingWrite] = {}
+        """Commands under way, by the number of their request."""
+        self._proposals: dict[int, ProposeMessage] = {}
+        """The proposals that have been sent, by the number of each of their requests."""
+        self._batch: list[_PendingWrite] = []
+        self._queued_batch: list[_PendingWrite] = []
+        self.size_bytes = 0
+        self.bytes_max = limits.API_OUTBOX_BYTES_MAX
+        self.last_wait_ns = 0
+        """The duration of the proposal that ended last."""
+
+    def add(
+        self,
+        commands: Sequence[Command],
+        callback: OnOutcomes,
+        idempotency_keys: IdempotencyKeys = None,
+        *,
+        queued: bool = False,
+        by: str = "",
+    ) -> Callable[[], Busy] | None:
+        """Add commands to this turn. Returns None, or what makes the error if they cannot be accepted."""
+        count, first = len(commands), self._last_request + 1
+        numbers = range(first, first + count)
+        if idempotency_keys is None:
+            requests = [_packed(request) for request in zip(numbers, commands, strict=True)]
+        else:
+            requests = [
+                _packed(
+                    (number, command) if idempotency_key is None else (number, command, idempotency_key.encode(command))
+                )
+                for number, command, idempotency_key in zip(numbers, commands, idempotency_keys, strict=True)
+            ]
+        size_bytes = sum(map(len, requests), _ARRAY_BYTES)
+        if self.size_bytes + size_bytes > self.bytes_max:
+            return partial(Busy, f"{self.size_bytes} bytes of writes wait already; the limit is now {self.bytes_max}")
+        self._last_request += count
+        write = _PendingWrite(first, requests, size_bytes, callback, [None] * count, count, CURRENT_TIMER.get(), by)
+        self.in_flight.update(dict.fromkeys(numbers, write))
+        self.size_bytes += size_bytes
+        self._counters.writes += count
+        (self._queued_batch if queued else self._batch).append(write)
+        return None
+
+    def flush(self, deadline_ns: int) -> None:
+        """Propose the writes of the turn that has ended."""
+        if self._batch:
+            batch, self._batch = self._batch, []
+            self._propose(batch, False, deadline_ns)
+        if self._queued_batch:
+            batch, self._queued_batch = self._queued_batch, []
+            self._propose(batch, True, deadline_ns)
+
+    def on_results(self, results: Sequence[Sequence[Any]], storage_started_ns: int = 0) -> None:
+        """Each result is [request, outcome, revision, count], possibly followed by body and replayed.
+        `storage_started_ns`: since when storage had the commands.
+        """
+        self._complete([(request, _outcome_of(*result)) for request, *result in results], storage_started_ns)
+
+    def _propose(self, batch: list[_PendingWrite], queued: bool, deadline_ns: int) -> None:
+        """Send the writes of a turn in one message, or in several if it would exceed BATCH_BYTES_MAX. Only a write that
+        is larger by itself is divided.
+        """
+        numbers: list[int] = []
+        requests: list[bytes] = []
+        size_bytes = 0
+        author = ""
+        now_ns = monotonic_ns()
+        for write in batch:
+            if write.stages is not None:
+                write.stages.enter(CONSENSUS, now_ns)
+            is_split = write.size_bytes > _REQUESTS_BYTES_MAX
+            number = write.first
+            for part in [[request] for request in write.requests] if is_split else [write.requests]:
+                part_bytes = sum(map(len, part))
+                if requests and size_bytes + part_bytes > _REQUESTS_BYTES_MAX:
+                    self._submit(numbers, requests, queued, deadline_ns)
+                    numbers, requests, size_bytes, author = [], [], 0, ""
+                if write.by != author:
+                    author = write.by
+                    requests.append(_packed(author))
+                    size_bytes += len(requests[-1])
+                numbers += range(number, number + len(part))
+                requests += part
+                size_bytes += part_bytes
+                number += len(part)
+            write.requests = []
+        self._submit(numbers, requests, queued, deadline_ns)
+
+    def _submit(self, numbers: list[int], requests: list[bytes], queued: bool, deadline_ns: int) -> None:
+        payload = array_of(requests)
+        proposal = ProposeMessage(
+            deadline_ns, queued, payload, numbers, len(numbers), self._complete_all, monotonic_ns()
+        )
+        self._proposals.update(dict.fromkeys(numbers, proposal))
+        self._channel.submit(proposal)
+
+    def _complete(self, outcomes: Iterable[tuple[int, WriteOutcome]], storage_started_ns: int = 0) -> None:
+        now_ns = monotonic_ns()
+        results: list[tuple[OnOutcomes, list[WriteOutcome]]] = []
+        for request, outcome in outcomes:
+            write = self.in_flight.pop(request, None)
+            if write is None:
+                self._counters.stray += 1
+                continue
+            proposal = self._proposals.pop(request, None)
+            if proposal is not None:
+                proposal.open_requests -= 1
+                if proposal.open_requests == 0:
+                    self._channel.take(proposal.number)
+                    self.last_wait_ns = now_ns - proposal.started_ns
+                    self._counters.write_times.observe(self.last_wait_ns, len(proposal.requests))
+            write.outcomes[request - write.first] = outcome
+            write.remaining -= 1
+            if write.remaining == 0:
+                self.size_bytes -= write.size_bytes
+                if write.stages is not None:
+                    if storage_started_ns:
+                        write.stages.enter(STORAGE, storage_started_ns)
+                    write.stages.enter(API, now_ns)
+                results.append((write.callback, write.outcomes))
+        run_callbacks(results)
+
+    def _complete_all(self, requests: list[int], outcome: Callable[[], WriteOutcome]) -> None:
+        """End requests, each with an outcome of its own, because a raised exception collects a traceback."""
+        self._complete([(request, outcome()) for request in requests if request in self.in_flight])
+
+
+def _outcome_of(outcome: int, revision: int, keys: int, body: Any = None, replayed: bool = False) -> WriteOutcome:
+    """The outcome in a result that storage sent."""
+    if outcome == ipc.DONE:
+        return WriteResult(revision, keys, False, body, replayed)
+    if outcome == ipc.FAILED:
+        return decode_failure(body, revision, replayed)
+    # The api proposes only well-formed commands, so this one needs a newer version than the cluster uses.
+    return ChangeRefused(
+        "the cluster does not use the format that this command needs yet, so nothing was changed;"
+        " run `vaultdb cluster upgrade` once all nodes have this release"
+    )
+
+
+def message_bytes(command: Command, idempotency_key: IdempotencyKey | None = None) -> int:
+    """The most that a command needs in its message."""
+    rest_bytes = _COMMAND_BYTES if idempotency_key is None else _COMMAND_BYTES + _IDEMPOTENCY_KEY_BYTES
+    parts = command[1]
+    if type(parts) is list and len(command) == 2:
+        return sum(map(len, parts)) + _FRAMING_BYTES * len(parts) + rest_bytes
+    return len(pack(command)) + rest_bytes
+
+
+def decode_failure(failure: Sequence[Any], revision: int, replayed: bool) -> VaultError:
+    """The error for a command that the state machine refused. Nothing was changed."""
+    code, message, about = failure
+    named = {
+        name: results.decode(errors="replace") if type(results) is bytes else results for name, results in about.items()
+    }
+    error = FAILURES.get(code, Rejected)(message).naming(**named)
+    error.revision = revision
+    error.replayed = replayed
+    return error

@@ -1,0 +1,51 @@
+"""Requests to /auth/…: tokens are made, listed and revoked, and roles set, listed and deleted. Pure.
+
+GET    /auth/tokens           {"tokens": [{"name", "role", "read", "write", "may", "expires_ms", "created_ms"}, ...]}
+POST   /auth/tokens           {"name", "read": [prefix], "write": [prefix], "may": [right], "ttl_ms"}, or
+                              {"name", "role", "ttl_ms"}: the rights that the role has, now and later
+                              201 the same as in the list, with "token" and "revision": nobody is told it again
+DELETE /auth/tokens/<name>    {"name", "revision"}: it works on no node that has reached the revision
+GET    /auth/self             the token that asks, as in the list
+GET    /auth/roles            {"roles": [{"name", "read", "write", "may"}, ...]}
+PUT    /auth/roles/<name>     {"read", "write", "may"}: so from the answer's revision on, for all tokens of that role
+DELETE /auth/roles/<name>     {"name", "revision"}; 409 while a token has the role
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NamedTuple
+
+from vaultdb import limits
+from vaultdb.api.http.protocol.checks import Headers, RequestKind, admin_parameters, parameters
+
+LIST, SELF, CREATE, REVOKE = "list", "self", "create", "revoke"
+LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
+
+
+class TokenRequest(NamedTuple):
+    kind: RequestKind
+    operation: str
+    name: str = ""
+    """The name of the token or role in the path."""
+    body_bytes_max: int = 0
+
+
+def plan(
+    kind: RequestKind, operation: str, body_bytes_max: int, name: bytes, query: bytes, headers: Headers
+) -> TokenRequest:
+    """Raises Rejected."""
+    if kind is RequestKind.READ:
+        parameters(query, {})
+    else:
+        admin_parameters(query, headers, {})
+    return TokenRequest(kind, operation, name.decode("latin-1"), body_bytes_max)
+
+
+plan_list = partial(plan, RequestKind.READ, LIST, 0)
+plan_create = partial(plan, RequestKind.POST, CREATE, limits.ADMIN_BODY_BYTES_MAX)
+plan_revoke = partial(plan, RequestKind.DELETE, REVOKE, 0)
+plan_list_roles = partial(plan, RequestKind.READ, LIST_ROLES, 0)
+plan_set_role = partial(plan, RequestKind.PUT, SET_ROLE, limits.ADMIN_BODY_BYTES_MAX)
+plan_delete_role = partial(plan, RequestKind.DELETE, DELETE_ROLE, 0)
+plan_self = partial(plan, RequestKind.READ, SELF, 0)

@@ -1,0 +1,209 @@
+"""Requests to /cluster/… become operations of the consensus process. Pure.
+
+    GET    /cluster/members                     members         the leader's view; argument None
+           /cluster/members?consistency=stale   members_here    this node's view; argument None
+    POST   /cluster/members                     change          one change object, or {"changes": [...]}; a list of maps
+    DELETE /cluster/members/<id>                change          [{"change": "remove", "id": <id>}]
+    POST   /cluster/leader                      transfer        {"id": <id>}, or {} or nothing for ANY_MEMBER; a node id
+    GET    /cluster/version                     versions        this node's view; argument None
+    POST   /cluster/version                     upgrade         {} or nothing; argument None
+    POST   /cluster/backup                      backup          answered by api/gateway/backup.py
+           /cluster/backup?consistency=stale    backup          the same without a leader: what this node has applied
+    PUT    /log-level                           log_level       {"level": "debug"}; answered by api/local_node.py
+
+Those about the past are in retention.py.
+
+These functions only check the form of a change. The leader decides whether it makes sense.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from typing import Annotated, Any, NamedTuple
+
+from pydantic import Field, TypeAdapter, ValidationError
+
+from vaultdb import limits
+from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind, admin_parameters, parameters
+from vaultdb.api.http.protocol.json_body import (
+    FieldParser,
+    WrongType,
+    array,
+    parse,
+    parse_body_fields,
+    parse_fields,
+    parse_members,
+    string,
+)
+from vaultdb.config import Host, LogLevel, MemberId, Name, Port
+from vaultdb.errors import BadRequest, shown
+
+MEMBERS = "members"
+MEMBERS_HERE = "members_here"
+CHANGE = "change"
+TRANSFER = "transfer"
+VERSIONS = "versions"
+UPGRADE = "upgrade"
+BACKUP = "backup"
+LOG_LEVEL = "log_level"
+RETENTION, RETAIN, FORGET, PURGE = "retention", "retain", "forget", "purge"
+ANY_MEMBER = -1
+CHANGES_MAX = 64
+
+CONSISTENCY: Parameters = {"consistency": ("linearizable", "stale")}
+_ADDRESS = ("name", "host", "http_port", "peer_port", "native_port")
+_REQUIRED = {"add": _ADDRESS, "promote": ("id",), "demote": ("id",), "remove": ("id",)}
+_OPTIONAL = {"add": ("id", "public_key")}
+
+
+class AdminPlan(NamedTuple):
+    """A request about the cluster, as far as it is known without the body."""
+
+    kind: RequestKind
+    operation: str
+    body_bytes_max: int = 0
+    is_stale: bool = False
+    """For a backup: do not ask the leader."""
+    argument: Any = None
+    """If the request has no body."""
+
+
+class AdminRequest(NamedTuple):
+    """A request as ipc.ADMIN carries it."""
+
+    operation: str
+    argument: Any
+
+    @property
+    def is_mutation(self) -> bool:
+        return self.operation in (CHANGE, TRANSFER, UPGRADE, LOG_LEVEL, RETAIN, FORGET, PURGE)
+
+    @property
+    def needs_no_right(self) -> bool:
+        """Whether any token may make it. The rules of retention name keys."""
+        return not self.is_mutation and self.operation != RETENTION
+
+    @property
+    def adds_one_member(self) -> bool:
+        return self.operation == CHANGE and [change["change"] for change in self.argument] == ["add"]
+
+
+def plan_members(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
+    """GET /cluster/members. This and all other planners here raise Rejected."""
+    return AdminPlan(RequestKind.READ, MEMBERS_HERE if _is_stale(parameters(query, CONSISTENCY)) else MEMBERS)
+
+
+def plan_versions(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
+    """GET /cluster/version."""
+    parameters(query, {})
+    return AdminPlan(RequestKind.READ, VERSIONS)
+
+
+def plan_removal(name: bytes, query: bytes, headers: Headers) -> AdminPlan:
+    """DELETE /cluster/members/<id>."""
+    if not (name.isdigit() and len(name) <= 5 and int(name) <= 10_000):
+        raise BadRequest(
+            f"the member in the path is {shown(name.decode('latin-1'))}; it must be an id, from 0 to 10000"
+        )
+    admin_parameters(query, headers, {})
+    return AdminPlan(RequestKind.DELETE, CHANGE, argument=[{"change": "remove", "id": int(name)}])
+
+
+def plan_backup(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
+    """POST /cluster/backup."""
+    return AdminPlan(RequestKind.POST, BACKUP, is_stale=_is_stale(admin_parameters(query, headers, CONSISTENCY)))
+
+
+def _plan_mutation(plan: AdminPlan, _: bytes, query: bytes, headers: Headers) -> AdminPlan:
+    admin_parameters(query, headers, {})
+    return plan
+
+
+plan_change = partial(_plan_mutation, AdminPlan(RequestKind.POST, CHANGE, limits.ADMIN_BODY_BYTES_MAX))
+plan_transfer = partial(_plan_mutation, AdminPlan(RequestKind.POST, TRANSFER, limits.ADMIN_BODY_BYTES_MAX))
+plan_upgrade = partial(_plan_mutation, AdminPlan(RequestKind.POST, UPGRADE, limits.SMALL_BODY_BYTES_MAX))
+plan_log_level = partial(_plan_mutation, AdminPlan(RequestKind.POST, LOG_LEVEL, limits.SMALL_BODY_BYTES_MAX))
+
+
+def _is_stale(given: dict[str, str]) -> bool:
+    return given.get("consistency") == "stale"
+
+
+def parse_request(plan: AdminPlan, body: bytes) -> AdminRequest:
+    """The request for a plan and its whole body. Raises BadRequest, naming the wrong field, or TooLarge."""
+    if plan.kind is RequestKind.READ or plan.argument is not None:
+        return AdminRequest(plan.operation, plan.argument)
+    if plan.operation == UPGRADE:
+        if body and parse_members(body, "{}"):
+            raise BadRequest("an upgrade takes no fields; send {} or nothing")
+        return AdminRequest(UPGRADE, None)
+    if plan.operation == LOG_LEVEL:
+        fields = parse(body, {"level": _TYPES["level"]})
+        if "level" not in fields:
+            raise BadRequest('the field "level" is missing').naming(field="level")
+        return AdminRequest(LOG_LEVEL, fields["level"])
+    if plan.operation == TRANSFER:
+        fields = parse(body, {"id": _TYPES["id"]}) if body else {}
+        return AdminRequest(TRANSFER, fields.get("id", ANY_MEMBER))
+    members = parse_members(body, 'a JSON object such as {"change": "promote", "id": 5}')
+    if "changes" not in dict(members):
+        return AdminRequest(CHANGE, [_parse_change(members)])
+    changes = parse_body_fields(members, {"changes": array("changes", _parse_change)}, CHANGES_MAX)["changes"]
+    if not changes:
+        raise BadRequest('the field "changes" must be an array of at least one change')
+    return AdminRequest(CHANGE, changes)
+
+
+def _parse_change(members: Any) -> dict[str, Any]:
+    """The change in an object of a document, with its fields in their usual order. Raises WrongType or BadRequest."""
+    if type(members) is not tuple:
+        raise WrongType("a JSON object")
+    given = dict(members)
+    change = given.get("change")
+    if not isinstance(change, str) or change not in _REQUIRED:
+        what = f"is {_abbreviated(change)}" if "change" in given else "is missing"
+        message = f'the field "change" {what}; it must be one of {", ".join(_REQUIRED)}'
+        raise BadRequest(message).naming(field="change")
+    required = ("change", *_REQUIRED[change])
+    types = {name: _TYPES[name] for name in (*required, *_OPTIONAL.get(change, ()))}
+    fields = parse_fields(members, types)
+    for name in required:
+        if name not in fields:
+            message = f'the field "{name}" is missing; "{change}" needs {", ".join(_REQUIRED[change])}'
+            raise BadRequest(message).naming(field=name)
+    return {name: fields[name] for name in types if name in fields}
+
+
+def _field(name: str, kind: Any) -> FieldParser:
+    """The type of a field that pydantic checks."""
+    adapter: TypeAdapter[Any] = TypeAdapter(kind)
+
+    def taken(value: Any) -> Any:
+        try:
+            return adapter.validate_python(value, strict=True)
+        except ValidationError as error:
+            reason = error.errors()[0]["msg"].replace("Input should be", "must be").replace("String should", "must")
+            message = f'the field "{name}" {reason[0].lower()}{reason[1:]}; it is {_abbreviated(value)}'
+            raise BadRequest(message).naming(field=name) from error
+
+    return taken
+
+
+_TYPES = {
+    "change": string,
+    "level": _field("level", LogLevel),
+    "id": _field("id", MemberId),
+    "name": _field("name", Name),
+    "public_key": _field("public_key", Annotated[str, Field(max_length=64)]),
+    "host": _field("host", Host),
+    "http_port": _field("http_port", Port),
+    "peer_port": _field("peer_port", Port),
+    "native_port": _field("native_port", Port),
+}
+
+
+def _abbreviated(value: Any) -> str:
+    """A value from the body, for use in a sentence."""
+    text = json.dumps(value)
+    return text if len(text) <= 60 else text[:57] + "..."

@@ -1,0 +1,106 @@
+"""POST /txn: turns JSON into a transaction, and its result into JSON. Pure.
+
+{"compare": [{"key": k, "revision": n | "value": v | "value_base64": b | "number": "1.5" | "exists": true,
+"relation": "="}, ...], "then": [operation, ...], "else": [operation, ...]} operations: api/model/operations.py
+
+{"revision": R, "succeeded": true, "results": [...]} one result for each operation of the branch taken
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from vaultdb import limits
+from vaultdb.api.http.protocol import json_body
+from vaultdb.api.model import operations as single
+from vaultdb.api.model.results import WriteResult
+from vaultdb.errors import BadRequest, shown
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Command
+
+_RELATIONS = {"=": commands.EQUAL, "!=": commands.NOT_EQUAL, "<": commands.LESS, ">": commands.GREATER}
+
+
+def _number(value: Any) -> bytes:
+    if type(value) is int:
+        return b"%d" % value
+    if type(value) is not str:  # JSON libraries round fractions to binary floating point
+        raise json_body.WrongType('an integer, or a decimal number in a string such as "100.25"')
+    return json_body.utf8(value)
+
+
+_COMPARE_FIELDS: dict[str, json_body.FieldParser] = {
+    "key": json_body.utf8,
+    "revision": json_body.integer,
+    "value": json_body.utf8,
+    "value_base64": json_body.base64,
+    "number": _number,
+    "exists": json_body.boolean,
+    "relation": json_body.string,
+}
+_OPERANDS = ("revision", "value", "value_base64", "number", "exists")
+
+
+def parse_transaction(body: bytes) -> Command:
+    """Raises BadRequest, naming field and position, or TooLarge."""
+    fields = json_body.parse(body, _SECTIONS, limits.COMMAND_OPERATIONS_MAX)
+    if not fields.get("then") and not fields.get("else"):
+        raise BadRequest('the transaction has no operation; "then" or "else" must have at least one')
+    return commands.txn(fields.get("compare", []), fields.get("then", []), fields.get("else", []))
+
+
+def result_document(command: Command, result: WriteResult) -> dict[str, Any]:
+    """The answer to a transaction that was carried out, whichever branch it took."""
+    succeeded, answers = result.body
+    operations: Any = command[2] if succeeded else command[3]
+    results = [
+        _operation_result(operation, answer, result.revision)
+        for operation, answer in zip(operations, answers, strict=True)
+    ]
+    return {"revision": result.revision, "succeeded": succeeded, "results": results}
+
+
+def _operation_result(operation: list[Any], answer: Any, revision: int) -> dict[str, Any]:
+    kind, key = operation[0], operation[1].decode()
+    if kind == commands.GET:
+        if answer is None:
+            return {"key": key, "value": None, "revision": 0}
+        return {"key": key, **single.value_fields(answer[0]), "revision": answer[1]}
+    if kind == commands.DELETE:
+        return {"key": key, "deleted": answer}
+    if kind == commands.INCREMENT:
+        return {"key": key, "value": answer, "revision": revision}
+    return {"key": key, "revision": revision}
+
+
+def _parse_compare(members: Any) -> Any:
+    fields = json_body.parse_fields(members, _COMPARE_FIELDS)
+    if "key" not in fields:
+        raise BadRequest('the field "key" is missing')
+    given = [name for name in _OPERANDS if name in fields]
+    if len(given) != 1:
+        detail = f"{' and '.join(given)} are given" if given else "none is given"
+        raise BadRequest(f"a comparison has exactly one of {', '.join(_OPERANDS)}; {detail}")
+    relation = fields.get("relation", "=")
+    if relation not in _RELATIONS:
+        raise BadRequest(f'the field "relation" is {shown(relation)}; it must be one of = != < >')
+    key, operand = fields["key"], fields[given[0]]
+    if given[0] == "revision":
+        return commands.compare_revision(key, operand, _RELATIONS[relation])
+    if given[0] == "exists":
+        if relation != "=":
+            raise BadRequest(f'the field "relation" is "{relation}"; with exists it can only be =')
+        return commands.compare_exists(key, operand)
+    compare = commands.compare_number if given[0] == "number" else commands.compare_value
+    return compare(key, operand, _RELATIONS[relation])
+
+
+def _parse_operation(members: Any) -> Any:
+    return single.parse_operation(json_body.parse_fields(members, single.FIELDS))
+
+
+_SECTIONS = {
+    "compare": json_body.array("compare", _parse_compare),
+    "then": json_body.array("then", _parse_operation),
+    "else": json_body.array("else", _parse_operation),
+}

@@ -1,0 +1,99 @@
+"""Checks the head of a request, whatever its route: its size, version, Host, method, target and coding. Pure."""
+
+from __future__ import annotations
+
+import re
+
+import httptools
+
+from vaultdb import limits
+from vaultdb.errors import BadRequest, HeadersTooLarge, NotImplementedYet, Rejected, Unavailable
+
+METHODS = "DELETE, GET, HEAD, OPTIONS, POST, PUT"
+
+_HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%]+\]|[^\x00-\x20\x7f,/?#@\\\[\]:]*)(?::[0-9]*)?")
+"""A name, an address or nothing, and a port. This allows more than RFC 3986, 3.2.2, but nothing that two readers could
+take for different hosts.
+"""
+_REQUEST_LINE = re.compile(rb"(?:\r?\n)*([!#$%&'*+.^_`|~0-9A-Za-z-]{1,32}) [!-~]+ HTTP/1\.[01]\r?\n")
+
+
+def check(method: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> None:
+    """Raises BadRequest for requests that must be refused by RFC 9112 (2.3, 3.2), and NotImplementedYet for CONNECT."""
+    if version not in ("1.1", "1.0"):
+        raise BadRequest(f"HTTP/{version} is not spoken here; send HTTP/1.1")
+    hosts = [value for name, value in headers if name == b"host"]
+    if len(hosts) != 1 and (hosts or version == "1.1"):
+        raise BadRequest(f"the request has {len(hosts) or 'no'} Host headers; it must have exactly one")
+    if hosts and _HOST.fullmatch(hosts[0]) is None:
+        raise BadRequest("the Host header is not a host with or without a port")
+    if method == b"CONNECT":
+        raise NotImplementedYet(f"the method CONNECT is unknown: this server is no proxy; known here: {METHODS}")
+
+
+def origin_form(target: bytes, headers: list[tuple[bytes, bytes]]) -> bytes:
+    """The path and query of a target that has more than these. A host in the target, as proxies send it, replaces the
+    Host header (RFC 9112, 3.2.2). Raises BadRequest for a fragment, which its sender believes to be part of the key.
+    """
+    if b"#" in target:
+        raise BadRequest("a # in a path or query must be sent as %23")
+    if target == b"*":
+        return target
+    _, _, rest = target.partition(b"://")
+    authority = re.split(rb"[/?]", rest, maxsplit=1)[0]
+    host = authority.rpartition(b"@")[2]
+    headers[:] = [(name, host if name == b"host" else value) for name, value in headers]
+    path = rest[len(authority) :]
+    return path if path.startswith(b"/") else b"/" + path
+
+
+def check_coding(transfer_encoding: bytes) -> None:
+    """Raises BadRequest if the body has no defined end, and NotImplementedYet if it has a compressed transfer coding
+    (RFC 9112, 6.1 and 6.3).
+    """
+    codings = [coding.strip().lower() for coding in transfer_encoding.split(b",") if coding.strip()]
+    if codings == [b"chunked"]:
+        return
+    given = f"Transfer-Encoding: {transfer_encoding.decode('latin-1')}"
+    if codings[-1:] != [b"chunked"]:
+        raise BadRequest(f"{given} does not tell where the body ends; send it chunked, or with Content-Length")
+    raise NotImplementedYet(f"{given} is not understood; send the body as it is, chunked or with Content-Length")
+
+
+def without_upgrade(method: bytes, target: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> bytes:
+    """The head of a request as it was received, but without the protocols that it offers besides HTTP/1."""
+    lines = [b"%s %s HTTP/%s" % (method, target, version.encode())]
+    lines += [b"%s: %s" % header for header in headers if header[0] != b"upgrade"]
+    return b"\r\n".join((*lines, b"\r\n"))
+
+
+def join_repeated(fields: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    """The headers by name. Repeated ones are joined by commas (RFC 9110, 5.2)."""
+    headers = dict(fields)
+    if len(headers) != len(fields):
+        headers.clear()
+        for name, value in fields:
+            headers[name] = headers[name] + b"," + value if name in headers else value
+    return headers
+
+
+def check_bytes(size_bytes: int) -> None:
+    """Raises HeadersTooLarge."""
+    limit = limits.HTTP_HEADER_BYTES_MAX
+    if size_bytes > limit:
+        raise HeadersTooLarge(f"request line and headers have {size_bytes} bytes or more; the limit is {limit}")
+
+
+def parse_error(error: httptools.HttpParserError, data: bytes) -> Rejected:
+    """The error to answer a request that could not be parsed. `data` begins with it, or is empty if its beginning is no
+    longer known.
+    """
+    if isinstance(error.__context__, Rejected):
+        return error.__context__
+    if isinstance(error.__context__, MemoryError):
+        return Unavailable("this node has no memory left for the request")
+    if isinstance(error, httptools.HttpParserInvalidURLError):
+        return BadRequest(f"path and query must begin with / and be percent-encoded, é as %C3%A9: {error}")
+    if isinstance(error, httptools.HttpParserInvalidMethodError) and (line := _REQUEST_LINE.match(data)):
+        return NotImplementedYet(f"the method {line[1].decode()} is unknown; known here: {METHODS}")
+    return BadRequest(f"this is not HTTP/1.1: {error}")

@@ -1,0 +1,92 @@
+"""Describes a route: how its requests are planned, and its documentation. The table of routes is in routes.py."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.cluster import AdminPlan
+from vaultdb.api.http.endpoints.reads import HttpReadPlan
+from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.endpoints.writes import BatchPlan, HttpWritePlan, MultiMatchPlan
+from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.schemas.header_schemas import NONE, HeaderNames
+from vaultdb.api.model.node import Node
+
+JSON = "application/json"
+RAW = "application/octet-stream"
+
+PUBLIC, ANY_TOKEN, KEYS, WRITE = "public", "any token", "keys", "write"
+"""The rights that routes need, besides those about the cluster (api/auth/rights.py): none; any token; to read or write
+all keys that the request names; to write some keys, whichever they are.
+"""
+
+
+class InfoPlan(NamedTuple):
+    """A read without parameters or a body: one question to the node, and its answer."""
+
+    respond: Callable[[Node], Awaitable[HttpResponse]]
+    kind: RequestKind = RequestKind.READ
+    body_bytes_max: int = 0
+
+
+Plan = HttpReadPlan | HttpWritePlan | MultiMatchPlan | BatchPlan | RangePlan | AdminPlan | TokenRequest | InfoPlan
+"""A request as far as it is known without its body. `answering.answer` carries it out."""
+Planner = Callable[[bytes, bytes, Headers], Plan]
+"""Called with the part of the path that `<key>`, `<id>` or `<name>` stands for, percent-decoded, the query string and
+the headers. Raises Rejected if the request can be refused without its body.
+"""
+
+
+class Endpoint(NamedTuple):
+    """One method of a route. All fields behind `right` are for its documentation."""
+
+    method: str
+    path: str
+    """`<id>` and `<name>` stand for one segment, `<key>` for all the rest of the path."""
+    plan: Planner
+    right: str
+    """The right that a token needs for the operation."""
+    summary: str
+    """A description. It is empty if another route has the same operation and documents it."""
+    example_response: Any = None
+    """An example of the JSON in the answer. None if the answer is not JSON."""
+    example_body: Any = None
+    """An example of the body, as JSON or bytes. None if the operation takes no body."""
+    query: Parameters = MappingProxyType({})
+    status: int = 200
+    types: tuple[str, ...] = (JSON,)
+    """The media types of the answer."""
+    page: str = ""
+    """The page in docs/ with more about the route."""
+    takes: str = ""
+    """The name of the body's schema in api/http/schemas/bodies.py, if the body is JSON."""
+    returns: str = ""
+    """The same for the answer."""
+    items: str = ""
+    """The same for each line or event of an answer that is a stream."""
+    headers: HeaderNames = NONE
+    required: tuple[str, ...] = ()
+    """The query parameters that must be given, and "body" if there must be one."""
+
+
+class Route(NamedTuple):
+    path: str
+    operations: Mapping[str, Endpoint]
+    """The operations by method. HEAD is implied by GET."""
+
+    @property
+    def page(self) -> str:
+        return next((one.page for one in self.operations.values() if one.page), "")
+
+    @property
+    def documented(self) -> dict[str, Endpoint]:
+        return {method: operation for method, operation in self.operations.items() if operation.summary}
+
+    @property
+    def methods(self) -> str:
+        """The value of the Allow header."""
+        return ", ".join(sorted({*self.operations, "OPTIONS", *(["HEAD"] if "GET" in self.operations else [])}))

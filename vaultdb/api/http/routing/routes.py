@@ -1,0 +1,366 @@
+"""Every route of the HTTP API, in one table. The index page, OPTIONS, the Allow header of a 405, /openapi.json, /docs,
+the table in docs/http.md and the Flask application all come from here. A new route is one entry, and its schemas are
+in api/http/schemas/bodies.py.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from functools import cache
+from itertools import groupby
+
+from vaultdb import __version__
+from vaultdb.api.auth.rights import BACKUP, MEMBERS, METRICS, TOKENS
+from vaultdb.api.http.endpoints import auth, cluster, history, retention, scans, writes
+from vaultdb.api.http.endpoints.scans import ScanSpec, WatchSpec
+from vaultdb.api.http.protocol import head as http_head
+from vaultdb.api.http.protocol import responses
+from vaultdb.api.http.protocol.checks import Headers, parameters
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.routing import openapi
+from vaultdb.api.http.routing.route import (
+    ANY_TOKEN,
+    JSON,
+    KEYS,
+    PUBLIC,
+    RAW,
+    WRITE,
+    Endpoint,
+    InfoPlan,
+    Plan,
+    Planner,
+    Route,
+)
+from vaultdb.api.http.schemas import header_schemas
+from vaultdb.api.model.node import Node
+from vaultdb.api.status import metrics
+from vaultdb.errors import MethodNotAllowed, NotFound
+
+
+def _info(answer: Callable[[Node], Awaitable[HttpResponse]]) -> Planner:
+    info_plan = InfoPlan(answer)
+
+    def plan(_name: bytes, query: bytes, _headers: Headers) -> InfoPlan:
+        parameters(query, {})
+        return info_plan
+
+    return plan
+
+
+def _static_page(make: Callable[[], HttpResponse]) -> Planner:
+    """An inquiry that asks no node, and is made only once."""
+    cached = cache(make)
+
+    async def answer(_: Node) -> HttpResponse:
+        return cached()
+
+    return _info(answer)
+
+
+def _index() -> HttpResponse:
+    listed = [
+        {
+            "path": route.path,
+            "methods": route.methods.split(", "),
+            "what": "; ".join(f"{method} {operation.summary}" for method, operation in route.documented.items()),
+        }
+        for route in ROUTES
+    ]
+    links = {"status": "/status", "metrics": "/metrics", "live": "/health/live", "ready": "/health/ready"}
+    return responses.document({"name": "VaultDB", "version": __version__, "routes": listed, "links": links})
+
+
+def _docs() -> HttpResponse:
+    return responses.page(b"text/html; charset=utf-8", openapi.page(ROUTES).encode())
+
+
+async def _status(node: Node) -> HttpResponse:
+    return responses.document(await node.status())
+
+
+async def _metrics(node: Node) -> HttpResponse:
+    return responses.page(metrics.CONTENT_TYPE, metrics.exposition(await node.status()))
+
+
+def _plan_health(_name: bytes, query: bytes, headers: Headers) -> InfoPlan:
+    parameters(query, {})
+    scheme, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
+    bearer = token.strip() if scheme.lower() == "bearer" else ""
+
+    async def answer(node: Node) -> HttpResponse:
+        return responses.document(await node.health(bearer))
+
+    return InfoPlan(answer)
+
+
+async def _digest(node: Node) -> HttpResponse:
+    return responses.document((await node.digest())._asdict())
+
+
+async def _ready(node: Node) -> HttpResponse:
+    await node.ready()
+    return responses.document({"ready": True})
+
+
+_INCREMENT = b"/increment"
+
+
+def _for_increment_suffix(operation: Endpoint) -> Endpoint:
+    """The same operation on a key that ends in /increment: only for POST does /key/<key>/increment mean the number
+    under <key>.
+    """
+    planner = operation.plan
+    return operation._replace(
+        path="/key/<key>/increment",
+        plan=lambda name, query, headers: planner(name + _INCREMENT, query, headers),
+        summary="",
+    )
+
+
+_BODY = ("body",)
+_REVISION = {"revision": 4711}
+_DELETED = {"revision": 4711, "deleted": 1}
+_LEASE = {"lease": "5d1f2a", "ttl_ms": 60_000, "revision": 4711}
+_ENDED = {"lease": "5d1f2a", **_DELETED}
+_SESSION = {"session": "9c3be1", "revision": 4711}
+_TTL = {"ttl_ms": 60_000}
+_RIGHTS = {"read": ["prices/"], "write": ["orders/"], "purge": [], "may": ["metrics"]}
+_TOKEN = {"name": "desk", "role": None, **_RIGHTS, "expires_ms": 0, "created_ms": 1_700_000_000_000}
+_MEMBERS = {"leader": 1, "term": 4, "members": [{"id": 1, "name": "node0", "role": "voter"}]}
+_VERSIONS = {"in_use": {"log": 2, "commands": 2}, "newest": {"log": 2, "commands": 2}, "obstacles": []}
+_RULE = {"prefix": "risk/", "age_ms": None, "count": None}
+_CHANGE = {"change": "promote", "id": 5}
+
+_HISTORY = {
+    "key": "price",
+    "changes": [{"revision": 4711, "time": "2026-12-20T10:32:00.123Z", "value": "100.5"}],
+    "revision": 4711,
+    "oldest_revision": 0,
+    "purges": [],
+    "more": False,
+    "next_revision": None,
+}
+_DIFF = {
+    "from_revision": 4700,
+    "to_revision": 4711,
+    "keys": [{"key": "price", "before": None, "after": {"value": "100.5", "revision": 4711}}],
+    "more": False,
+    "cursor": None,
+}
+
+_KEY_OPERATIONS = (
+    Endpoint("GET", "/key/<key>", history.plan_read, KEYS,
+        "the value of a key, with its revision as ETag; the plain bytes with `Accept: application/octet-stream`, or if"
+        " they are not text",
+        {"price": "100.5"}, query=history.READ_PARAMETERS, types=(JSON, RAW),
+        returns="Value", headers=header_schemas.READ),
+    Endpoint("PUT", "/key/<key>", writes.plan_put, KEYS,
+        "sets a key to the bytes of the body; 412 if `If-Match` or `If-None-Match: *` does not hold",
+        _REVISION, b"100.5", writes.PUT_PARAMETERS, returns="Written", headers=header_schemas.PUT),
+    Endpoint("DELETE", "/key/<key>", writes.plan_delete, KEYS,
+        "deletes a key; 412 if `If-Match` does not hold", _DELETED, query=writes.DELETE_PARAMETERS,
+        returns="Deleted", headers=header_schemas.DELETE),
+)  # fmt: skip
+
+_OPERATIONS = (
+    Endpoint("GET", "/", _static_page(_index), PUBLIC, "this list", {"name": "VaultDB", "routes": []}, returns="Index"),
+    Endpoint("GET", "/openapi.json", _static_page(lambda: responses.document(openapi.document(ROUTES))), PUBLIC,
+        "this list for programs, as OpenAPI 3.1", {"openapi": "3.1.0"}, returns="OpenApi"),
+    Endpoint("GET", "/docs", _static_page(_docs), PUBLIC, "this list as a page, with examples", types=("text/html",)),
+    Endpoint("POST", "/key", writes.plan_put_many, KEYS,
+        "sets all keys of a JSON object of strings, or none of them",
+        _REVISION, {"price": "100.5", "size": "3"}, writes.PUT_PARAMETERS,
+        takes="KeysToSet", returns="Written", headers=header_schemas.PUT_MANY, required=_BODY),
+    Endpoint("POST", "/key/<key>/increment", writes.plan_increment, KEYS,
+        "adds to the number under a key; 409 if the result would be out of bounds",
+        {"revision": 4711, "value": 8}, {"by": 1, "min": 0, "max": 100},
+        takes="Increment", returns="Incremented", headers=header_schemas.INCREMENT),
+    *map(_for_increment_suffix, _KEY_OPERATIONS),
+    *_KEY_OPERATIONS,
+    Endpoint("GET", "/keys", scans.plan_scan, KEYS,
+        "a range of keys from one consistent view, in pages, or as a stream with `Accept: application/x-ndjson`",
+        {"revision": 4711, "keys": [], "more": False, "cursor": None}, query=scans.SCAN_PARAMETERS,
+        types=(JSON, "application/x-ndjson"), page="reads.md",
+        returns="Scan", items="ScanLine", headers=header_schemas.SCAN),
+    Endpoint("DELETE", "/keys", writes.plan_delete_range, KEYS,
+        "deletes a range of up to 10,000 keys in one revision",
+        {**_DELETED, "more": False}, query=writes.DELETE_RANGE_PARAMETERS,
+        returns="RangeDeleted", headers=header_schemas.WRITE),
+    Endpoint("GET", "/watch", scans.plan_watch, KEYS,
+        "every change of a range of keys, as Server-Sent Events; `Last-Event-ID` resumes on any node",
+        query=scans.WATCH_PARAMETERS, types=("text/event-stream",), page="watch.md",
+        items="WatchEvent", headers=header_schemas.WATCH),
+    Endpoint("GET", "/history", history.plan_history, KEYS,
+        "the changes of a key, the last one first",
+        _HISTORY, query=history.HISTORY_PARAMETERS, page="history.md", returns="History", required=("key",)),
+    Endpoint("DELETE", "/history", retention.plan_purge, MEMBERS,
+        "erases all earlier values of a key from the past; a token with a `purge` prefix of the key may do so too",
+        {"key": "price", "revision": 4711}, query=retention.KEY, returns="Purged", required=("key",)),
+    Endpoint("GET", "/diff", history.plan_diff, KEYS,
+        "the keys of a range that differ between two revisions",
+        _DIFF, query=history.DIFF_PARAMETERS, page="history.md", returns="Diff"),
+    Endpoint("GET", "/retention", retention.plan_list, MEMBERS,
+        "the rules about how much of the past is kept of which keys", {"rules": [_RULE]}, page="history.md",
+        returns="Rules"),
+    Endpoint("PUT", "/retention", retention.plan_retain, MEMBERS,
+        "keeps the changes of the keys that begin with `prefix`: all, those of a time, or the last ones",
+        {**_RULE, "revision": 4711}, query=retention.RULE, returns="RuleSet", required=("prefix",)),
+    Endpoint("DELETE", "/retention", retention.plan_forget, MEMBERS,
+        "removes a rule, and what only it has kept",
+        {"prefix": "risk/", "revision": 4711}, query=retention.PREFIX,
+        returns="RuleRemoved", required=("prefix",)),
+    Endpoint("POST", "/txn", writes.plan_transaction, KEYS,
+        "compares keys, then reads and writes any others, in one atomic step",
+        {"revision": 4711, "succeeded": True, "results": []},
+        {"compare": [{"key": "price", "exists": True}], "then": [{"get": "price"}], "else": []}, page="writes.md",
+        takes="Transaction", returns="TransactionResult", headers=header_schemas.WRITE, required=_BODY),
+    Endpoint("POST", "/batch", writes.plan_batch, KEYS,
+        "up to 1,000 independent operations, each with its own result",
+        {"results": [{"status": 200, "revision": 4711}]},
+        {"operations": [{"put": "price", "value": "100.5"}, {"get": "size"}]}, page="writes.md",
+        takes="Batch", returns="BatchResult", headers=header_schemas.BATCH, required=_BODY),
+    Endpoint("POST", "/lease", writes.plan_grant, WRITE,
+        "grants a lease, which keys can be bound to", _LEASE, _TTL, status=201, page="data-model.md",
+        takes="Lifetime", returns="Lease", headers=header_schemas.CREATE, required=_BODY),
+    Endpoint("DELETE", "/lease/<id>", writes.plan_revoke, WRITE, "ends a lease and deletes its keys", _ENDED,
+        returns="LeaseEnded", headers=header_schemas.WRITE),
+    Endpoint("POST", "/lease/<id>/keepalive", writes.plan_keepalive, WRITE,
+        "begins the time of a lease anew", _LEASE, returns="Lease", headers=header_schemas.WRITE),
+    Endpoint("POST", "/session", writes.plan_open, WRITE,
+        "opens a session, for writes that happen exactly once",
+        {**_SESSION, **_TTL}, _TTL, status=201, page="data-model.md",
+        takes="Lifetime", returns="SessionOpened", headers=header_schemas.CREATE, required=_BODY),
+    Endpoint("DELETE", "/session/<id>", writes.plan_close, WRITE, "ends a session", _SESSION,
+        returns="Session", headers=header_schemas.WRITE),
+    Endpoint("POST", "/session/<id>/keepalive", writes.plan_session_keepalive, WRITE,
+        "begins the time of a session anew", _SESSION, returns="Session", headers=header_schemas.WRITE),
+    Endpoint("GET", "/status", _info(_status), METRICS,
+        "this node: role, term, indexes, leader, followers, processes",
+        {"node": "node0", "role": "leader", "ready": True}, returns="Status"),
+    Endpoint("GET", "/metrics", _info(_metrics), METRICS,
+        "this node's figures for Prometheus", types=("text/plain",), page="metrics.md"),
+    Endpoint("PUT", "/log-level", cluster.plan_log_level, MEMBERS,
+        "changes what this node logs, until it is restarted",
+        {"level": "debug", "configured": "info"}, {"level": "debug"}, page="failures.md",
+        takes="NewLogLevel", returns="LogLevel", required=_BODY),
+    Endpoint("GET", "/digest", _info(_digest), METRICS,
+        "a hash of this node's data", {"applied_index": 5000, "revision": 4711, "keys": 3, "digest": "5d1f2a"},
+        returns="Digest"),
+    Endpoint("GET", "/cluster/members", cluster.plan_members, ANY_TOKEN,
+        "the members of the cluster, as its leader knows them",
+        _MEMBERS, query=cluster.CONSISTENCY, page="members.md", returns="Members"),
+    Endpoint("POST", "/cluster/members", cluster.plan_change, MEMBERS,
+        "adds, promotes, demotes or removes members", _MEMBERS, _CHANGE,
+        takes="MemberChanges", returns="Members", required=_BODY),
+    Endpoint("DELETE", "/cluster/members/<id>", cluster.plan_removal, MEMBERS, "removes a member", _MEMBERS,
+        returns="Members"),
+    Endpoint("POST", "/cluster/leader", cluster.plan_transfer, MEMBERS,
+        "transfers leadership to the member named, or to any", {"leader": 2, "term": 5}, {"id": 2},
+        takes="NewLeader", returns="Leader"),
+    Endpoint("GET", "/cluster/health", _plan_health, METRICS,
+        "what is wrong in the cluster, and what to do; needs no leader",
+        {"serves": True, "leader": "node0", "findings": []}, page="health.md", returns="Health"),
+    Endpoint("GET", "/cluster/version", cluster.plan_versions, ANY_TOKEN,
+        "the versions of the shared formats: in use, and understood by each member", _VERSIONS, page="upgrading.md",
+        returns="Versions"),
+    Endpoint("POST", "/cluster/version", cluster.plan_upgrade, MEMBERS,
+        "switches on the newest formats that all members understand", _VERSIONS, {},
+        takes="NoFields", returns="Versions"),
+    Endpoint("POST", "/cluster/backup", cluster.plan_backup, BACKUP,
+        "a backup as a tar with every write acknowledged so far; `consistency=stale` needs no leader",
+        query=cluster.CONSISTENCY, types=("application/x-tar",), page="backup.md",
+        headers=header_schemas.BACKUP),
+    Endpoint("GET", "/auth/tokens", auth.plan_list, TOKENS,
+        "all tokens and their rights", {"tokens": [_TOKEN]}, page="security.md", returns="Tokens"),
+    Endpoint("POST", "/auth/tokens", auth.plan_create, TOKENS,
+        "creates a token, whose text is in this answer only; it has its own rights, or those of a `role`",
+        {**_TOKEN, "token": "…", "revision": 4711}, {"name": "desk", **_RIGHTS, **_TTL}, status=201,
+        takes="NewToken", returns="TokenCreated", required=_BODY),
+    Endpoint("DELETE", "/auth/tokens/<name>", auth.plan_revoke, TOKENS,
+        "revokes a token", {"name": "desk", "revision": 4711}, returns="Removed"),
+    Endpoint("GET", "/auth/roles", auth.plan_list_roles, TOKENS,
+        "all roles: rights that several tokens share", {"roles": [{"name": "desk", **_RIGHTS}]}, page="security.md",
+        returns="Roles"),
+    Endpoint("PUT", "/auth/roles/<name>", auth.plan_set_role, TOKENS,
+        "sets the rights of a role, and so of all its tokens", {"name": "desk", **_RIGHTS, "revision": 4711}, _RIGHTS,
+        takes="NewRole", returns="RoleSet", required=_BODY),
+    Endpoint("DELETE", "/auth/roles/<name>", auth.plan_delete_role, TOKENS,
+        "deletes a role that no token has", {"name": "desk", "revision": 4711}, returns="Removed"),
+    Endpoint("GET", "/auth/self", auth.plan_self, ANY_TOKEN, "the token of this request", _TOKEN,
+        returns="Token"),
+    Endpoint("GET", "/health/live", _static_page(lambda: responses.document({"live": True})), PUBLIC,
+        "200 while the process runs", {"live": True}, returns="Live"),
+    Endpoint("GET", "/health/ready", _info(_ready), PUBLIC,
+        "200 when linearizable reads can be served", {"ready": True}, returns="Ready"),
+)  # fmt: skip
+
+ROUTES: tuple[Route, ...] = tuple(
+    Route(path, {one.method: one for one in operations})
+    for path, operations in groupby(_OPERATIONS, key=lambda one: one.path)
+)
+
+_KEY_PREFIX = b"/key/"
+_INCREMENT_ROUTE, _KEY_ROUTE = (route for route in ROUTES if "<key>" in route.path)
+_BY_PATH = {route.path.encode(): route for route in ROUTES if "<" not in route.path}
+_BY_PATTERN = [
+    (re.compile(re.sub("<(id|name)>", "([^/]+)", route.path).encode()), route)
+    for route in ROUTES
+    if "<id>" in route.path or "<name>" in route.path
+]
+_PUBLIC = {path for path, route in _BY_PATH.items() if all(one.right == PUBLIC for one in route.operations.values())}
+
+
+def is_public(method: str, path: bytes) -> bool:
+    """Whether the request is answered without a token, even if the node requires one for others. OPTIONS always is."""
+    return path in _PUBLIC or method == "OPTIONS"
+
+
+def pattern_of(path: bytes) -> str:
+    """The path of the route that serves this one, or "unknown"."""
+    try:
+        return _find(path)[0].path
+    except NotFound:
+        return "unknown"
+
+
+def plan(method: str, path: bytes, query: bytes, headers: Headers) -> Plan:
+    """Plan a request. `path` is percent-decoded. Raises NotFound, MethodNotAllowed, or another Rejected when the
+    request can be refused without its body.
+    """
+    if path == b"*" and method == "OPTIONS":
+        return _options_plan(http_head.METHODS)
+    route, name = _find(path)
+    operation = route.operations.get("GET" if method == "HEAD" else method)
+    if operation is not None:
+        planned = operation.plan(name, query, headers)
+        if method == "HEAD" and isinstance(planned, ScanSpec | WatchSpec):
+            return planned._replace(head=True)
+        return planned
+    if method != "OPTIONS":
+        raise MethodNotAllowed(method, route.methods)
+    return _options_plan(route.methods)
+
+
+def _find(path: bytes) -> tuple[Route, bytes]:
+    """The route of a path, and the part of the path that the route names. Raises NotFound."""
+    if path.startswith(_KEY_PREFIX):
+        key = path[len(_KEY_PREFIX) :]
+        if key.endswith(_INCREMENT):
+            return _INCREMENT_ROUTE, key[: -len(_INCREMENT)]
+        return _KEY_ROUTE, key
+    if (route := _BY_PATH.get(path)) is not None:
+        return route, b""
+    for pattern, route in _BY_PATTERN:
+        if (found := pattern.fullmatch(path)) is not None:
+            return route, found[1]
+    raise NotFound("there is no such route")
+
+
+def _options_plan(methods: str) -> InfoPlan:
+    """The answer to OPTIONS."""
+
+    async def answer(_: Node) -> HttpResponse:
+        return responses.empty(204, [(b"allow", methods.encode())])
+
+    return InfoPlan(answer)

@@ -1,0 +1,75 @@
+"""Building blocks for JSON Schema, in the dialect of OpenAPI 3.1. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+Schema = dict[str, Any]
+
+TEXT: Schema = {"type": "string"}
+BASE64: Schema = {"type": "string", "contentEncoding": "base64"}
+BOOLEAN: Schema = {"type": "boolean"}
+NUMBER: Schema = {"type": "number"}
+INTEGER: Schema = {"type": "integer", "format": "int64"}
+COUNT: Schema = INTEGER | {"minimum": 0}
+
+
+def described(description: str, schema: Schema) -> Schema:
+    return {**schema, "description": description}
+
+
+def ref(name: str) -> Schema:
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
+def enum(*values: str) -> Schema:
+    return {"type": "string", "enum": list(values)}
+
+
+def between(lowest: int, highest: int) -> Schema:
+    return INTEGER | {"minimum": lowest, "maximum": highest}
+
+
+def array(items: Schema) -> Schema:
+    return {"type": "array", "items": items}
+
+
+def mapping(values: Schema) -> Schema:
+    """An object with arbitrary names."""
+    return {"type": "object", "additionalProperties": values}
+
+
+def any_of(*schemas: Schema) -> Schema:
+    return {"anyOf": list(schemas)}
+
+
+def one_of(*schemas: Schema) -> Schema:
+    return {"oneOf": list(schemas)}
+
+
+def nullable(schema: Schema) -> Schema:
+    if "type" in schema and "enum" not in schema:
+        return {**schema, "type": [schema["type"], "null"]}
+    return any_of(schema, {"type": "null"})
+
+
+def record(fields: Mapping[str, Schema]) -> Schema:
+    """An object in a response. A name that ends in `?` is optional. Other fields are not forbidden, so that a generated
+    client also works with later releases.
+    """
+    return {
+        "type": "object",
+        "properties": {name.removesuffix("?"): schema for name, schema in fields.items()},
+        "required": [name for name in fields if not name.endswith("?")],
+    }
+
+
+def closed(fields: Mapping[str, Schema]) -> Schema:
+    """Like `record`, for an object in a request: the server refuses other fields."""
+    return record(fields) | {"additionalProperties": False}
+
+
+def each(names: str, schema: Schema) -> dict[str, Schema]:
+    """Fields with the same schema, whose names are separated by spaces."""
+    return dict.fromkeys(names.split(), schema)

@@ -1,0 +1,113 @@
+"""The JSON Schemas of GET /status (api/status/report.py). Pure."""
+
+from __future__ import annotations
+
+from vaultdb.api.http.schemas.json_schema import (
+    BOOLEAN,
+    COUNT,
+    INTEGER,
+    NUMBER,
+    TEXT,
+    Schema,
+    array,
+    described,
+    each,
+    enum,
+    mapping,
+    nullable,
+    record,
+    ref,
+)
+
+_TEXT_OR_NULL, _COUNT_OR_NULL, _NUMBER_OR_NULL = nullable(TEXT), nullable(COUNT), nullable(NUMBER)
+_FIGURES = described("Counters and gauges by name. The names may change between releases.", mapping(NUMBER))
+_TIMES = described("Latencies by stage.", mapping(ref("Histogram")))
+
+SCHEMAS: dict[str, Schema] = {
+    "Status": record({
+        **each("node cluster version", TEXT),
+        "id": COUNT,
+        "ready": described("Whether the node serves linearizable reads.", BOOLEAN),
+        **each("not_ready_reason role exposure", _TEXT_OR_NULL),
+        **each("not_ready_ms term commit_index applied_index revision leader_id", _COUNT_OR_NULL),
+        "me": ref("NodeAddress"),
+        "leader": nullable(ref("NodeAddress")),
+        "followers": array(ref("NodeAddress")),
+        "consensus": described("Null if the process does not answer.", nullable(ref("ConsensusStatus"))),
+        "storage": described("Null if the process does not answer.", nullable(ref("StorageStatus"))),
+        "api": ref("ApiStatus"),
+        "processes": array(ref("ProcessStatus")),
+        "starts": nullable(record({"last_hour": COUNT, "last_end": _TEXT_OR_NULL})),
+        "service": described("How the node was started.", nullable(record({
+            "launcher": BOOLEAN,
+            "unit": nullable(record({"name": TEXT, "user": BOOLEAN})),
+            "container": nullable(record(each("engine name namespace", TEXT))),
+            **each("program options", array(TEXT)),
+            "node_ids": array(COUNT),
+        }))),
+        "degraded": array(enum("consensus", "storage", "reads", "disk")),
+    }),
+    "NodeAddress": record({
+        "id": described("The name of the node.", TEXT),
+        "address": described("The host and port for other nodes.", TEXT),
+        "http": described("The URL for clients.", TEXT),
+    }),
+    "Histogram": record({"counts": array(COUNT), "sum_ns": COUNT}),
+    "ConsensusStatus": described("The optional fields are missing until the node has founded or joined a cluster.", record({
+        "role": TEXT,
+        "leader": described("Negative if no leader is known.", INTEGER),
+        **each("term commit_index applied_index last_index stable_index", COUNT),
+        **each("flushed_index? last_term? log_base_index? log_segments? log_bytes? uncommitted_bytes?", COUNT),
+        **each("admitted has_lease? disk_full? lost_data?", BOOLEAN),
+        **each("notice awaited_cluster_id? snapshot_failure?", _TEXT_OR_NULL),
+        **each("transferring? disk_free_bytes? log_time_ms?", _COUNT_OR_NULL),
+        "sync?": record({"typical_ms": NUMBER, "since_ms": _COUNT_OR_NULL}),
+        "foreign?": array(record({"id": COUNT, "cluster_id": TEXT})),
+        "address_faults?": array(TEXT),
+        "peers": array(record({
+            "id": COUNT,
+            "connected": BOOLEAN,
+            **each("disconnected_ms? bad_ms? match_index?", _COUNT_OR_NULL),
+            **each("round_trip_ms? lost_percent?", _NUMBER_OR_NULL),
+            "state?": _TEXT_OR_NULL,
+        })),
+        "membership?": ref("Members"),
+        "transfers?": array(record({
+            "role": enum("sending", "receiving"), **each("peer index bytes_done bytes_total since_ms", COUNT),
+        })),
+        **each("log_scrub? counters?", _FIGURES),
+        "times?": _TIMES,
+    })),
+    "StorageStatus": record({
+        **each("incarnation applied_index flushed_index revision clock_ms keys_estimate next_due_ms", COUNT),
+        "disk_free_bytes": _COUNT_OR_NULL,
+        **each("keys_exact takes_writes compaction_paused", BOOLEAN),
+        **each("cache rocksdb checkpoints scrub retention scans history counters", _FIGURES),
+        "state_hashes": array(record({"applied_index": COUNT, "digest": TEXT})),
+        "times": _TIMES,
+    }),
+    "ApiStatus": record({
+        "requests_total": record(each("done rejected unknown failed refused", COUNT)),
+        **each("unserved_total writes_total reads_total resent_total stray_total watches scans connections", COUNT),
+        **each("incarnation time_ms operations cached_reads outbox_bytes outbox_messages", COUNT),
+        "uptime_s": NUMBER,
+        "redis": record({"port": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL, **each("connections commands_total", COUNT)}),
+        "times": _TIMES,
+        "machine": record({
+            "disk_full_in_s": _NUMBER_OR_NULL,
+            "writes": record({"p99_ms": _NUMBER_OR_NULL, "since_ms": _COUNT_OR_NULL}),
+            "certificate": nullable(record({"ends_ms": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL})),
+            "tokens": described("The tokens that expire soon.", array(record({"name": TEXT, "ends_ms": COUNT}))),
+            "backup": nullable(record({"dir": TEXT, **each("age_max_ms created_ms", COUNT), "fault": _TEXT_OR_NULL})),
+        }),
+    }),
+    "ProcessStatus": record({
+        **each("name state", TEXT),
+        "pid": _COUNT_OR_NULL,
+        "create_time": _NUMBER_OR_NULL,
+        **each("start last_words?", _TEXT_OR_NULL),
+        "last_exit": described("An exit code, or the negative number of a signal.", nullable(INTEGER)),
+        **each("restarts rss_bytes pss_bytes", COUNT),
+        **each("uptime_s cpu_percent", NUMBER),
+    }),
+}  # fmt: skip

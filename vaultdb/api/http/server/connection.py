@@ -1,0 +1,455 @@
+"""One HTTP connection: bytes come in, requests are handled one after the other, and answers go out in their order.
+
+There is no timer per request: a connection has at most one deadline, and a sweep over all connections runs several
+times a second. A connection that is refused while its client still sends is closed late, its input discarded, so that
+no reset overtakes the refusal.
+
+A client may pipeline any number of requests. They are parsed in batches, one per turn of the event loop, and the socket
+is not read until the parser has caught up, so the rest waits in the client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, cast
+
+import httptools
+
+from vaultdb import limits
+from vaultdb.api.http.protocol import checks, request_id, responses
+from vaultdb.api.http.protocol import head as http_head
+from vaultdb.api.http.protocol.checks import BodyLimit
+from vaultdb.api.http.protocol.responses import HeaderList
+from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.http.server.request_cache import CachedPlan
+from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
+from vaultdb.net.certificates import client_common_name
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+
+if TYPE_CHECKING:
+    from vaultdb.api.http.server.connections import HttpConnections
+
+LINGER_MS = 1_000
+"""A refused client may go on sending for this long."""
+LINGER_BYTES_MAX = 16 * limits.MIB
+MESSAGE_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
+"""The size limit of a request on the wire: headers, and the body with its chunked framing."""
+PIPELINED_MAX = 128
+"""Parsing pauses when this many requests of a connection are waiting for their turn."""
+PIECE_BYTES = 4 * limits.KIB
+"""The parser cannot be interrupted, so it gets this much at a time."""
+REFUSED_CONNECTIONS_MAX = 64
+"""The number of connections over the maximum that still get an answer. Any more are cut off."""
+_NEVER = 1 << 63
+_CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_REDIS_CLIENT_ERROR = b"-ERR this port speaks HTTP; Redis' protocol has a port of its own, 13000 by default\r\n"
+
+
+class HttpConnection(asyncio.Protocol):
+    transport: asyncio.Transport
+
+    def __init__(self, shared: HttpConnections) -> None:
+        self._shared = shared
+        self._parser: Any = httptools.HttpRequestParser(self)
+        self._requests: deque[HttpRequest] = deque()
+        """Requests without an answer, in their order. The last one may still be arriving."""
+        self._unparsed = b""
+        """The bytes that were received after PIPELINED_MAX was reached."""
+        self._next_batch: asyncio.Handle | None = None
+        self._is_dispatching = False
+        self.deadline_ns = _NEVER
+        self._in_head = False
+        self._in_message = False
+        """A request is arriving, either its head or its body."""
+        self._has_arrival_deadline = False
+        """That part did not arrive in one piece, and has a deadline."""
+        self._message_bytes = 0
+        """The bytes received since the last whole request, or fewer if one piece held the end of one request and the
+        start of the next.
+        """
+        self._body = bytearray()
+        self._charged_bytes = 0
+        """The part of `unfinished_bytes` that is for this connection."""
+        self._writable: asyncio.Future[None] | None = None
+        """Set while the client has to take what was written before it gets more."""
+        self._is_reading = True
+        self._is_closing = False
+        """No further request is taken, and the answer to the last one ends the connection."""
+        self._discarded_bytes = 0
+
+    # Called by the transport.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        shared = self._shared
+        self.transport = cast(asyncio.Transport, transport)
+        peer = transport.get_extra_info("peername")
+        self.address = peer[0] if peer else ""
+        name = "" if shared.authenticator is None else client_common_name(transport)
+        self._certificate_auth = (
+            shared.authenticator.certificate_header(name) if shared.authenticator is not None and name else None
+        )
+        shared.open.add(self)
+        self.deadline_ns = shared.arrival_deadline_ns()
+        over = len(shared.open) - shared.connections_max
+        if over > REFUSED_CONNECTIONS_MAX:
+            self.transport.abort()
+        elif over > 0:
+            self._refuse(Unavailable(f"{shared.connections_max} connections are open already; that is the limit"))
+
+    def connection_lost(self, _: Exception | None) -> None:
+        """Writes under way are still carried out, but nobody learns of it."""
+        self._is_closing = True
+        self._drop_partial()
+        for request in self._requests:
+            if request.task is not None:
+                request.task.cancel()
+        self._requests.clear()
+        self._parser = None  # it refers back to this connection
+        self._shared.remove(self)
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_closing:
+            self._discarded_bytes += len(data)
+            if self._discarded_bytes > LINGER_BYTES_MAX:
+                self.transport.abort()
+            return
+        if self._unparsed:  # TLS may deliver what it has decrypted although reading is paused
+            self._unparsed += data
+            return
+        is_idle = not (
+            self._requests or self._in_message or self._writable or self._certificate_auth or self._shared.is_stopping
+        )
+        if is_idle and (cached := self._shared.request_cache.find(data)) is not None:
+            self._dispatch_cached(*cached)
+            return
+        self._parse_batch(data)
+        is_single = is_idle and len(self._requests) == 1 and not (self._in_message or self._is_closing)
+        if is_single and self._requests[0].keep_alive:
+            self._requests[0].data = data
+        self._dispatch()
+
+    def eof_received(self) -> bool:
+        """The client has finished sending. It still gets the answers to its whole requests, except over TLS, where this
+        ends both directions.
+        """
+        self._is_closing, self._in_message = True, False
+        self._drop_partial()
+        return bool(self._requests) and self.transport.can_write_eof()
+
+    def pause_writing(self) -> None:
+        self._writable = asyncio.get_running_loop().create_future()
+        self.deadline_ns = self._shared.deadline_ns()
+
+    def resume_writing(self) -> None:
+        writable, self._writable = self._writable, None
+        if writable is not None and not writable.done():
+            writable.set_result(None)
+        self._has_arrival_deadline = False
+        self._dispatch()
+
+    # Called by the parser.
+
+    def on_message_begin(self) -> None:
+        self._in_head = self._in_message = True
+        self._target = b""
+        self._fields: list[tuple[bytes, bytes]] = []
+
+    def on_url(self, url: bytes) -> None:
+        self._target += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self._in_head:  # nobody asks for trailers
+            self._fields.append((name.lower(), value.strip(b" \t")))  # RFC 9110, 5.5
+
+    def on_headers_complete(self) -> None:
+        """Raises Rejected, which the parser wraps in an error of its own."""
+        parser, fields = self._parser, self._fields
+        method, version = parser.get_method(), parser.get_http_version()
+        if parser.should_upgrade() and method != b"CONNECT":
+            return  # it is parsed again, see `_parse`
+        if self._message_bytes > limits.HTTP_HEADER_BYTES_MAX:
+            http_head.check_bytes(len(self._target) + sum(len(name) + len(value) + 4 for name, value in fields))
+        if not self._target.startswith(b"/") or b"#" in self._target:
+            self._target = http_head.origin_form(self._target, fields)
+        http_head.check(method, version, fields)
+        headers = http_head.join_repeated(fields)
+        if self._certificate_auth is not None:
+            headers.setdefault(b"authorization", self._certificate_auth)
+        keep_alive = version == "1.1" and parser.should_keep_alive()
+        path, _, query = self._target.partition(b"?")
+        request = HttpRequest(self, method.decode(), path, query, headers, version, keep_alive)
+        request.id = request_id.of(headers)
+        self._requests.append(request)
+        self._fields = []
+        self._in_head = self._has_arrival_deadline = False
+
+    def on_body(self, body: bytes) -> None:
+        self._body += body
+
+    def on_message_complete(self) -> None:
+        if self._parser.should_upgrade():
+            return
+        request = self._requests[-1]
+        request.is_complete = True
+        if self._body:
+            request.body = bytes(self._body)
+            self._release_body()
+        self._in_message = self._has_arrival_deadline = False
+        self._message_bytes = 0
+
+    # Called by the handler.
+
+    def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
+        if not self._requests or self._requests[0] is not request:
+            return  # the client is gone
+        request.body_limit = body_limit
+        if request.version == "1.1" and request.headers.get(b"expect", b"").lower() == b"100-continue":
+            self.transport.write(_CONTINUE)
+        self._update_flow_control()
+
+    def reply(self, request: HttpRequest, answer: HttpAnswer) -> None:
+        if self._requests and self._requests[0] is request:
+            self._write_response(request, answer)
+            self._dispatch()
+
+    async def send(self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes]) -> None:
+        if not self._requests or self._requests[0] is not request:
+            return  # the client is gone
+        is_sized = any(name == b"content-length" for name, _ in headers)
+        is_chunked = not is_sized and request.version == "1.1"
+        if is_chunked:
+            headers = [*headers, (b"transfer-encoding", b"chunked")]
+        elif not is_sized:
+            request.keep_alive = False  # only the end of the connection tells the end of the body
+        is_last = self._is_last(request)
+        try:
+            self.transport.write(self._shared.head(200, headers, is_last=is_last, request_id=request.id))
+            async for chunk in chunks:
+                if chunk:
+                    self.transport.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk)
+                while self._writable is not None:
+                    await self._writable
+            if is_chunked:
+                self.transport.write(b"0\r\n\r\n")
+        except BaseException:
+            self._close()
+            raise
+        self._finish_request(is_last=is_last)
+        self._dispatch()
+
+    # Called by the server and its sweep.
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the connection waits for its client to take what was written. A connection that is closing and still
+        exists does so too.
+        """
+        return self._writable is not None or self.transport.is_closing()
+
+    def on_deadline(self) -> None:
+        if self._is_closing or self.is_stalled:
+            self.transport.abort()
+        elif self._in_message and self._shared.is_stopping:
+            self._refuse(Unavailable("this node is stopping"))
+        elif self._in_message:
+            what = "request line and headers" if self._in_head else "body"
+            self._refuse(BodyTimeout(f"the {what} did not arrive within {self._shared.timeout_ms} ms"))
+        else:
+            self._close()
+
+    def begin_shutdown(self) -> None:
+        """The server stops. A client that is sending a request, or about to, has a moment for it."""
+        if self.deadline_ns != _NEVER and not self._is_closing and not self.is_stalled:
+            self.deadline_ns = self._shared.arrival_deadline_ns()
+
+    # The way of a request.
+
+    def _parse_batch(self, data: bytes) -> None:
+        """Parse until PIPELINED_MAX requests are waiting, and keep the rest. A faulty request ends the connection."""
+        parsed_bytes = 0
+        try:
+            while parsed_bytes < len(data) and len(self._requests) < PIPELINED_MAX:
+                piece = data[parsed_bytes : parsed_bytes + PIECE_BYTES]
+                parsed_bytes += len(piece)
+                self._message_bytes += len(piece)
+                self._parse(piece)
+            self._unparsed = data[parsed_bytes:]
+            if self._in_message:
+                self._check_partial()
+        except Rejected as error:
+            self._refuse(error)
+        except httptools.HttpParserError as error:
+            is_first = self._message_bytes == parsed_bytes
+            if is_first and data.startswith(b"*") and not self._requests:
+                self._shared.counters.refused += 1
+                self.transport.write(_REDIS_CLIENT_ERROR)
+                self._linger()
+            else:
+                self._refuse(http_head.parse_error(error, data if is_first else b""))
+
+    def _parse_next_batch(self) -> None:
+        self._next_batch = None
+        if self._unparsed:
+            self._parse_batch(self._unparsed)
+            self._dispatch()
+
+    def _parse(self, data: bytes) -> None:
+        """Raises HttpParserError. An offer to upgrade to another protocol is ignored (RFC 9110, 7.8). The parser stops
+        after a head with such an offer, as if that protocol began there, so it is given the head again without the
+        offer, and then the rest.
+        """
+        while True:
+            try:
+                self._parser.feed_data(data)
+                return
+            except httptools.HttpParserUpgrade as offer:
+                parser, self._parser = self._parser, httptools.HttpRequestParser(self)
+                version = parser.get_http_version()
+                head = http_head.without_upgrade(parser.get_method(), self._target, version, self._fields)
+                data = head + data[offer.args[0] :]
+
+    def _check_partial(self) -> None:
+        """Check the size of a request that did not arrive in one piece. Raises Rejected."""
+        if self._in_head:
+            http_head.check_bytes(self._message_bytes)
+            return
+        if self._message_bytes > MESSAGE_BYTES_MAX:
+            raise TooLarge(f"the request has over {MESSAGE_BYTES_MAX} bytes with its framing; that is the limit")
+        if (body_limit := self._requests[-1].body_limit) is not None:
+            checks.check_received_bytes(body_limit, len(self._body))
+        self._shared.unfinished_bytes += len(self._body) - self._charged_bytes
+        self._charged_bytes = len(self._body)
+        if self._shared.unfinished_bytes > limits.API_OUTBOX_BYTES_MAX:
+            raise Busy(f"bodies under way are over the limit of {limits.API_OUTBOX_BYTES_MAX} bytes")
+
+    def _dispatch_cached(self, key: bytes, cached_plan: CachedPlan, body: bytes) -> None:
+        """Handle a request like an earlier one. Few steps, because most requests take this way."""
+        request = HttpRequest(self, cached_plan.method, b"", b"", cached_plan.headers)
+        request.body, request.is_complete, request.is_dispatched, request.cached = body, True, True, (key, cached_plan)
+        answer = self._shared.handle(request)
+        if isinstance(answer, bytes):
+            self.deadline_ns = self._shared.idle_until_ns
+            self.transport.write(self._shared.preamble(200, is_last=False) + answer)
+            return
+        self._requests.append(request)
+        self.deadline_ns = _NEVER
+        if answer is not None:
+            self.reply(request, answer)
+
+    def _dispatch(self) -> None:
+        """Have the request handled whose turn it is, and go on as long as answers come at once."""
+        if self._is_dispatching:
+            return  # the handler has replied from within the loop below, and recursion would overflow the stack
+        self._is_dispatching = True
+        while self._requests and self._writable is None:
+            request = self._requests[0]
+            if request.is_dispatched and (request.body_limit is None or not request.is_complete):
+                break
+            request.is_dispatched, request.body_limit = True, None
+            answer = self._shared.handle(request)
+            if answer is not None:
+                self._write_response(request, answer)
+        self._is_dispatching = False
+        if self._requests or not self._is_closing:
+            self._update_flow_control()
+
+    def _update_flow_control(self) -> None:
+        """Set the deadline for what comes next, and read only as far ahead as is useful."""
+        first = self._requests[0] if self._requests else None
+        is_ahead = first is not None and (
+            len(self._requests) > 1 or not (first.is_complete or first.body_limit is not None)
+        )
+        if self._unparsed:
+            if not is_ahead and self._next_batch is None:
+                self._next_batch = asyncio.get_running_loop().call_soon(self._parse_next_batch)
+            is_ahead = True
+        if is_ahead == self._is_reading:
+            self._is_reading = not is_ahead
+            (self.transport.pause_reading if is_ahead else self.transport.resume_reading)()
+        if self._writable is not None:
+            return  # that has a deadline already
+        if first is not None and first.is_complete:
+            self.deadline_ns = _NEVER
+        elif not self._in_message and not self._shared.is_stopping:
+            self.deadline_ns = self._shared.idle_until_ns
+        elif not self._has_arrival_deadline:
+            self._has_arrival_deadline = self._in_message
+            self.deadline_ns = self._shared.arrival_deadline_ns()
+
+    def _write_response(self, request: HttpRequest, answer: HttpAnswer) -> None:
+        is_last = self._is_last(request)
+        if not self.transport.is_closing():
+            if isinstance(answer, bytes):
+                self.transport.write(self._shared.preamble(200, is_last=is_last, request_id=request.id) + answer)
+            else:
+                head = self._shared.head(answer.status, answer.headers, is_last=is_last, request_id=request.id)
+                self.transport.write(head if request.method == "HEAD" else head + answer.body)
+        self._finish_request(is_last=is_last)
+
+    def _is_last(self, request: HttpRequest) -> bool:
+        """Whether the answer to the first request ends the connection. A server that stops ends it with the newest."""
+        if not request.keep_alive or not request.is_complete:
+            return True
+        return len(self._requests) == 1 and (self._is_closing or (self._shared.is_stopping and not self._in_message))
+
+    def _finish_request(self, *, is_last: bool) -> None:
+        """The first request has been answered."""
+        self._requests.popleft()
+        if is_last or (self._is_closing and not self._requests):
+            self._is_closing = True
+            self._drop_partial()
+            self._requests.clear()
+            if self._in_message or not self._is_reading:
+                self._linger()
+            else:
+                self._close()
+
+    def _refuse(self, error: Rejected) -> None:
+        """End the connection because of what is arriving: with `error`, or with the answer to the request before, which
+        may have been carried out.
+        """
+        response, refused_id = responses.problem(error), self._partial_request_id()
+        if self._drop_partial():
+            self._shared.counters.count(response.status)
+        else:
+            self._shared.counters.refused += 1
+        self._is_closing = self._in_message = True
+        if not self._requests:
+            head = self._shared.head(response.status, response.headers, is_last=True, request_id=refused_id)
+            self.transport.write(head + response.body)
+            self._linger()
+
+    def _partial_request_id(self) -> bytes:
+        """The id of the request that is arriving, as far as it has come."""
+        if self._in_head:
+            return request_id.of(http_head.join_repeated(self._fields))
+        return self._requests[-1].id if self._requests else b""
+
+    def _drop_partial(self) -> bool:
+        """Forget the request whose body is arriving, and the bytes after it. Returns whether the handler had it."""
+        self._unparsed = b""
+        self._release_body()
+        return bool(self._requests) and not self._requests[-1].is_complete and self._requests.pop().is_dispatched
+
+    def _release_body(self) -> None:
+        self._shared.unfinished_bytes -= self._charged_bytes
+        self._charged_bytes = 0
+        self._body = bytearray()
+
+    def _linger(self) -> None:
+        """Signal the end of the answers, and give the client a moment to stop sending."""
+        self._is_closing = True
+        if self._writable is None:  # otherwise the client has more time, to take its answers
+            self.deadline_ns = monotonic_ns() + LINGER_MS * NS_PER_MS
+        if not self._is_reading:
+            self._is_reading = True
+            self.transport.resume_reading()
+        if not self.transport.is_closing() and self.transport.can_write_eof():  # TLS cannot
+            self.transport.write_eof()
+
+    def _close(self) -> None:
+        """Close the connection once its client has taken everything. It has some time for that."""
+        self.deadline_ns = self._shared.deadline_ns()
+        self.transport.close()

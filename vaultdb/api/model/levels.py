@@ -1,0 +1,81 @@
+"""How fresh a read must be. Pure; the same parameters for a key and for a range.
+
+    linearizable   every write acknowledged before the read began is in it (the default)
+    bounded        as of a moment at most `max_staleness_ms` ago
+    session        the store has reached `min_revision`
+    stale          whatever this node has applied
+
+`min_revision` may come with each of them: the answer then waits for that revision too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple, TypeVar
+
+from vaultdb.errors import BadRequest
+
+T = TypeVar("T")
+
+DEFAULT = "linearizable"
+NO_BOUND = -1
+"""A `max_staleness_ms` that requires confirmation by the leader."""
+STALENESS_MS_MAX = 3_600_000
+REVISION_MAX = (1 << 56) - 1
+
+LEVELS = ("linearizable", "bounded", "session", "stale")
+CONSENSUS_LEVELS = ("linearizable", "bounded")
+"""The levels for which consensus must be asked."""
+
+PARAMETERS: Mapping[str, tuple[str, ...] | None] = {
+    "consistency": LEVELS,
+    "max_staleness_ms": None,
+    "min_revision": None,
+}
+
+
+class ConsistencyLevel(NamedTuple):
+    """A read waits until its level is reached, and is refused if that takes too long."""
+
+    name: str = DEFAULT
+    max_staleness_ms: int = NO_BOUND
+    min_revision: int = 0
+
+    @property
+    def needs_consensus(self) -> bool:
+        """Whether consensus must be asked. If not, storage alone answers."""
+        return self.name in CONSENSUS_LEVELS
+
+
+LINEARIZABLE = ConsistencyLevel()
+STALE = ConsistencyLevel("stale")
+
+
+def parse_level(parameters: Mapping[str, str]) -> ConsistencyLevel:
+    """The level that the parameters ask for. Raises BadRequest if a parameter is missing, or does not apply to the
+    level.
+    """
+    name = parameters.get("consistency", DEFAULT)
+    if name == "bounded" and "max_staleness_ms" not in parameters:
+        raise BadRequest("consistency=bounded needs max_staleness_ms=")
+    if name != "bounded" and "max_staleness_ms" in parameters:
+        raise BadRequest("max_staleness_ms belongs to consistency=bounded")
+    if name == "session" and "min_revision" not in parameters:
+        raise BadRequest("consistency=session needs min_revision=, the revision that the answer must have reached")
+    return ConsistencyLevel(
+        name,
+        optional_number(parameters, "max_staleness_ms", 0, STALENESS_MS_MAX, default=NO_BOUND),
+        optional_number(parameters, "min_revision", 0, REVISION_MAX, default=0),
+    )
+
+
+def optional_number(parameters: Mapping[str, str], name: str, lowest: int, highest: int, *, default: T) -> int | T:
+    """Like `parse_number`, for a parameter that may be missing."""
+    return parse_number(name, parameters[name], lowest, highest) if name in parameters else default
+
+
+def parse_number(name: str, text: str, lowest: int, highest: int) -> int:
+    """The value of a parameter that must be a decimal number. Raises BadRequest, naming the parameter."""
+    if not (text.isascii() and text.isdigit() and len(text) <= 20 and lowest <= int(text) <= highest):
+        raise BadRequest(f"{name} must be a number from {lowest} to {highest}")
+    return int(text)

@@ -1,0 +1,71 @@
+"""COMMAND, by which clients learn what there is: redis-cli completes names with it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.command import RedisCommand, Subcommands, command
+from vaultdb.api.resp.replies import CommandError, Reply, simple_string
+from vaultdb.api.resp.session import RedisSession
+
+
+def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisCommand:
+    """`commands`, by their names in capitals, may have more when it is asked for."""
+
+    def named(arguments: Arguments) -> list[RedisCommand | None]:
+        return [commands.get(name.upper()) for name in arguments] if arguments else list(commands.values())
+
+    def info(_: RedisSession, arguments: Arguments) -> Reply:
+        return [None if command is None else _info_entry(command) for command in named(arguments)]
+
+    def docs(_: RedisSession, arguments: Arguments) -> Reply:
+        return {command.name.encode(): _docs_entry(command) for command in named(arguments) if command is not None}
+
+    def keys(_: RedisSession, arguments: Arguments) -> Reply:
+        command = commands.get(arguments[0].upper())
+        if command is None:
+            raise CommandError("ERR Invalid command specified")
+        if not command.accepts(len(arguments)):
+            raise CommandError("ERR Invalid number of arguments specified for command")
+        if not command.keys[0]:
+            raise CommandError("ERR The command has no key arguments")
+        return command.keys_of(arguments[1:])
+
+    parts = Subcommands(
+        "command",
+        {
+            "COUNT": lambda _, __: len(commands),
+            "LIST ...": lambda _, __: [one.name.encode() for one in commands.values()],
+            "INFO [command-name+]": info,
+            "DOCS [command-name+]": docs,
+            "GETKEYS command [arg+]": keys,
+        },
+    )
+
+    def tell(session: RedisSession, arguments: Arguments) -> Reply:
+        return parts(session, arguments) if arguments else info(session, [])
+
+    return command("command", "The commands that there are", group="server", arity=-1, parts=parts, tell=tell)
+
+
+def _info_entry(command: RedisCommand) -> Reply:
+    flags = [simple_string("write" if command.writes else "readonly")] if command.keys[0] or command.ask else []
+    return [
+        command.name.encode(),
+        command.arity,
+        flags,
+        *command.keys,
+        [simple_string(f"@{command.group}")],
+        [],
+        [],
+        [],
+    ]
+
+
+def _docs_entry(command: RedisCommand) -> Reply:
+    about = {b"summary": command.summary.encode(), b"group": command.group.encode()}
+    if command.parts is None:
+        return about | {b"arguments": command.arguments}
+    usages = command.parts.usages.items()
+    return about | {b"subcommands": {part: about | {b"arguments": arguments} for part, arguments in usages}}

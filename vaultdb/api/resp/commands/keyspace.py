@@ -1,0 +1,148 @@
+"""Commands about all keys, or those that match a pattern."""
+
+from __future__ import annotations
+
+import random
+import secrets
+from collections import OrderedDict
+
+from vaultdb import limits
+from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX, ScanSpec
+from vaultdb.api.model.node import Node, write
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.command import command
+from vaultdb.api.resp.commands.hashes import scan_options, type_of
+from vaultdb.api.resp.key_listing import matching_keys
+from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.api.resp.txn.optimistic import read_all
+from vaultdb.errors import Rejected, Unknown
+from vaultdb.kv import commands
+
+_TYPED_KEYS_MAX = limits.REDIS_ANSWER_BYTES_MAX // limits.VALUE_BYTES_MAX
+"""Keys of one answer whose values must be looked at."""
+_CURSORS_MAX = 4_096
+_RANDOM_CANDIDATES_MAX = 100
+_BRANCHES_MAX = 16
+
+
+class ScanCursors:
+    """Where scans go on, by the numbers that clients know as cursors: below 2^53, as some keep them in a float.
+
+    Those of one process: another node, or the next process, does not know them.
+    """
+
+    def __init__(self) -> None:
+        self._next = 1 + secrets.randbits(52)
+        self._next_keys: OrderedDict[int, bytes] = OrderedDict()
+
+    def add(self, key: bytes) -> int:
+        """The oldest one is forgotten when there are _PLACES_MAX."""
+        number = self._next
+        self._next = number % (1 << 53 - 1) + 1
+        self._next_keys[number] = key
+        if len(self._next_keys) > _CURSORS_MAX:
+            self._next_keys.popitem(last=False)
+        return number
+
+    def find(self, number: int) -> bytes:
+        """Raises Refusal."""
+        if (key := self._next_keys.get(number)) is None:
+            raise CommandError("ERR this cursor is not known on this node, or not any more; begin again with 0")
+        return key
+
+
+_cursors = ScanCursors()
+
+
+async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    number = parse_integer(arguments[0], "ERR invalid cursor")
+    pattern, count, kind = scan_options(arguments[1:])
+    range_ = Range.of_prefix(pattern.prefix)
+    if number:
+        range_ = range_._replace(start=max(range_.start, _cursors.find(number)))
+    if range_.end and range_.start >= range_.end:
+        return [b"0", []]
+    limit = min(count, _TYPED_KEYS_MAX if kind else PAGE_KEYS_MAX)
+    page = await node.scans.keys(ScanSpec(range_, session.level, limit))
+    keys = [key for key, _, _ in page.rows if pattern.matches(key)]
+    if kind:
+        found = [one for part in await read_all(node, keys, session.level) for one in part.found]
+        keys = [key for key, one in zip(keys, found, strict=True) if type_of(None if one is None else one[0]) == kind]
+    cursor = _cursors.add(page.next) if page.more else 0
+    return [b"%d" % cursor, keys]
+
+
+async def _keys(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    return await matching_keys(node, arguments[0], session.level)
+
+
+async def _randomkey(node: Node, session: RedisSession, _: Arguments) -> Reply:
+    """The beginnings of keys are a tree: down by a random branch each time, until few are left to choose from."""
+    range_ = Range()
+    while True:
+        page = await node.scans.keys(ScanSpec(range_, session.level, _RANDOM_CANDIDATES_MAX))
+        if not page.more:
+            return random.choice(page.rows)[0] if page.rows else None
+        end = await node.scans.keys(ScanSpec(range_, session.level, 1, reverse=True))
+        first, last = page.rows[0][0], max(key for key, _, _ in (*page.rows, *end.rows))
+        length = next(place for place, byte in enumerate(last) if first[place : place + 1] != bytes((byte,)))
+        branches = await _branches(node, session, range_, last[:length])
+        if branches:
+            branch = random.choice(branches)
+            if len(branch) == length:
+                return branch
+            range_ = Range.of_prefix(branch)
+
+
+async def _branches(node: Node, session: RedisSession, range_: Range, common: bytes) -> list[bytes]:
+    """Some of the ways in which keys go on behind `common`, by one byte; the key that ends there is a way, too."""
+    found: list[bytes] = []
+    begin = random.randrange(256)
+    for start, stop in ((common + bytes((begin,)), range_.end), (common, common + bytes((begin,)))):
+        while len(found) < _BRANCHES_MAX and (not stop or start < stop):
+            page = await node.scans.keys(ScanSpec(Range(start, stop), session.level, 1))
+            if not page.rows:
+                break
+            branch = page.rows[0][0][: len(common) + 1]
+            found.append(branch)
+            start = commands.end_of_prefix(branch) if len(branch) > len(common) else branch + b"\0"
+            if not start:
+                break
+    return found
+
+
+async def _dbsize(node: Node, session: RedisSession, _: Arguments) -> Reply:
+    page, _index = await node.scans.count(ScanSpec(level=session.level))
+    return page.keys
+
+
+async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    """Step by step, since one command of the state machine removes so many keys at most."""
+    if len(arguments) > 1 or (arguments and arguments[0].upper() not in (b"ASYNC", b"SYNC")):
+        raise CommandError(SYNTAX)
+    if session.database:
+        raise CommandError("ERR every database has the same keys; only in database 0 may they all be deleted")
+    has_more, has_begun = True, False
+    while has_more:
+        try:
+            result = await write(node, commands.delete_range(b"", b""))
+        except Rejected as refusal:
+            if has_begun:
+                raise Unknown(f"some keys are deleted, and others not: {refusal}") from refusal
+            raise
+        session.revision = max(session.revision, result.revision)
+        has_more, has_begun = result.body, True
+    return OK
+
+
+COMMANDS = (
+    command("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", "Some of the keys, and where to go on",
+        group="generic", ask=_scan),
+    command("keys pattern", "All keys that match a pattern", group="generic", ask=_keys),
+    command("randomkey", "One of the keys", group="generic", ask=_randomkey),
+    command("dbsize", "How many keys there are", group="server", ask=_dbsize),
+    command("flushdb [ASYNC | SYNC]", "Delete all keys", group="server", writes=True, ask=_flush),
+    command("flushall [ASYNC | SYNC]", "Delete all keys", group="server", writes=True, ask=_flush),
+)  # fmt: skip

@@ -1,0 +1,117 @@
+"""PUBLISH, SUBSCRIBE and their kin."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+from vaultdb.api.auth.rights import MESSAGE_PREFIX
+from vaultdb.api.model.node import Node, write_all
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.command import NodeHandler, RedisCommand, SessionHandler, Subcommands, command
+from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode_push
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.errors import Forbidden, VaultError
+from vaultdb.kv import commands
+
+_CHANNELS_MAX = 10_000
+"""And patterns, of one connection."""
+
+
+async def _publish(node: Node, session: RedisSession, arguments: Sequence[bytes]) -> Reply:
+    """The number of subscribers at this node. Raises Rejected or Unknown."""
+    await session.subscriber.broker.wait_for_subscriptions()
+    channel, message = arguments
+    key = MESSAGE_PREFIX + channel
+    for outcome in await write_all(node, [commands.put([(key, message)]), commands.delete([key])]):
+        if isinstance(outcome, VaultError):
+            raise outcome
+    return len(session.subscriber.broker.matches(channel))
+
+
+def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
+    async def ask(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
+        subscriber = session.subscriber
+        if subscriber.count + len(arguments) > _CHANNELS_MAX:
+            raise CommandError(f"ERR at most {_CHANNELS_MAX} channels and patterns")
+        count = subscriber.count
+        subscribed = {*subscriber.patterns} if are_patterns else {*subscriber.channels}
+        await subscriber.subscribe(arguments, session.database, are_patterns=are_patterns)
+        replies = []
+        for channel in arguments:
+            count += channel not in subscribed
+            subscribed.add(channel)
+            replies.append(encode_push([name.encode(), channel, count], session.protocol))
+        return EncodedReply(b"".join(replies))
+
+    return ask
+
+
+def _unsubscribe(name: str, *, are_patterns: bool) -> SessionHandler:
+    def tell(session: RedisSession, arguments: Arguments) -> Reply:
+        subscriber = session.subscriber
+        chosen = [*(subscriber.patterns if are_patterns else subscriber.channels)]
+        replies = []
+        names: list[bytes | None] = [*(arguments or chosen)] or [None]
+        for channel in names:
+            if channel is not None:
+                subscriber.unsubscribe(channel, is_pattern=are_patterns)
+            replies.append(encode_push([name.encode(), channel, subscriber.count], session.protocol))
+        if not subscriber.count:
+            subscriber.unsubscribe_all()
+        return EncodedReply(b"".join(replies))
+
+    return tell
+
+
+def _may_subscribe(session: RedisSession, channel: bytes) -> bool:
+    try:
+        return session.login is None or bool(session.login.check_channel(channel, is_pattern=False))
+    except Forbidden:
+        return False
+
+
+def _channels(session: RedisSession, arguments: Arguments) -> Reply:
+    pattern = GlobPattern(arguments[0] if arguments else b"*")
+    channels, _ = session.server.broker.subscriptions()
+    return [channel for channel in channels if pattern.matches(channel) and _may_subscribe(session, channel)]
+
+
+def _numsub_reply(session: RedisSession, arguments: Arguments, channels: Counter[bytes]) -> Reply:
+    counts = [channels[channel] if _may_subscribe(session, channel) else 0 for channel in arguments]
+    return [part for pair in zip(arguments, counts, strict=True) for part in pair]
+
+
+async def _pubsub(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    if arguments[0].upper() == b"NUMSUB":
+        return _numsub_reply(session, arguments[1:], await session.server.subscriber_counts.count(arguments[1:]))
+    return _PUBSUB(session, arguments)
+
+
+_PUBSUB = Subcommands(
+    "pubsub",
+    {
+        "CHANNELS [pattern]": _channels,
+        "NUMSUB [channel+]": lambda session, names: _numsub_reply(
+            session, names, session.server.messages.subscriptions()[0]
+        ),
+        "NUMPAT": lambda session, _: len(session.server.messages.subscriptions()[1]),
+    },
+)
+
+
+def _command(usage: str, summary: str, **ways: Any) -> RedisCommand:
+    return command(usage, summary, group="pubsub", stands_alone="tell" in ways, **ways)
+
+
+COMMANDS = (
+    command("publish channel message", "Send a message to all who listen",
+        group="pubsub", writes=True, act=lambda view, arguments: view.publish(*arguments), ask=_publish),
+    _command("subscribe channel+", "Listen to channels", ask=_subscribe("subscribe", are_patterns=False)),
+    _command("psubscribe pattern+", "Listen to channels that match", ask=_subscribe("psubscribe", are_patterns=True)),
+    command("pubsub", "Who listens", group="pubsub", parts=_PUBSUB, tell=_PUBSUB, ask=_pubsub),
+    _command("unsubscribe [channel+]", "Listen no more", tell=_unsubscribe("unsubscribe", are_patterns=False)),
+    _command("punsubscribe [pattern+]", "Listen no more", tell=_unsubscribe("punsubscribe", are_patterns=True)),
+)  # fmt: skip

@@ -1,0 +1,235 @@
+"""One connection in Redis' protocol, with bounds on what a client sends ahead, leaves unread and leaves unfinished.
+
+No timer for each: a connection has at most one deadline, and a sweep over all connections runs some times a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import cast
+
+from vaultdb import limits
+from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.node import Node
+from vaultdb.api.resp.budget import CommandBudget
+from vaultdb.api.resp.dispatcher import CommandDispatcher
+from vaultdb.api.resp.login import RedisLogin
+from vaultdb.api.resp.lua.process_client import ScriptProcess
+from vaultdb.api.resp.lua.script_store import ScriptStore
+from vaultdb.api.resp.parser import RespParser, RespProtocolError, single_get_key
+from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
+from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
+from vaultdb.api.resp.replies import encode_push, error
+from vaultdb.api.resp.session import RedisServerIdentity, RedisSession
+from vaultdb.api.resp.txn.coordinator import TxnCoordinator
+from vaultdb.api.resp.writer import ConnectionWatches, RespWriter
+from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
+from vaultdb.net import hosts
+from vaultdb.net.certificates import client_common_name
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.versions import COMMANDS_WITH_AUTHORS
+
+_NEVER = 1 << 63
+
+
+class RedisConnections(ConnectionSet["RedisConnection"]):
+    """What all connections of a node share."""
+
+    def __init__(
+        self,
+        node: Node,
+        broker: PubSubBroker,
+        identity: RedisServerIdentity,
+        connections_max: int,
+        timeout_ms: int,
+        authenticator: Authenticator | None = None,
+        http_responses: Callable[[], int] = lambda: 0,
+    ) -> None:
+        """With `authenticator`, nobody gets `node` itself. `http_responses`: as for Turn."""
+        super().__init__(connections_max, timeout_ms)
+        self.authenticator = authenticator
+        self.node = node
+        self.budget = CommandBudget(http_responses)
+        self.identity = identity
+        self.broker = broker
+        self.subscriber_counts = SubscriberCounts(node, identity.name, broker)
+        script_process = ScriptProcess(identity.name)
+        self.transactions = TxnCoordinator(broker, ScriptStore(node, script_process.check), script_process)
+        self.accepted = 0
+        self.started_ns = monotonic_ns()
+        self._commands_of_closed = 0
+        """Of connections that have ended."""
+
+    def __call__(self) -> RedisConnection:
+        return RedisConnection(self)
+
+    @property
+    def commands_total(self) -> int:
+        return self._commands_of_closed + sum(connection.dispatcher.commands_processed for connection in self.open)
+
+    @property
+    def has_authors(self) -> bool:
+        return self.node.commands_in_use >= COMMANDS_WITH_AUTHORS
+
+    def sessions(self) -> list[RedisSession]:
+        return [connection.dispatcher.session for connection in self.open]
+
+    def remove(self, connection: RedisConnection) -> None:
+        if connection in self.open:
+            self._commands_of_closed += connection.dispatcher.commands_processed
+        super().remove(connection)
+
+
+class RedisConnection(asyncio.Protocol):
+    transport: asyncio.Transport
+
+    def __init__(self, connections: RedisConnections) -> None:
+        self._connections = connections
+        connections.accepted += 1
+        self.deadline_ns = _NEVER
+        self._parser = RespParser()
+        self._unanswered_bytes = 0
+        """Received since nothing was waiting, about."""
+        self._final_error = b""
+        self._is_ending = False
+        """Nothing more is read."""
+        self._is_read_paused = False
+        """Reading is."""
+        self._single_get_level: ConsistencyLevel | None = None
+        """Of a GET that comes alone now. None: something is under way, or the connection ends, or the client has chosen
+        what matters to it.
+        """
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        connections = self._connections
+        self.transport = cast(asyncio.Transport, transport)
+        self._writer = RespWriter(self.transport)
+        self._subscriber = Subscriber(connections.broker, self._push, lambda: self.transport.abort())
+        self._watches = ConnectionWatches(self._writer)
+        host, port, *_ = transport.get_extra_info("peername") or ("", 0)
+        address = hosts.with_port(host, port)
+        session = RedisSession(connections, self._subscriber, self._watches, connections.accepted, address)
+        if connections.authenticator is not None:
+            login = RedisLogin(connections.authenticator, host, client_common_name(transport))
+            session.login = self._subscriber.login = login
+        self.dispatcher = CommandDispatcher(
+            connections.node, session, connections.budget, self._writer.write, self._update_state
+        )
+        if len(connections.open) >= connections.connections_max:
+            self.transport.write(error("ERR max number of clients reached"))  # clients know it by these very words
+            transport.close()
+            self._is_ending = True
+            return
+        connections.open.add(self)
+        if connections.is_stopping:
+            self.begin_shutdown()
+        elif self.dispatcher.is_awaiting_login:
+            self.deadline_ns = connections.deadline_ns()
+
+    def connection_lost(self, _: Exception | None) -> None:
+        """Commands that are under way are carried out; nobody hears of it."""
+        self._is_ending = True
+        self.dispatcher.waiting.clear()
+        self._subscriber.close()
+        self._watches.close()
+        self._connections.remove(self)
+
+    def data_received(self, data: bytes) -> None:
+        dispatcher, level = self.dispatcher, self._single_get_level
+        if level is not None and (key := single_get_key(data)) is not None and dispatcher.try_single_get(key, level):
+            if dispatcher.is_in_flight:
+                self._single_get_level = None
+            return
+        self._single_get_level = None
+        if self._is_ending:
+            return
+        self._unanswered_bytes += len(data)
+        try:
+            self._parser.feed(data, dispatcher.waiting)
+        except RespProtocolError as fault:
+            self._protocol_error(str(fault))
+        dispatcher.dispatch()
+        self._update_state()
+
+    def eof_received(self) -> bool:
+        """The client sends no more, and still gets its answers, but for TLS: there this ends both directions."""
+        self._is_ending = True
+        self._update_state()
+        return not self.transport.is_closing() and self.transport.can_write_eof()
+
+    def pause_writing(self) -> None:
+        self._single_get_level = None
+        self._writer.pause()
+        self.dispatcher.is_write_paused = True
+        self.deadline_ns = self._connections.deadline_ns()
+
+    def resume_writing(self) -> None:
+        self._writer.resume()
+        self.dispatcher.is_write_paused = False
+        self.deadline_ns = _NEVER
+        self.dispatcher.dispatch()
+        self._update_state()
+
+    def begin_shutdown(self) -> None:
+        self._single_get_level = None
+        if not self.dispatcher.is_busy and not self.dispatcher.is_write_paused:
+            self.deadline_ns = monotonic_ns() + SHUTDOWN_GRACE_MS * NS_PER_MS
+
+    def on_deadline(self) -> None:
+        if self.dispatcher.is_write_paused or self.transport.is_closing():
+            self.transport.abort()
+        elif self.dispatcher.is_busy:
+            self.deadline_ns = _NEVER  # the answers come first, and then `_update_state`
+        elif self._connections.is_stopping:
+            self.transport.close()
+        else:
+            what = "no token was shown" if self.dispatcher.is_awaiting_login else "a command did not arrive"
+            self._protocol_error(f"{what} within {self._connections.timeout_ms} ms")
+            self._update_state()
+
+    def _protocol_error(self, reason: str) -> None:
+        """Read no more, and say so behind the answers to what came before."""
+        self._final_error = error(f"ERR Protocol error: {reason}")
+        self._is_ending = True
+
+    def _push(self, message: list[bytes]) -> None:
+        self._writer.write(encode_push(message, self.dispatcher.session.protocol))
+        self._writer.enforce_unread_limit()
+
+    def _update_state(self) -> None:
+        """After something has come or was answered: read on, wait or end."""
+        dispatcher = self.dispatcher
+        if self.transport.is_closing():
+            return
+        if dispatcher.is_busy:
+            if not self._is_read_paused and self._unanswered_bytes > limits.REDIS_READ_AHEAD_BYTES:
+                self._is_read_paused = True
+                self.transport.pause_reading()
+            return
+        self._unanswered_bytes = 0
+        if self._is_ending or dispatcher.session.has_quit:
+            if self._final_error:
+                self._writer.write(self._final_error)
+            self.deadline_ns = self._connections.deadline_ns()
+            self.transport.close()
+            return
+        if self._is_read_paused:
+            self._is_read_paused = False
+            self.transport.resume_reading()
+        if dispatcher.is_write_paused:
+            return
+        login, unfinished_bytes = dispatcher.session.login, self._parser.unfinished_bytes
+        is_unauthenticated = login is not None and login.principal is None
+        if self._connections.is_stopping:
+            self.begin_shutdown()
+        elif is_unauthenticated and unfinished_bytes > limits.REDIS_UNAUTHENTICATED_BYTES_MAX:
+            limit = f"before AUTH, a command has at most {limits.REDIS_UNAUTHENTICATED_BYTES_MAX} bytes"
+            self._protocol_error(f"unauthenticated bulk length: {limit}")
+            self._update_state()
+        elif not is_unauthenticated and not unfinished_bytes:
+            self.deadline_ns = _NEVER
+            self._single_get_level = dispatcher.session.single_get_level
+        elif self.deadline_ns == _NEVER:
+            self.deadline_ns = self._connections.deadline_ns()

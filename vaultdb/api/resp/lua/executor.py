@@ -1,0 +1,206 @@
+"""Carries out the commands of a transaction, scripts among them, on a view of their keys. Pure, but for the sandbox.
+
+Nothing here reaches the node. If a command needs a key that the view lacks, the api process reads that key and has
+everything carried out again. The result is a command of the state machine that holds only if no key has changed.
+
+Running again for each of many keys would take quadratic time, so a job can also *explore*: it waits for each key
+instead. Those keys are read at different moments, so only their names are kept, for an ordinary run that follows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from vaultdb import limits
+from vaultdb.api.auth.rights import Rights, message_key
+from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand
+from vaultdb.api.resp.commands import COMMANDS, lookup_command
+from vaultdb.api.resp.lua.flags import is_read_only
+from vaultdb.api.resp.lua.jobs import (
+    CHECK,
+    SCRIPT,
+    SCRIPT_READ_ONLY,
+    ExploredKeys,
+    JobDone,
+    JobOutcome,
+    JobRefused,
+    MissingData,
+    ScriptJob,
+)
+from vaultdb.api.resp.lua.sandbox import LuaSandbox, ScriptAborted
+from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.plans import WritePlan
+from vaultdb.api.resp.replies import (
+    OK,
+    CommandError,
+    EncodedReply,
+    Reply,
+    encode,
+    error,
+    error_code,
+    error_reply,
+    simple_string,
+)
+from vaultdb.api.resp.session import REDIS_VERSION
+from vaultdb.api.resp.txn.buffer import LogTimeNeeded, TxnBuffer
+from vaultdb.errors import Rejected
+from vaultdb.kv import commands
+
+_SEEDS = 1 << 31
+_MISSING_TIME = MissingData(time=True)
+_NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
+_READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
+
+RequestData = Callable[[MissingData], ScriptJob]
+"""Asks the api process for what is missing, and waits for it."""
+
+
+class JobExecutor:
+    def __init__(self) -> None:
+        self._sandbox = LuaSandbox(REDIS_VERSION)
+
+    def execute(self, job: ScriptJob) -> JobOutcome:
+        return self._run(job, _RunningJob(job))
+
+    def explore(self, job: ScriptJob, request_data: RequestData) -> ExploredKeys:
+        running = _RunningJob(job, request_data)
+        self._run(job, running)
+        return ExploredKeys(list(running.keys_read))
+
+    def _run(self, job: ScriptJob, running: _RunningJob) -> JobOutcome:
+        try:
+            replies = [encode(self._execute_request(running, [*request]), job.protocol) for request in job.requests]
+            if sum(map(len, replies)) > limits.REDIS_ANSWER_BYTES_MAX:
+                return JobRefused(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes")
+            return JobDone(replies, running.buffer.commit_command())
+        except (ScriptAborted, LogTimeNeeded):
+            return running.missing
+        except Rejected as fault:  # the changes are too much for one command
+            return JobRefused(f"{error_code(fault)} {fault}")
+
+    def _execute_request(self, running: _RunningJob, request: list[bytes]) -> Reply:
+        if request[0] not in (SCRIPT, SCRIPT_READ_ONLY, CHECK):
+            return running.execute(lookup_command(request), request[1:])
+        source = request[1]
+        try:
+            running.is_read_only = is_read_only(source, by_command=request[0] == SCRIPT_READ_ONLY)
+        except CommandError as fault:
+            return error_reply(fault)
+        if request[0] == CHECK:
+            return self._sandbox.check(source) or OK
+        count = int(request[2])
+        keys, arguments = request[3 : 3 + count], request[3 + count :]
+        return self._sandbox.run(
+            source, keys, arguments, running.call, running.protocol, running.next_seed(), running.is_permitted
+        )
+
+
+class _RunningJob:
+    """A job that is being carried out."""
+
+    def __init__(self, job: ScriptJob, request_data: RequestData | None = None) -> None:
+        """`request_data` is given if the job explores."""
+        self._request_data = request_data
+        self._found = dict(job.found)
+        self.keys_read: dict[bytes, None] = {}
+        """Filled only while exploring."""
+        self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version)
+        self._subscribers = dict(job.subscribers or {})
+        if job.subscribers is not None:
+            self.buffer.count_subscribers = self._count_subscribers
+        self.protocol = job.protocol
+        self.is_read_only = False
+        self.missing = _MISSING_TIME
+        """What was missing, if something was."""
+        self._listed = dict(job.listed)
+        self._seed = job.seed
+        self._rights = job.rights
+
+    def next_seed(self) -> int:
+        self._seed = (self._seed + 1) % _SEEDS
+        return self._seed
+
+    def is_permitted(self, request: list[bytes]) -> bool | None:
+        """Whether the token may execute a command. None if the command is unknown."""
+        command, arguments = COMMANDS.get(request[0].upper()), request[1:]
+        if command is None:
+            return None
+        if self._rights is None or not command.accepts(len(request)):  # the call would fail for another reason
+            return True
+        rights = Rights(tuple(self._rights[0]), tuple(self._rights[1]))
+        if command.name == "publish":
+            return rights.may_write(message_key(arguments[0], 0))
+        if command.name == "keys":
+            return rights.may_read(GlobPattern(arguments[0]).prefix)
+        keys = command.keys_of(arguments)
+        if command.writes and not all(map(rights.may_write, keys)):
+            return False
+        return all(map(rights.may_read, keys)) or _blind_write(command, arguments) is not None
+
+    def call(self, request: list[bytes]) -> Reply:
+        """Carry out a command that a script gives. Raises ScriptAborted."""
+        command = COMMANDS.get(request[0].upper())
+        if command is None:
+            return error("ERR Unknown command called from script")
+        if not command.accepts(len(request)):
+            return error("ERR Wrong number of args calling command from script")
+        if command.writes and self.is_read_only:
+            return _READ_ONLY
+        try:
+            return self.execute(command, request[1:])
+        except LogTimeNeeded as fault:
+            raise ScriptAborted from fault
+
+    def execute(self, command: RedisCommand, arguments: list[bytes]) -> Reply:
+        """Raises ScriptAborted or LogTimeNeeded."""
+        if command.name == "time":
+            seconds, ms = divmod(self.buffer.wall_ms, 1_000)
+            return [b"%d" % seconds, b"%d" % (ms * 1_000)]
+        if command.name in ("ping", "echo"):
+            return arguments[0] if arguments else simple_string("PONG")
+        if command.name == "keys":
+            if arguments[0] not in self._listed:
+                self._fetch(MissingData(patterns=arguments))
+            return list(self._listed[arguments[0]])
+        if command.group == NATIVE_GROUP or (command.plan is None and command.act is None):
+            return _NOT_ALLOWED
+        try:
+            keys = command.keys_of(arguments)
+            missing = [key for key in keys if not self.buffer.has_key(key)]
+            for key in missing:  # the others have been checked
+                commands.check_key(key)
+            if missing:
+                if (plan := _blind_write(command, arguments)) is not None:
+                    return self.buffer.execute_plan(plan)  # a second plan could differ, because it depends on the time
+                self._fetch(MissingData(keys=missing))
+            if self._request_data is not None:
+                self.keys_read.update((key, None) for key in keys if key in self._found)
+            return command.execute(arguments, self.buffer)
+        except (CommandError, Rejected) as fault:
+            return EncodedReply(error_reply(fault))
+
+    def _count_subscribers(self, channel: bytes) -> int:
+        if channel not in self._subscribers:
+            self._fetch(MissingData(channels=[channel]))
+        return self._subscribers[channel]
+
+    def _fetch(self, wanted: MissingData) -> None:
+        """Wait for what is missing. Raises ScriptAborted unless the job explores, or if the api process could not get
+        it.
+        """
+        more = None if self._request_data is None else self._request_data(wanted)
+        if more is None or not (more.found or more.listed or more.subscribers):
+            self.missing, self._request_data = wanted, None
+            raise ScriptAborted
+        self._found.update(more.found)
+        self._listed.update(more.listed)
+        self._subscribers.update(more.subscribers or {})
+
+
+def _blind_write(command: RedisCommand, arguments: list[bytes]) -> WritePlan | None:
+    """The plan of a command that does not depend on its keys, such as a plain SET. None for other commands."""
+    try:
+        plan = command.plan(arguments) if command.writes and command.plan is not None else None
+    except (CommandError, Rejected):
+        return None
+    return plan if isinstance(plan, WritePlan) and plan.command[0] == commands.PUT else None

@@ -1,0 +1,172 @@
+"""The process that scripts run in: `python -m vaultdb.api.resp.lua.process DESCRIPTOR NODE`.
+
+It has two parts. A *parent* imports everything once, and forks a *runner* for each socket that it gets over
+DESCRIPTOR, together with one byte: the slot whose runner is replaced. The api process and the runner speak msgpack over
+that socket: a Job there, and its outcome back, in the same order.
+
+A script can do no harm beyond its runner, which can open no file and no socket, and has bounds on its memory. The
+kernel ends it if one job takes more than SCRIPT_CPU_MS of processor time. Then the api process asks for a new one. The
+answer is an Ending: by which signal the last one ended, and in which of its jobs. The parent ends with the api process.
+"""
+
+from __future__ import annotations
+
+import gc
+import mmap
+import os
+import resource
+import signal
+import socket
+import sys
+from typing import Any, NoReturn
+
+import msgpack
+
+from vaultdb import limits
+from vaultdb.api.resp.lua.executor import JobExecutor
+from vaultdb.api.resp.lua.jobs import OUTCOMES, JobOutcome, MissingData, RunnerExit, ScriptJob
+from vaultdb.config import LoggingSettings
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.logs import configure, logger
+from vaultdb.runtime.supervisor_link import tune_garbage_collector
+
+_RECEIVE_BYTES = 256 * limits.KIB
+_SEND_BYTES = 64 * limits.KIB
+_CPU_S = limits.SCRIPT_CPU_MS / 1_000
+_STUCK_S = 10 * _CPU_S
+"""Lua can get stuck, without using the processor, when its memory runs out while it takes a value from outside."""
+_TIMER_REUSE_NS = NS_PER_MS
+"""Jobs that begin within this time share their timers, since setting these takes longer than some scripts."""
+_RECURSION_MAX = 10_000
+"""Enough for the deepest documents that cjson takes."""
+
+
+class _ApiConnection:
+    """The connection to the api process. It keeps the timers running, except while it waits."""
+
+    def __init__(self, connection: socket.socket, finished: memoryview) -> None:
+        """`finished` shows the number of outcomes to the parent."""
+        self._connection = connection
+        self._finished = finished
+        bytes_max = limits.SCRIPT_JOB_BYTES_MAX + _RECEIVE_BYTES  # the next job may have begun
+        self._unpacker = msgpack.Unpacker(max_buffer_size=bytes_max, strict_map_key=False, use_list=True)
+        self._pack = msgpack.Packer().pack
+        self._outcomes = bytearray()
+        self._timers_set_ns = 0
+
+    def next_job(self) -> ScriptJob:
+        """Raises ConnectionError when the api process has closed the connection."""
+        job = next(self._unpacker, None)
+        if job is None:
+            signal.setitimer(signal.ITIMER_PROF, 0)
+            job, self._timers_set_ns = self._wait(), 0
+        if monotonic_ns() - self._timers_set_ns > _TIMER_REUSE_NS:
+            signal.setitimer(signal.ITIMER_PROF, _CPU_S)
+            signal.setitimer(signal.ITIMER_REAL, _STUCK_S)
+            self._timers_set_ns = monotonic_ns()
+        return ScriptJob(*job)
+
+    def send_outcome(self, outcome: JobOutcome) -> None:
+        self._outcomes += self._pack([OUTCOMES.index(type(outcome)), *outcome])
+        self._finished[0] += 1
+        if len(self._outcomes) >= _SEND_BYTES:
+            self._flush()
+
+    def request_data(self, missing: MissingData) -> ScriptJob:
+        """Get what a job that explores is missing. Its processor time keeps counting."""
+        try:
+            self.send_outcome(missing)
+            job = ScriptJob(*self._wait())
+        except ConnectionError:
+            os._exit(0)  # an exception would end only the command, not the script
+        signal.setitimer(signal.ITIMER_REAL, _STUCK_S)
+        return job
+
+    def _wait(self) -> Any:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        self._flush()
+        while received := self._connection.recv(_RECEIVE_BYTES):
+            self._unpacker.feed(received)
+            if (job := next(self._unpacker, None)) is not None:
+                return job
+        raise ConnectionError
+
+    def _flush(self) -> None:
+        self._connection.sendall(self._outcomes)
+        self._outcomes.clear()
+
+
+def _serve(channel: _ApiConnection) -> NoReturn:
+    """Execute jobs. Raises ConnectionError when the api process has closed the connection."""
+    runner = JobExecutor()
+    while True:
+        job = channel.next_job()
+        channel.send_outcome(runner.explore(job, channel.request_data) if job.explores else runner.execute(job))
+
+
+def _confine() -> None:
+    """Give up all that a script must not have. Nothing can be opened from here on."""
+    for kind, limit in (
+        (resource.RLIMIT_NOFILE, 0),
+        (resource.RLIMIT_NPROC, 0),
+        (resource.RLIMIT_CORE, 0),
+        (resource.RLIMIT_AS, _address_space_bytes() + limits.SCRIPT_PROCESS_BYTES_MAX),
+    ):
+        resource.setrlimit(kind, (limit, limit))
+
+
+def _address_space_bytes() -> int:
+    with open("/proc/self/statm", encoding="ascii") as sizes:
+        return int(sizes.read().split()[0]) * resource.getpagesize()
+
+
+def _runner_main(connection: socket.socket, finished: memoryview) -> NoReturn:
+    """If a job makes it fail, it ends by a signal: then the parent knows that this job must not be tried again."""
+    try:
+        signal.signal(signal.SIGPROF, signal.SIG_DFL)
+        _confine()
+        _serve(_ApiConnection(connection, finished))
+    except ConnectionError:  # the api process takes no more answers
+        os._exit(0)
+    except Exception as fault:  # noqa: BLE001  whatever it is, the parent must hear of it
+        logger("scripts").error("a job has failed", exc_info=fault)
+    finally:
+        os.abort()
+
+
+def _kill_runner(runner: int) -> int:
+    """Kill a runner unless it has ended, and return the signal by which it ended, or 0."""
+    os.kill(runner, signal.SIGKILL)  # nobody else can have its pid until it is reaped
+    status = os.waitpid(runner, 0)[1]
+    return status & 0x7F or (signal.SIGABRT if status else 0)  # Lua exits if it cannot go on
+
+
+def main(control: socket.socket) -> None:
+    """Fork a runner for each socket that arrives, in place of the last one in its slot."""
+    JobExecutor()  # what it imports late is needed now: a runner can open no file
+    gc.collect()
+    tune_garbage_collector()
+    finished = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")
+    runners: dict[int, int] = {}
+    while True:
+        received, descriptors, _, _ = socket.recv_fds(control, 1, 1)
+        if not received:
+            for runner in runners.values():
+                _kill_runner(runner)
+            return
+        slot = received[0]
+        runner_exit = RunnerExit(_kill_runner(runners[slot]) if slot in runners else 0, finished[slot])
+        finished[slot] = 0
+        runners[slot] = os.fork()
+        if not runners[slot]:
+            control.close()
+            _runner_main(socket.socket(fileno=descriptors[0]), finished[slot:])
+        os.close(descriptors[0])
+        control.send(msgpack.packb(runner_exit))
+
+
+if __name__ == "__main__":
+    configure(LoggingSettings(), node=sys.argv[2], process="scripts")
+    sys.setrecursionlimit(_RECURSION_MAX)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node, which ends this process
+    main(socket.socket(fileno=int(sys.argv[1])))

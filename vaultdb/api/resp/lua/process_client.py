@@ -1,0 +1,271 @@
+"""Owns the process that scripts run in, on the side of the api process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import socket
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+import msgpack
+
+import vaultdb
+from vaultdb import limits
+from vaultdb.api.resp.lua.jobs import (
+    CHECK,
+    OUTCOMES,
+    ExploredKeys,
+    JobDone,
+    JobOutcome,
+    JobRefused,
+    MissingData,
+    RunnerExit,
+    ScriptJob,
+)
+from vaultdb.api.resp.replies import OK, CommandError, EncodedReply
+from vaultdb.runtime.logs import logger
+from vaultdb.versions import FIRST
+from vaultdb.wire.codec import packer
+
+_TOO_LONG = f"ERR the script was stopped: it took more than {limits.SCRIPT_CPU_MS} ms of processor time"
+_CRASHED = "ERR the script was stopped: it needed too much memory, or made its process fail"
+_WAITING_MAX = 10_000
+_EXIT_MESSAGE_BYTES_MAX = 32
+_EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)
+
+
+class _JobBatch:
+    """Jobs that are answered together."""
+
+    def __init__(self, count: int) -> None:
+        self.future: asyncio.Future[list[JobOutcome]] = asyncio.get_running_loop().create_future()
+        self._outcomes: list[Any] = [None] * count
+        self._remaining = count
+
+    def set_outcome(self, index: int, outcome: JobOutcome) -> None:
+        self._outcomes[index] = outcome
+        self._remaining -= 1
+        if not self._remaining and not self.future.done():
+            self.future.set_result(self._outcomes)
+
+
+class ScriptProcess:
+    """Starts with the first job. Jobs that explore have a runner of their own, so that others do not wait with them."""
+
+    def __init__(self, node: str) -> None:
+        """`node`: its name, for the log."""
+        self._fork_server = _ForkServer(node)
+        self._jobs, self._explorations = _RunnerSlot(self._fork_server, 0), _RunnerSlot(self._fork_server, 1)
+        self._exploring = asyncio.Lock()
+
+    async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
+        """Also Refused if a job was stopped."""
+        return await self._jobs.execute(jobs)
+
+    async def check(self, source: bytes) -> None:
+        """Raises Refusal if a script does not compile, or if its flags are invalid."""
+        (outcome,) = await self.execute([_EMPTY_JOB._replace(requests=[[CHECK, source]])])
+        if isinstance(outcome, JobRefused):
+            raise CommandError(outcome.reason)
+        assert isinstance(outcome, JobDone), "compiling needs no keys"
+        if outcome.replies != [OK]:
+            raise CommandError(outcome.replies[0][1:-2].decode(errors="replace"))
+
+    async def explore(
+        self, job: ScriptJob, fetch: Callable[[MissingData], Awaitable[ScriptJob]]
+    ) -> Sequence[bytes] | None:
+        """The keys that a job reads, or None if it was stopped. `fetch` returns a job without requests that has what
+        is wanted. Raises what `fetch` raises.
+        """
+        async with self._exploring:
+            while True:
+                (outcome,) = await self._explorations.execute([job._replace(explores=True)])
+                if isinstance(outcome, ExploredKeys):
+                    return outcome.keys
+                if not isinstance(outcome, MissingData):
+                    await self._abort_exploration()
+                    return None
+                try:
+                    job = await fetch(outcome)
+                except Exception:
+                    await self._abort_exploration()
+                    raise
+
+    async def _abort_exploration(self) -> None:
+        """A script that still waits must not take the next job for its answer. An empty answer ends it."""
+        await self._explorations.execute([_EMPTY_JOB])
+
+    def close(self) -> None:
+        self._jobs.close()
+        self._explorations.close()
+        self._fork_server.close()
+
+
+class _ForkServer:
+    """The process that forks the runners."""
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._process: subprocess.Popen[bytes] | None = None
+        self._control: socket.socket | None = None
+        self._forking = asyncio.Lock()
+
+    async def fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
+        """Replace the runner of a slot. Returns how the last one ended, and the new one's socket. Raises OSError."""
+        async with self._forking:
+            with contextlib.suppress(OSError):  # somebody has killed the process, perhaps the kernel for want of memory
+                return await self._fork(slot)
+            return await self._fork(slot)
+
+    async def _fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
+        if self._control is None:
+            self._start()
+        assert self._control is not None, "the process was started"
+        ours, theirs = socket.socketpair()
+        try:
+            with theirs:
+                socket.send_fds(self._control, [bytes([slot])], [theirs.fileno()])
+            received = await asyncio.get_running_loop().sock_recv(self._control, _EXIT_MESSAGE_BYTES_MAX)
+            if not received:
+                raise ConnectionError("it ended at once; the log of this node may tell why")
+        except BaseException:
+            ours.close()
+            self.close()
+            raise
+        return RunnerExit(*msgpack.unpackb(received)), ours
+
+    def _start(self) -> None:
+        """Raises OSError."""
+        control, theirs = socket.socketpair()
+        try:
+            with theirs:
+                self._process = subprocess.Popen(
+                    [sys.executable, "-m", f"{__package__}.process", str(theirs.fileno()), self._node],
+                    cwd=Path(vaultdb.__file__).parents[1],
+                    stdin=subprocess.DEVNULL,
+                    pass_fds=[theirs.fileno()],
+                )
+        except OSError:
+            control.close()
+            raise
+        control.setblocking(False)
+        self._control = control
+
+    def close(self) -> None:
+        if self._control is not None:
+            self._control.close()
+            self._control = None
+        if self._process is not None:
+            self._process.wait()  # without its control it kills its runners and ends at once
+            self._process = None
+
+
+class _RunnerSlot:
+    """One runner and its jobs. If a job brings the runner down, that job fails, and a new runner gets the others."""
+
+    def __init__(self, fork_server: _ForkServer, number: int) -> None:
+        self._fork_server = fork_server
+        self._number = number
+        self._connection: _RunnerConnection | None = None
+        self._pending: deque[tuple[bytes, _JobBatch, int]] = deque()
+        """Jobs without an outcome, in the order in which they are carried out, each with its place in a batch."""
+        self._outcomes_received = 0
+        """By the present runner."""
+        self._restarting: asyncio.Task[None] | None = None
+
+    async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
+        if len(self._pending) + len(jobs) > _WAITING_MAX:
+            return [JobRefused(f"TRYAGAIN {_WAITING_MAX} scripts are waiting already")] * len(jobs)
+        batch, packed = _JobBatch(len(jobs)), packer()
+        jobs_packed = [packed(job) for job in jobs]
+        for index, one in enumerate(jobs_packed):
+            if len(one) <= limits.SCRIPT_JOB_BYTES_MAX:
+                self._pending.append((one, batch, index))
+            else:
+                limit = f"{limits.SCRIPT_JOB_BYTES_MAX} bytes"
+                batch.set_outcome(index, JobRefused(f"ERR the script and its keys have over {limit} together"))
+                jobs_packed[index] = b""
+        if self._connection is not None:
+            self._connection.transport.write(b"".join(jobs_packed))
+        elif self._restarting is None:
+            self._restarting = asyncio.ensure_future(self._restart())
+        return await batch.future
+
+    def close(self) -> None:
+        if self._restarting is not None:
+            self._restarting.cancel()
+        if self._connection is not None:
+            self._connection.on_end = None
+            self._connection.transport.abort()
+
+    async def _restart(self) -> None:
+        """Get a runner, and give it all open jobs. If that is impossible, they fail, and the next job tries again."""
+        try:
+            runner_exit, ours = await self._fork_server.fork(self._number)
+            connect = partial(_RunnerConnection, self._on_outcome, self._on_end)
+            _, self._connection = await asyncio.get_running_loop().create_connection(connect, sock=ours)
+        except OSError as fault:
+            self._fail_all(f"TRYAGAIN this node cannot start its process for scripts: {fault.strerror or fault}")
+        else:
+            if runner_exit.signal:
+                self._fail(
+                    runner_exit.jobs - self._outcomes_received,
+                    _TOO_LONG if runner_exit.signal == signal.SIGPROF else _CRASHED,
+                )
+            self._outcomes_received = 0
+            self._connection.transport.write(b"".join([packed for packed, *_ in self._pending]))
+        self._restarting = None
+
+    def _fail_all(self, reason: str) -> None:
+        logger("api.scripts").error("scripts cannot run", reason=reason)
+        while self._pending:
+            _, batch, index = self._pending.popleft()
+            batch.set_outcome(index, JobRefused(reason))
+
+    def _fail(self, position: int, reason: str) -> None:
+        """Fail the job that has brought its runner down."""
+        if position < len(self._pending):
+            _, batch, index = self._pending[position]
+            del self._pending[position]
+            batch.set_outcome(index, JobRefused(reason))
+        logger("api.scripts").warning("a script was stopped", reason=reason)
+
+    def _on_outcome(self, kind: int, *fields: Any) -> None:
+        _, batch, index = self._pending.popleft()
+        self._outcomes_received += 1
+        outcome = OUTCOMES[kind](*fields)
+        if isinstance(outcome, JobDone):
+            outcome = JobDone([*map(EncodedReply, outcome.replies)], outcome.command)
+        batch.set_outcome(index, outcome)
+
+    def _on_end(self) -> None:
+        self._connection = None
+        self._restarting = asyncio.ensure_future(self._restart())
+
+
+class _RunnerConnection(asyncio.Protocol):
+    transport: asyncio.Transport
+
+    def __init__(self, on_outcome: Any, on_end: Any) -> None:
+        self._on_outcome = on_outcome
+        self.on_end = on_end
+        self._unpacker = msgpack.Unpacker(max_buffer_size=limits.SCRIPT_JOB_BYTES_MAX, strict_map_key=False)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._unpacker.feed(data)
+        for outcome in self._unpacker:
+            self._on_outcome(*outcome)
+
+    def connection_lost(self, _: Exception | None) -> None:
+        if self.on_end is not None:
+            self.on_end()

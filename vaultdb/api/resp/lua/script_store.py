@@ -1,0 +1,130 @@
+"""The texts of scripts, which all nodes share, so that EVALSHA works on any of them.
+
+They stand in the replicated state behind every key that a client can name: each text under its SHA-1, and a list of
+all, which keeps their number and size within bounds. The oldest are dropped first. Clients expect that: Redis forgets
+its scripts when it restarts, and answers NOSCRIPT.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sequence
+
+from vaultdb import limits
+from vaultdb.api.model.levels import LINEARIZABLE, STALE
+from vaultdb.api.model.node import KeyAccess, read, write
+from vaultdb.api.resp.lua.jobs import SCRIPT, SCRIPT_READ_ONLY
+from vaultdb.api.resp.replies import CommandError
+from vaultdb.api.resp.txn.buffer import CommandCall
+from vaultdb.errors import Busy
+from vaultdb.kv import commands
+from vaultdb.wire.codec import pack, unpack
+
+_INDEX_KEY = limits.KEYS_END + b"scripts"
+_SOURCE_PREFIX = limits.KEYS_END + b"script:"
+_ATTEMPTS_MAX = 16
+_BY_SHA1 = {b"EVALSHA": SCRIPT, b"EVALSHA_RO": SCRIPT_READ_ONLY}
+
+ScriptIndex = list[tuple[bytes, int]]
+"""[SHA-1 in hexadecimal digits, bytes of the text] of each script, the oldest first."""
+
+
+def sha1_of(source: bytes) -> bytes:
+    return hashlib.sha1(source).hexdigest().encode()
+
+
+class ScriptStore:
+    def __init__(self, node: KeyAccess, check: Callable[[bytes], Awaitable[None]]) -> None:
+        """`node`: without the restrictions of a token. `check` raises Refusal for a script that cannot run."""
+        self._node = node
+        self._check = check
+        self._cache: OrderedDict[bytes, bytes] = OrderedDict()
+        """Texts that this process has kept or read lately."""
+
+    def __contains__(self, source: bytes) -> bool:
+        """Whether this process has kept or read it lately. The cluster may have dropped it since."""
+        return sha1_of(source) in self._cache
+
+    async def get(self, name: bytes) -> bytes | None:
+        """The script with this SHA-1. Raises Rejected."""
+        name = name.lower()
+        source = self._cache.get(name)
+        if source is None:
+            for level in (STALE, LINEARIZABLE):  # a text never changes, so an old copy is as good as a new one
+                found = (await read(self._node, (_SOURCE_PREFIX + name,), level)).result()
+                if found.value is not None:
+                    source = found.value
+                    self._add_to_cache(name, source)
+                    break
+        return source
+
+    async def resolve(self, call: CommandCall) -> CommandCall:
+        """The call as the process of scripts needs it, which knows no names of scripts. Raises as `store`."""
+        if not call.is_script or call.is_resolved:
+            return call
+        name, script, *arguments = call.request
+        if name in _BY_SHA1:
+            source = await self.get(script)
+            if source is None:
+                raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
+            name, script = _BY_SHA1[name], source
+        elif script not in self:
+            await self.store(script)
+        return call._replace(request=[name, script, *arguments], is_resolved=True)
+
+    async def store(self, source: bytes) -> bytes:
+        """Make sure that all nodes have a script, and return its SHA-1. Raises Refusal, Rejected or Unknown."""
+        if source not in self:
+            await self._check(source)
+        name = sha1_of(source)
+        for _ in range(_ATTEMPTS_MAX):
+            index, revision = await self._read_index()
+            if any(name == stored for stored, _ in index):
+                break
+            index.append((name, len(source)))
+            dropped = []
+            while len(index) > limits.SCRIPTS_MAX or sum(size for _, size in index) > limits.SCRIPTS_BYTES_MAX:
+                dropped.append(index.pop(0)[0])
+            changes = [[commands.PUT, _INDEX_KEY, pack(index)], [commands.PUT, _SOURCE_PREFIX + name, source]]
+            if await self._update_index(
+                revision, [*changes, *([commands.DELETE, _SOURCE_PREFIX + old] for old in dropped)]
+            ):
+                break
+        else:
+            raise Busy("others keep scripts at the same time; try again")
+        self._add_to_cache(name, source)
+        return name
+
+    async def which_exist(self, names: Sequence[bytes]) -> list[bool]:
+        """Raises Rejected."""
+        index, _ = await self._read_index()
+        stored = {name for name, _ in index}
+        return [name.lower() in stored for name in names]
+
+    async def flush(self) -> None:
+        """Raises Rejected or Unknown."""
+        self._cache.clear()
+        for _ in range(_ATTEMPTS_MAX):
+            index, revision = await self._read_index()
+            changes = [[commands.DELETE, key] for key in (_INDEX_KEY, *(_SOURCE_PREFIX + name for name, _ in index))]
+            if not index or await self._update_index(revision, changes):
+                return
+        raise Busy("others keep scripts at the same time; try again")
+
+    async def _read_index(self) -> tuple[ScriptIndex, int]:
+        found = (await read(self._node, (_INDEX_KEY,), LINEARIZABLE)).result()
+        return ([(name, size) for name, size in unpack(found.value)] if found.value else []), found.value_revision
+
+    async def _update_index(self, revision: int, operations: list[commands.Op]) -> bool:
+        """Whether the list still had this revision. The command is made by hand, since commands.txn refuses keys that
+        no client can name.
+        """
+        unchanged = [_INDEX_KEY, commands.REVISION, commands.EQUAL, revision]
+        result = await write(self._node, [commands.TXN, [unchanged], operations, []])
+        return bool(result.body[0])
+
+    def _add_to_cache(self, name: bytes, source: bytes) -> None:
+        self._cache[name] = source
+        while len(self._cache) > limits.SCRIPTS_MAX or sum(map(len, self._cache.values())) > limits.SCRIPTS_BYTES_MAX:
+            self._cache.popitem(last=False)

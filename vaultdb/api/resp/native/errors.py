@@ -1,0 +1,35 @@
+"""The form of VaultDB's own commands. Their errors are a sentence, a tab, and JSON for programs. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from vaultdb.api.http.protocol.responses import error_fields
+from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand, command
+from vaultdb.api.resp.replies import CommandError, EncodedReply, error, error_code, error_reply
+from vaultdb.errors import VaultError
+
+_INTERNAL = {"code": "internal_error", "outcome": "unknown"}
+
+
+def native_command(usage: str, summary: str, **rest: Any) -> RedisCommand:
+    """`usage`: behind VAULT."""
+    return command(f"vault.{usage}", summary, group=NATIVE_GROUP, failure=native_error_reply, **rest)
+
+
+def native_error_reply(exception: Exception, **details: str) -> EncodedReply:
+    """`details`: more that programs may want to know. A Refusal is an error of Redis, without JSON."""
+    if isinstance(exception, CommandError):
+        return error_reply(exception)
+    if not isinstance(exception, VaultError):
+        return EncodedReply(error_reply(exception)[:-2] + _json_suffix(_INTERNAL))
+    fields = error_fields(exception) | details
+    if exception.retry_after_s is not None:
+        fields["retry_after_s"] = exception.retry_after_s
+    return EncodedReply(error(f"{error_code(exception)} {exception}".replace("\t", " "))[:-2] + _json_suffix(fields))
+
+
+def _json_suffix(fields: Mapping[str, object]) -> bytes:
+    return b"\t%b\r\n" % json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")

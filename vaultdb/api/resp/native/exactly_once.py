@@ -1,0 +1,66 @@
+"""VAULT.ONCE and VAULT.IDEMPOTENT: another command, carried out exactly once however often it is sent."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from vaultdb.api.model.idempotency import IdempotencyKey, from_key, from_session
+from vaultdb.api.model.node import Node
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.command import RedisCommand
+from vaultdb.api.resp.native import grammar, writes
+from vaultdb.api.resp.native.errors import native_command
+from vaultdb.api.resp.plans import WritePlan
+from vaultdb.api.resp.replies import Reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.errors import BadRequest
+
+_KEY_DEPENDENT_PLANNERS = {"vault.lease": writes.plan_lease, "vault.session": writes.plan_session}
+_BATCH = "vault.batch"
+
+
+def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -> tuple[RedisCommand, ...]:
+    """`lookup_command`: the command of a request, its name among the words. Raises Refusal."""
+
+    def wrapper(usage: str, summary: str, parse_key: Callable[[Arguments], IdempotencyKey]) -> RedisCommand:
+        words = usage.count(" ")  # that name the write
+
+        def plan(arguments: Arguments) -> WritePlan | None:
+            idempotency_key, request = parse_key(arguments[:words]), arguments[words:]
+            inner, rest = lookup_command(request), request[1:]
+            if inner.name == _BATCH:
+                return None
+            if inner.name in _KEY_DEPENDENT_PLANNERS:
+                return _KEY_DEPENDENT_PLANNERS[inner.name](rest, idempotency_key)._replace(
+                    idempotency_key=idempotency_key
+                )
+            change = inner.plan(rest) if inner.writes and inner.plan is not None else None
+            if isinstance(change, WritePlan) and change.idempotency_key is None:
+                return change._replace(idempotency_key=idempotency_key)
+            if inner.writes and inner.ask is None and change is None and idempotency_key.key:
+                return None
+            hint = (
+                "; VAULT.IDEMPOTENT takes it" if idempotency_key.session and inner.writes and inner.ask is None else ""
+            )
+            raise BadRequest(f"{inner.name.upper()} cannot be carried out exactly once{hint}")
+
+        async def ask(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+            idempotency_key, request = parse_key(arguments[:words]), arguments[words:]
+            inner = lookup_command(request)
+            if inner.name == _BATCH:
+                return await writes.execute_batch(node, session, request[1:], idempotency_key)
+            return await session.server.transactions.execute_idempotent(
+                node, session, inner.on_keys(request[1:]), idempotency_key
+            )
+
+        return native_command(f"{usage} command [arg+]", summary, writes=True, plan=plan, ask=ask)
+
+    return (
+        wrapper("once session sequence lowest", "A write under a number of a session", _session_key),
+        wrapper("idempotent name", "A write under a key", lambda words: from_key(words[0])),
+    )
+
+
+def _session_key(words: Arguments) -> IdempotencyKey:
+    session, sequence, lowest = words
+    return from_session(session, grammar.integer("the sequence", sequence), grammar.integer("the lowest", lowest))

@@ -1,0 +1,270 @@
+"""The words of a command become levels, ranges, operations and comparisons, with the refusals of HTTP. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, TypeVar
+
+from vaultdb import limits
+from vaultdb.api.http.protocol import json_body
+from vaultdb.api.model import levels, operations, ranges
+from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.ranges import Range
+from vaultdb.errors import BadRequest, TooLarge, shown
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Op
+
+T = TypeVar("T")
+Options = Mapping[bytes, Callable[[str, bytes], Any] | None]
+"""By name, what makes its value of the word behind it and raises BadRequest; None: it has none."""
+
+
+class ArgumentReader:
+    """The arguments of a command, taken one by one."""
+
+    def __init__(self, words: Sequence[bytes]) -> None:
+        self._words = words
+        self._next = 0
+
+    def __bool__(self) -> bool:
+        """Whether there are any left."""
+        return self._next < len(self._words)
+
+    def peek(self) -> bytes:
+        """The next one in capitals, which is not taken; nothing behind the last one."""
+        return self._words[self._next].upper() if self else b""
+
+    def take(self, what: str) -> bytes:
+        """Raises BadRequest when there is none."""
+        if not self:
+            raise BadRequest(f"{what} is missing")
+        self._next += 1
+        return self._words[self._next - 1]
+
+    def options(self, allowed: Options) -> dict[bytes, Any]:
+        """As many as come next, in any order. Raises BadRequest."""
+        found: dict[bytes, Any] = {}
+        while (name := self.peek()) in allowed:
+            if name in found:
+                raise BadRequest(f"{name.decode()} is given twice")
+            self._next += 1
+            parse_value = allowed[name]
+            title = name.decode()
+            found[name] = True if parse_value is None else parse_value(title, self.take(f"what belongs to {title}"))
+        return found
+
+    def expect_end(self, allowed: Collection[bytes] = ()) -> None:
+        """Raises BadRequest when there is more."""
+        if self:
+            hint = f"; known here: {b', '.join(allowed).decode()}" if allowed else ""
+            raise BadRequest(f"{shown(self._words[self._next])} is not understood{hint}")
+
+
+def parse_options(arguments: Sequence[bytes], allowed: Options) -> dict[bytes, Any]:
+    """The options in arguments that have nothing else. Raises BadRequest."""
+    words = ArgumentReader(arguments)
+    found = words.options(allowed)
+    words.expect_end(allowed)
+    return found
+
+
+def integer(name: str, text: bytes) -> int:
+    """Of 64 bits. Raises BadRequest."""
+    digits = text.removeprefix(b"-")
+    if digits.isdigit() and len(digits) < 20 and commands.INTEGER_MIN <= (number := int(text)) <= commands.INTEGER_MAX:
+        return number
+    raise BadRequest(f"{name} is {shown(text)}; it must be an integer of 64 bits")
+
+
+def revision(name: str, text: bytes) -> int:
+    return levels.parse_number(name, text.decode("latin-1"), 0, levels.REVISION_MAX)
+
+
+@lru_cache(maxsize=256)
+def parse_level(text: bytes) -> ConsistencyLevel:
+    """Raises BadRequest."""
+    name, _, bound = text.decode("latin-1").lower().partition(":")
+    if name == "session":
+        return ConsistencyLevel(
+            name, min_revision=levels.parse_number("the revision behind session:", bound, 0, levels.REVISION_MAX)
+        )
+    if name == "bounded":
+        return ConsistencyLevel(
+            name, levels.parse_number("the time behind bounded:", bound, 0, levels.STALENESS_MS_MAX)
+        )
+    if not bound and name in ("linearizable", "stale"):
+        return LINEARIZABLE if name == "linearizable" else STALE
+    raise BadRequest(f"the read level is {shown(text)}; it must be linearizable, session:REVISION, bounded:MS or stale")
+
+
+# Ranges.
+
+
+def _bound(_: str, key: bytes) -> bytes:
+    if key:
+        commands.check_key(key)
+    return key
+
+
+def _key(_: str, key: bytes) -> bytes:
+    commands.check_key(key)
+    return key
+
+
+RANGE_USAGE = "PREFIX prefix | KEY key | START start [END end] | END end"
+RANGE: Options = {b"PREFIX": _bound, b"START": _bound, b"END": _bound, b"KEY": _key}
+
+
+def parse_range(options: Mapping[bytes, Any]) -> Range | None:
+    """None when there is none. Raises BadRequest."""
+    given = {name.decode().lower(): options[name] for name in RANGE if name in options}
+    key = given.pop("key", None)
+    if key is not None:
+        if given:
+            raise BadRequest(f"KEY stands alone: it excludes {min(given).upper()}")
+        # The end of a deletion may not be longer than a key. No other key begins with one of the greatest length.
+        return Range.of_prefix(key) if len(key) == limits.KEY_BYTES_MAX else Range.of_key(key)
+    return ranges.range_from_bounds(given)
+
+
+# Operations.
+
+
+ConditionalOp = tuple[Op, int | None]
+"""An operation, and the revision that its key must have."""
+
+
+def _text(_: str, word: bytes) -> str:
+    return word.decode("latin-1")
+
+
+IF = b"IF"
+_OPTIONS: Mapping[bytes, Options] = {
+    b"PUT": {b"TTL": integer, b"LEASE": _text, IF: revision},
+    b"DELETE": {IF: revision},
+    b"GET": {IF: revision},
+    b"INCREMENT": {b"BY": integer, b"MIN": integer, b"MAX": integer, IF: revision},
+}
+_PLAIN_OPERATIONS: Mapping[bytes, Callable[..., Op]] = {
+    b"PUT": commands.op_put,
+    b"DELETE": commands.op_delete,
+    b"GET": commands.op_get,
+    b"INCREMENT": lambda key: commands.op_increment(key, 1),
+}
+"""Makes an operation without options of its words."""
+_FIELDS = {b"TTL": "ttl_ms", b"LEASE": "lease", b"BY": "by", b"MIN": "min", b"MAX": "max"}
+
+
+def parse_operation(words: ArgumentReader) -> ConditionalOp:
+    """The one that begins with the next word. Raises BadRequest or TooLarge."""
+    verb = words.peek()
+    if verb not in _OPTIONS:
+        raise BadRequest(f"an operation begins with {', '.join(map(bytes.decode, _OPTIONS))}, not {shown(verb)}")
+    words.take("an operation")
+    return parse_operands(verb, words)
+
+
+def parse_operands(verb: bytes, words: ArgumentReader) -> ConditionalOp:
+    """The same, whose verb is known."""
+    key = words.take("the key")
+    parts = [key, words.take("the value")] if verb == b"PUT" else [key]
+    found = words.options(_OPTIONS[verb])
+    if not found:
+        return _PLAIN_OPERATIONS[verb](*parts), None
+    if_revision = found.pop(IF, None)
+    fields = {_FIELDS[name]: value for name, value in found.items()}
+    if verb == b"PUT":
+        fields["value"] = parts[1]
+    return operations.parse_operation({verb.decode().lower(): key, **fields}), if_revision
+
+
+_SECTIONS = (b"IF", b"THEN", b"ELSE")
+
+
+def parse_each(
+    location: str, words: ArgumentReader, parse: Callable[[ArgumentReader], T], operations_max: int
+) -> Iterator[T]:
+    """What is made of the words up to the next section, one after the other; a fault says in which."""
+    count = 0
+    while words and words.peek() not in _SECTIONS:
+        if count == operations_max:
+            raise json_body.too_many_operations(operations_max)
+        try:
+            yield parse(words)
+        except (BadRequest, TooLarge) as error:
+            raise json_body.with_position(error, f"{location}[{count}]") from error
+        count += 1
+
+
+# Transactions.
+
+_FIRST_SECTIONS = (b"IF", b"THEN")
+_NEXT_SECTIONS: Mapping[bytes, tuple[bytes, ...]] = {b"IF": (b"THEN",), b"THEN": (b"ELSE",), b"ELSE": ()}
+_RELATIONS = {b"=": commands.EQUAL, b"!=": commands.NOT_EQUAL, b"<": commands.LESS, b">": commands.GREATER}
+
+
+def _parse_comparison(words: ArgumentReader) -> commands.Compare:
+    what = words.take("a comparison").upper()
+    if what in (b"EXISTS", b"MISSING"):
+        return commands.compare_exists(words.take("the key"), what == b"EXISTS")
+    if what not in (b"REVISION", b"VALUE", b"NUMBER"):
+        raise BadRequest(f"a comparison begins with REVISION, VALUE, NUMBER, EXISTS, MISSING, not {shown(what)}")
+    key, relation, operand = words.take("the key"), words.take("the relation"), words.take("what to compare with")
+    if relation not in _RELATIONS:
+        raise BadRequest(f"the relation is {shown(relation)}; it must be one of = != < >")
+    if what == b"REVISION":
+        return commands.compare_revision(key, revision("the revision", operand), _RELATIONS[relation])
+    compare = commands.compare_number if what == b"NUMBER" else commands.compare_value
+    return compare(key, operand, _RELATIONS[relation])
+
+
+def _parse_txn_operation(words: ArgumentReader) -> Any:
+    found, if_revision = parse_operation(words)
+    if if_revision is not None:
+        raise BadRequest("a transaction has its conditions in front: IF REVISION key = revision THEN …")
+    return found
+
+
+def put_only_transaction(words: Sequence[bytes]) -> commands.Command | None:
+    """The transaction THEN PUT key value PUT key value …; None for any other, or if it is to be refused."""
+    pairs = plain_puts(words[1:], limits.COMMAND_OPERATIONS_MAX) if words[0] == b"THEN" else None
+    return None if pairs is None else [commands.TXN, [], [[commands.PUT, *pair] for pair in pairs], []]
+
+
+def plain_puts(words: Sequence[bytes], operations_max: int) -> list[tuple[bytes, bytes]] | None:
+    """Keys and values of PUT key value PUT key value …, as much as one command may have; None for anything else, or if
+    it is to be refused. Each operation by itself would take ten times as long.
+    """
+    count = len(words) // 3
+    if len(words) != 3 * count or not 0 < count <= operations_max:
+        return None
+    keys, values = words[1::3], words[2::3]
+    key_sizes, value_sizes = [*map(len, keys)], [*map(len, values)]
+    if (
+        words[::3].count(b"PUT") != count
+        or min(key_sizes) == 0
+        or max(key_sizes) > limits.KEY_BYTES_MAX
+        or max(value_sizes) > limits.VALUE_BYTES_MAX
+        or sum(key_sizes) + sum(value_sizes) > limits.COMMAND_BYTES_MAX
+    ):
+        return None
+    return [*zip(keys, values, strict=True)]
+
+
+def parse_transaction(words: ArgumentReader) -> commands.Command:
+    """Raises BadRequest or TooLarge."""
+    parts: dict[bytes, list[Any]] = {}
+    allowed: tuple[bytes, ...] = _FIRST_SECTIONS
+    while words:
+        section = words.take("a section").upper()
+        if section not in allowed:
+            raise BadRequest(f"a transaction is [IF …] THEN … [ELSE …]; {shown(section)} cannot stand there")
+        allowed = _NEXT_SECTIONS[section]
+        parse, location = (
+            (_parse_comparison, "compare") if section == b"IF" else (_parse_txn_operation, section.decode().lower())
+        )
+        parts[section] = list(parse_each(location, words, parse, limits.COMMAND_OPERATIONS_MAX))
+    if not parts.get(b"THEN") and not parts.get(b"ELSE"):
+        raise BadRequest("the transaction has no operation; THEN must have at least one")
+    return commands.txn(parts.get(b"IF", []), parts.get(b"THEN", []), parts.get(b"ELSE", []))

@@ -1,0 +1,145 @@
+"""Reading many keys at a time, and ranges page by page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import accumulate
+
+from vaultdb import limits
+from vaultdb.api.http.endpoints.cluster import MEMBERS_HERE, AdminRequest
+from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX, ScanSpec
+from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.model.node import Node, read_parts
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.results import ReadValues, Versioned
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.native import grammar
+from vaultdb.api.resp.native.errors import native_command
+from vaultdb.api.resp.native.grammar import RANGE, RANGE_USAGE
+from vaultdb.api.resp.plans import ReadPlan
+from vaultdb.api.resp.replies import EncodedReply, Reply, bulk_strings, null_reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.errors import BadRequest
+from vaultdb.kv import commands
+
+REPLY_KEYS_MAX = 1_000
+_REPLY_BYTES_MAX = limits.BATCH_ANSWER_BYTES_MAX
+
+
+async def _read_keys(node: Node, arguments: Arguments) -> tuple[int, Sequence[Versioned | None]]:
+    """The revision, and the values of the first keys, as many as fit into an answer. Raises Rejected."""
+    level, keys = grammar.parse_level(arguments[0]), arguments[1 : 1 + REPLY_KEYS_MAX]
+    if b"" in keys or max(map(len, keys)) > limits.KEY_BYTES_MAX:
+        for key in keys:
+            commands.check_key(key)
+    parts = await read_parts(node, keys, level, _REPLY_BYTES_MAX)
+    found = [one for part in parts for one in part.found]
+    sizes = [0 if one is None else len(one[0]) for one in found]
+    if sum(sizes) > _REPLY_BYTES_MAX:
+        found = found[: max(1, sum(size <= _REPLY_BYTES_MAX for size in accumulate(sizes)))]
+    return max(part.revision for part in parts), found
+
+
+async def _get(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    revision, found = await _read_keys(node, arguments)
+    null = null_reply(session.protocol) + b":0\r\n"
+    parts = [null if one is None else b"$%d\r\n%b\r\n:%d\r\n" % (len(one[0]), one[0], one[1]) for one in found]
+    return EncodedReply(b"*%d\r\n:%d\r\n%b" % (1 + 2 * len(parts), revision, b"".join(parts)))
+
+
+async def _values(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    revision, found = await _read_keys(node, arguments)
+    return EncodedReply(
+        b"*%d\r\n:%d\r\n%b" % (1 + len(found), revision, bulk_strings(found, null_reply(session.protocol)))
+    )
+
+
+def _plan_single_read(make_reply: Callable[[ReadValues], Reply], arguments: Arguments) -> ReadPlan | None:
+    """For one key. Reading several may take more than one question."""
+    return ReadPlan(arguments[1:], make_reply, grammar.parse_level(arguments[0])) if len(arguments) == 2 else None
+
+
+def _get_reply(values: ReadValues) -> Reply:
+    (found,) = values.found
+    return [values.revision, None, 0] if found is None else [values.revision, found[0], found[1]]
+
+
+def _values_reply(values: ReadValues) -> Reply:
+    (found,) = values.found
+    return [values.revision, None if found is None else found[0]]
+
+
+# Pages.
+
+
+def _limit(name: str, text: bytes) -> int:
+    limit = grammar.integer(name, text)
+    if not 1 <= limit <= PAGE_KEYS_MAX:
+        raise BadRequest(f"{name} must be a number from 1 to {PAGE_KEYS_MAX}")
+    return limit
+
+
+_LIMIT = {b"LIMIT": _limit}
+_SCAN: grammar.Options = {**RANGE, **_LIMIT, b"REVERSE": None, b"KEYS": None}
+
+
+async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    level, given = grammar.parse_level(arguments[0]), grammar.parse_options(arguments[1:], _SCAN)
+    plan = ScanSpec(
+        grammar.parse_range(given) or Range(),
+        level,
+        given.get(b"LIMIT"),
+        keys_only=b"KEYS" in given,
+        reverse=b"REVERSE" in given,
+    )
+    return await _read_page(node, session, plan)
+
+
+async def _next(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    given = grammar.parse_options(arguments[1:], _LIMIT)
+    cursor = arguments[0].decode("latin-1")
+    return await _read_page(node, session, ScanSpec(limit=given.get(b"LIMIT"), cursor=cursor))
+
+
+async def _read_page(node: Node, session: RedisSession, plan: ScanSpec) -> Reply:
+    null = null_reply(session.protocol)
+
+    def encoded(rows: list[Row]) -> list[bytes]:
+        return [
+            b"$%d\r\n%b\r\n%b:%d\r\n"
+            % (len(key), key, null if value is None else b"$%d\r\n%b\r\n" % (len(value), value), revision)
+            for key, value, revision in rows
+        ]
+
+    revision, cursor, rows = await node.scans.page(plan, encoded)
+    end = null if cursor is None else b"$%d\r\n%b\r\n" % (len(cursor), cursor.encode())
+    return EncodedReply(b"*%d\r\n:%d\r\n%b%b" % (2 + 3 * len(rows), revision, end, b"".join(rows)))
+
+
+# The cluster.
+
+
+async def _cluster(node: Node, _: RedisSession, __: Arguments) -> Reply:
+    membership = await node.admin(AdminRequest(MEMBERS_HERE, None))
+    return str(membership.get("cluster_id", "")).encode()
+
+
+async def _leader(node: Node, _: RedisSession, __: Arguments) -> Reply:
+    membership = await node.admin(AdminRequest(MEMBERS_HERE, None))
+    for member in membership.get("members", ()):
+        if member["id"] == membership["leader"] and member["name"] is not None:
+            return [member["name"].encode(), member["host"].encode(), member["http_port"], member["native_port"]]
+    return []
+
+
+COMMANDS = (
+    native_command("get level key+", "Values and revisions of keys, at a read level",
+        plan=partial(_plan_single_read, _get_reply), ask=_get),
+    native_command("values level key+", "Values of keys, at a read level", plan=partial(_plan_single_read, _values_reply), ask=_values),
+    native_command(f"scan level [{RANGE_USAGE}] [LIMIT count] [REVERSE] [KEYS]",
+        "The first keys of a range, with their values and revisions", ask=_scan),
+    native_command("next cursor [LIMIT count]", "The next ones of the same state", ask=_next),
+    native_command("cluster", "The id of the node's cluster", ask=_cluster),
+    native_command("leader", "The node that leads", ask=_leader),
+)  # fmt: skip

@@ -1,0 +1,104 @@
+"""Watches over Redis' protocol: every change of a range as a push, of version 3."""
+
+from __future__ import annotations
+
+from vaultdb.api.gateway.watches.channel import EncodeBody
+from vaultdb.api.http.endpoints.scans import WatchSpec
+from vaultdb.api.http.protocol.json_rows import author_of
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.native import grammar
+from vaultdb.api.resp.native.errors import native_command
+from vaultdb.api.resp.native.grammar import RANGE, RANGE_USAGE
+from vaultdb.api.resp.replies import Reply, encode, encode_push, null_reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.errors import BadRequest, shown
+from vaultdb.kv.store import Author
+
+ID_BYTES_MAX = 64
+_PROTOCOL = 3
+_NULL = null_reply(_PROTOCOL)
+_FROM = b"FROM"
+_WATCH: grammar.Options = {**RANGE, _FROM: grammar.revision, b"CONFLATE": None, b"KEYS": None, b"AUTHORS": None}
+
+
+def _change_body(
+    clock_ms: int, flat: list[bytes | None], keys_only: bool, _: Author | None, author: bytes = b""
+) -> bytes:
+    parts = [b":%d\r\n%b" % (clock_ms, author)]
+    for position, part in enumerate(flat):
+        if part is None:
+            parts.append(_NULL)
+        elif keys_only and position % 2:
+            parts.append(b"$0\r\n\r\n")
+        else:
+            parts.append(b"$%d\r\n%b\r\n" % (len(part), part))
+    return b"".join(parts)
+
+
+def _change_body_with_author(clock_ms: int, flat: list[bytes | None], keys_only: bool, by: Author | None) -> bytes:
+    if by is None:
+        return _change_body(clock_ms, flat, keys_only, by, _NULL + _NULL)
+    author = b"".join([encode(text and text.encode(), _PROTOCOL) for text in author_of(by)])
+    return _change_body(clock_ms, flat, keys_only, by, author)
+
+
+class RespWatchEncoder:
+    """The form of one watch."""
+
+    def __init__(self, id_: bytes, *, with_authors: bool) -> None:
+        self._id = id_
+        self._fields = 7 if with_authors else 5
+        """Of a change, before its keys."""
+        self.change_body: EncodeBody = _change_body_with_author if with_authors else _change_body
+        self._change = b"$12\r\nvault.change\r\n$%d\r\n%b\r\n" % (len(id_), id_)
+
+    def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes:  # noqa: ARG002
+        return b">%d\r\n%b:%d\r\n:%d\r\n" % (self._fields + parts, self._change, revision, previous)
+
+    def progress(self, revision: int, previous: int) -> bytes:
+        return encode_push([b"vault.progress", self._id, revision, previous], _PROTOCOL)
+
+    def compacted(self, oldest_revision: int, reason: str) -> bytes:
+        return self._end(b"compacted", reason, oldest_revision)
+
+    def dropped(self, reason: str) -> bytes:
+        return self._end(b"dropped", reason, 0)
+
+    def _end(self, code: bytes, reason: str, revision: int) -> bytes:
+        return encode_push([b"vault.end", self._id, code, reason.encode(), revision], _PROTOCOL)
+
+
+async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    id_, given = arguments[0], grammar.parse_options(arguments[1:], _WATCH)
+    if session.protocol < _PROTOCOL:
+        raise BadRequest(
+            f"watches are told by pushes, which version {_PROTOCOL} of the protocol has: HELLO {_PROTOCOL}"
+        )
+    if not 1 <= len(id_) <= ID_BYTES_MAX:
+        raise BadRequest(f"the id has {len(id_)} bytes; it has 1 to {ID_BYTES_MAX}")
+    if id_ in session.watches:
+        raise BadRequest(f"this connection has a watch {shown(id_)} already")
+    position = None
+    if _FROM in given:
+        if not given[_FROM]:
+            raise BadRequest("FROM is 0; revisions begin with 1")
+        position = given[_FROM] - 1
+    plan = WatchSpec(
+        grammar.parse_range(given) or Range(), position, keys_only=b"KEYS" in given, conflate=b"CONFLATE" in given
+    )
+    stream = await node.watch(plan, RespWatchEncoder(id_, with_authors=b"AUTHORS" in given))
+    session.watches.begin(id_, stream)
+    return stream.position
+
+
+async def _unwatch(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    return int(await session.watches.end(arguments[0]))
+
+
+COMMANDS = (
+    native_command(f"watch id [{RANGE_USAGE}] [FROM revision] [CONFLATE] [KEYS] [AUTHORS]",
+        "Push every change of a range", ask=_watch),
+    native_command("unwatch id", "End a watch", ask=_unwatch),
+)  # fmt: skip

@@ -1,0 +1,188 @@
+"""Commands that write, each as one of the state machine, and batches. All may be carried out exactly once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+
+from vaultdb import limits
+from vaultdb.api.http.endpoints import batches, writes
+from vaultdb.api.http.endpoints.batches import BatchItem, BatchOutcome
+from vaultdb.api.http.protocol import conditions
+from vaultdb.api.model import operations
+from vaultdb.api.model.idempotency import IdempotencyKey, parse_session
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.operations import format_lease, parse_lease
+from vaultdb.api.model.results import WriteResult
+from vaultdb.api.resp.arguments import Arguments
+from vaultdb.api.resp.native import grammar
+from vaultdb.api.resp.native.errors import native_command, native_error_reply
+from vaultdb.api.resp.native.grammar import RANGE, RANGE_USAGE, ArgumentReader
+from vaultdb.api.resp.plans import WritePlan
+from vaultdb.api.resp.replies import EncodedReply, Reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.errors import BadRequest, VaultError, shown
+from vaultdb.kv import commands
+
+
+def _revision(result: WriteResult) -> Reply:
+    return result.revision
+
+
+# One operation.
+
+
+def _plan_single(verb: bytes, arguments: Arguments) -> WritePlan:
+    words = ArgumentReader(arguments)
+    operation, if_revision = grammar.parse_operands(verb, words)
+    words.expect_end()
+    kind, key = operation[:2]
+    answer = _SINGLE_REPLIES[kind]
+    if if_revision is None:
+        return WritePlan(operations.as_command(operation), answer)
+    condition = (  # as the headers of HTTP have it, so that a retry may come there
+        commands.compare_revision(key, if_revision) if if_revision else commands.compare_exists(key, False)
+    )
+    command = conditions.conditional([condition], operation, key)
+    return WritePlan(command, lambda result: answer(conditions.conditional_result(result, key)))
+
+
+_SINGLE_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
+    commands.PUT: _revision,
+    commands.DELETE: lambda result: [result.revision, result.keys],
+    commands.INCREMENT: lambda result: [result.revision, result.body],
+}
+
+
+def _plan_mput(arguments: Arguments) -> WritePlan:
+    if len(arguments) % 2:
+        raise BadRequest("the last key has no value")
+    return WritePlan(commands.put(zip(arguments[::2], arguments[1::2], strict=True)), _revision)
+
+
+# Many operations.
+
+
+def _plan_txn(arguments: Arguments) -> WritePlan:
+    if (puts := grammar.put_only_transaction(arguments)) is not None:
+        return WritePlan(puts, partial(_put_only_reply, len(puts[2])))
+    command = grammar.parse_transaction(ArgumentReader(arguments))
+
+    def answer(result: WriteResult) -> Reply:
+        succeeded, results = result.body
+        executed = zip(command[2] if succeeded else command[3], results, strict=True)
+        return [
+            result.revision,
+            int(succeeded),
+            *(result.revision if op[0] == commands.PUT else one for op, one in executed),
+        ]
+
+    return WritePlan(command, answer)
+
+
+def _put_only_reply(count: int, result: WriteResult) -> Reply:
+    """The same for so many puts and nothing else."""
+    revision = b":%d\r\n" % result.revision
+    return EncodedReply(b"*%d\r\n%b:1\r\n%b" % (2 + count, revision, count * revision))
+
+
+async def execute_batch(
+    node: Node, session: RedisSession, arguments: Arguments, idempotency_key: IdempotencyKey | None = None
+) -> Reply:
+    pairs = grammar.plain_puts(arguments, limits.BATCH_OPERATIONS_MAX)
+    if pairs is not None:
+        items: list[BatchItem] = [(commands.PUT, pair[0], None, [commands.PUT, [*pair]]) for pair in pairs]
+    else:
+        words = ArgumentReader(arguments)
+        items = list(grammar.parse_each("operations", words, _parse_item, limits.BATCH_OPERATIONS_MAX))
+        words.expect_end()
+    if idempotency_key is not None:
+        idempotency_key.nth(len(items) - 1)  # the longest name of all
+    outcomes = await batches.execute_batch(node, items, idempotency_key)
+    revisions = [one.revision for one in outcomes if isinstance(one, WriteResult)]
+    revision = max(revisions, default=0)
+    session.revision = max(session.revision, revision)
+    if pairs is not None and len(revisions) == len(items):  # the usual case
+        return EncodedReply(
+            b"*%d\r\n:%d\r\n%b" % (1 + len(items), revision, b"".join([b":%d\r\n" % one for one in revisions]))
+        )
+    return [revision, *map(_item_reply, count(), items, outcomes)]
+
+
+def _parse_item(words: ArgumentReader) -> BatchItem:
+    return batches.batch_item(*grammar.parse_operation(words))
+
+
+def _item_reply(position: int, item: BatchItem, outcome: BatchOutcome) -> Reply:
+    if isinstance(outcome, VaultError):
+        return native_error_reply(outcome, operation=f"operations[{position}]", key=item[1].decode(errors="replace"))
+    if not isinstance(outcome, WriteResult):
+        return None if outcome is None else [*outcome[:2]]
+    return _ITEM_REPLIES[item[0]](outcome)
+
+
+_ITEM_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
+    commands.PUT: _revision,
+    commands.DELETE: lambda result: result.keys,
+    commands.INCREMENT: lambda result: result.body,
+}
+
+
+# Ranges, leases, sessions.
+
+
+def _plan_delete_range(arguments: Arguments) -> WritePlan:
+    given = grammar.parse_options(arguments, {**RANGE, b"LIMIT": grammar.integer})
+    span = grammar.parse_range(given)
+    if span is None:
+        raise BadRequest("no range is given; name PREFIX, KEY, or START and END, or an empty PREFIX for every key")
+    command = commands.delete_range(*span, given.get(b"LIMIT", limits.COMMAND_OPERATIONS_MAX))
+    return WritePlan(command, lambda result: [result.revision, result.keys, int(result.body)])
+
+
+def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
+    """VAULT.LEASE. The name of a new one depends on that of the write."""
+    action, argument = arguments[0].upper(), arguments[1]
+    if action == b"GRANT":
+        command = writes.grant_lease(idempotency_key, grammar.integer("the ttl", argument))
+        return WritePlan(command, lambda result: [result.revision, format_lease(command[1]).encode()])
+    lease_id = parse_lease(argument.decode("latin-1"))
+    if action == b"KEEP":
+        return WritePlan(commands.lease_keep(lease_id), lambda result: [result.revision, result.body])
+    if action == b"REVOKE":
+        return WritePlan(commands.lease_revoke(lease_id), lambda result: [result.revision, result.keys])
+    raise BadRequest(f"{shown(action)} is none of GRANT, KEEP, REVOKE")
+
+
+def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
+    """VAULT.SESSION. The same."""
+    action, argument = arguments[0].upper(), arguments[1]
+    if action == b"OPEN":
+        command = writes.open_session(idempotency_key, grammar.integer("the ttl", argument))
+    elif action in (b"KEEP", b"CLOSE"):
+        make = commands.session_keep if action == b"KEEP" else commands.session_close
+        command = make(parse_session(argument))
+    else:
+        raise BadRequest(f"{shown(action)} is none of OPEN, KEEP, CLOSE")
+    return WritePlan(command, lambda result: [result.revision, command[1].hex().encode()])
+
+
+_command = partial(native_command, writes=True)
+
+COMMANDS = (
+    _command("put key value [TTL milliseconds | LEASE lease] [IF revision]",
+        "Set a key, for a time, or if it has a revision", plan=partial(_plan_single, b"PUT")),
+    _command("mput (key value)+", "Set keys together", plan=_plan_mput),
+    _command("delete key [IF revision]", "Delete a key, or only if it has a revision",
+        plan=partial(_plan_single, b"DELETE")),
+    _command("increment key [BY increment] [MIN minimum] [MAX maximum] [IF revision]", "Add to a number, within bounds",
+        plan=partial(_plan_single, b"INCREMENT")),
+    _command(f"deleterange ({RANGE_USAGE}) [LIMIT count]", "Delete the first keys of a range", plan=_plan_delete_range),
+    _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Compare, then do all of several operations",
+        plan=_plan_txn),
+    _command("batch operation+", "Operations that have nothing to do with each other", arity=-3, ask=execute_batch),
+    _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, keep or revoke a lease", plan=plan_lease),
+    _command("session (OPEN milliseconds | KEEP session | CLOSE session)", "Open, keep or close a session",
+        plan=plan_session),
+)  # fmt: skip

@@ -1,0 +1,253 @@
+"""Publish and subscribe over the whole cluster, and notifications of what happens to keys.
+
+A message is a write like any other: a key of its own channel is set and deleted in one proposal, so no read ever finds
+it, and every node has it in its history, in the same order. One reader for each node follows that history while anybody
+has subscribed. Who cannot be given everything any more is hung up on: to a client of Redis that means that it may have
+missed something.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from vaultdb.api.auth.authorized_node import Principal
+from vaultdb.api.auth.rights import MESSAGE_PREFIX, channel_of
+from vaultdb.api.gateway.watches.changes import ChangesReply
+from vaultdb.api.http.protocol.sse import ChangeEvent
+from vaultdb.api.model.callbacks import critical_task
+from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, RedisLogin
+from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
+
+_SET, _DELETED, _EXPIRED = b"set", b"del", b"expired"
+_TIME_SLICE_MS = 5
+_RETRY_S = 0.2
+_CACHED_CHANNELS_MAX = 10_000
+
+
+class Subscriber:
+    """One connection, with the revision from which on it wants each channel or pattern."""
+
+    def __init__(
+        self, broker: PubSubBroker, push: Callable[[list[bytes]], None], disconnect: Callable[[], None]
+    ) -> None:
+        """`push` sends one message. `disconnect`: it has missed something."""
+        self.channels: dict[bytes, int] = {}
+        self.patterns: dict[bytes, tuple[GlobPattern, int]] = {}
+        self._database = 0
+        """The one that was selected at the latest subscription."""
+        self.is_closed = False
+        self.login: RedisLogin | None = None
+        """None: this node takes requests without tokens."""
+        self.push = push
+        self.disconnect = disconnect
+        self.broker = broker
+        self._principals: set[Principal] = set()
+        """Who has subscribed: a connection may show one token after another."""
+
+    @property
+    def count(self) -> int:
+        return len(self.channels) + len(self.patterns)
+
+    async def subscribe(self, names: list[bytes], database: int, *, are_patterns: bool) -> None:
+        """Everything published from now on is pushed. Raises Rejected."""
+        if self.login is not None:
+            for name in names:
+                self._principals.add(self.login.check_channel(name, is_pattern=are_patterns))
+        revision = await self.broker.add_subscriber(self)
+        self._database = database
+        for name in names:
+            if are_patterns:
+                self.patterns.setdefault(name, (GlobPattern(name), revision))
+            else:
+                self.channels.setdefault(name, revision)
+        self.broker.subscriptions_changed()
+
+    def unsubscribe(self, name: bytes, *, is_pattern: bool) -> None:
+        """Nothing happens unless it was subscribed."""
+        (self.patterns if is_pattern else self.channels).pop(name, None)
+        self.broker.subscriptions_changed()
+
+    def close(self) -> None:
+        """The connection is over."""
+        self.is_closed = True
+        self.unsubscribe_all()
+
+    def unsubscribe_all(self) -> None:
+        """All channels and patterns. Idempotent."""
+        self.channels.clear()
+        self.patterns.clear()
+        self._principals.clear()
+        self.broker.remove_subscriber(self)
+
+    async def is_authorized(self) -> bool:
+        """Every token by which it has subscribed is still valid."""
+        return self.login is None or all(
+            [await self.login.authenticator.revalidate(one) for one in list(self._principals)]
+        )
+
+    @property
+    def wants_notifications(self) -> bool:
+        """Notifications."""
+        prefixes = [pattern.prefix for pattern, _ in self.patterns.values()]
+        return any(name.startswith(NOTIFICATION_PREFIX) for name in (*self.channels, *prefixes))
+
+    def matches(self, channel: bytes) -> list[_Match]:
+        """In each way in which it was asked for."""
+        after_revision = self.channels.get(channel)
+        found = [] if after_revision is None else [_Match(self, after_revision, [b"message", channel])]
+        for name, (pattern, after_revision) in self.patterns.items():
+            is_eligible = not channel.startswith(NOTIFICATION_PREFIX) or pattern.prefix.startswith(NOTIFICATION_PREFIX)
+            if is_eligible and pattern.matches(channel):
+                found.append(_Match(self, after_revision, [b"pmessage", name, channel]))
+        return found
+
+    def notification_matches(self, prefixes: Sequence[bytes], name: bytes) -> list[_Match]:
+        """Like `matches`, for a notification that has a channel in each database. All databases have the same keys, so
+        a pattern that matches several of the channels gets it once, preferably on that of the selected database.
+        """
+        found: dict[tuple[bytes, ...], _Match] = {}
+        for prefix in dict.fromkeys([prefixes[self._database], *prefixes]):
+            for matched in self.matches(prefix + name):
+                found.setdefault(tuple(matched.header[:2]), matched)
+        return list(found.values())
+
+
+class _Match(NamedTuple):
+    """A channel by a subscriber."""
+
+    subscriber: Subscriber
+    after_revision: int
+    """The revision behind which it is."""
+    header: list[bytes]
+    """The message."""
+
+
+class PubSubBroker:
+    """Owns the reader."""
+
+    def __init__(
+        self,
+        current_revision: Callable[[], Awaitable[int]],
+        read_changes: Callable[[int], Awaitable[ChangesReply | None]],
+    ) -> None:
+        """`revision` tells the present one. `read_changes`: as History.ask."""
+        self._current_revision = current_revision
+        self._read_changes = read_changes
+        self._subscribers: dict[Subscriber, None] = {}
+        self._reader: asyncio.Task[None] | None = None
+        self._position = 0
+        self._matches: dict[bytes, list[_Match]] = {}
+        """Channels of messages that were looked up since the last change of subscriptions."""
+        self._notification_subscribers: list[Subscriber] | None = None
+        """The subscribers to notifications; None: to be found out."""
+        self.pending_subscriptions: set[asyncio.Future[int]] = set()
+        """Subscriptions that are not told of changes yet. Writes that come to this port behind them wait."""
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when subscriptions have changed."""
+
+    @property
+    def has_subscribers(self) -> bool:
+        return bool(self._subscribers)
+
+    async def add_subscriber(self, subscriber: Subscriber) -> int:
+        """The present revision: all behind it is pushed. Raises Rejected."""
+        pending = asyncio.ensure_future(self._current_revision())
+        self.pending_subscriptions.add(pending)
+        pending.add_done_callback(self.pending_subscriptions.discard)
+        revision = await pending
+        if subscriber.is_closed:
+            return revision
+        self._subscribers[subscriber] = None
+        if self._reader is None:
+            self._position = revision
+            self._reader = critical_task(self._follow_history())
+        return revision
+
+    async def wait_for_subscriptions(self) -> None:
+        """Returns when each subscription that has come before hears what is written from now on."""
+        if self.pending_subscriptions:
+            await asyncio.wait(self.pending_subscriptions)
+
+    def remove_subscriber(self, subscriber: Subscriber) -> None:
+        self._subscribers.pop(subscriber, None)
+        self.subscriptions_changed()
+        if not self._subscribers:
+            self.close()
+
+    def close(self) -> None:
+        if self._reader is not None:
+            self._reader.cancel()
+            self._reader = None
+
+    def subscriptions_changed(self) -> None:
+        """Somebody wants something else."""
+        self._matches.clear()
+        self._notification_subscribers = None
+        self.on_change()
+
+    def subscriptions(self) -> tuple[Counter[bytes], set[bytes]]:
+        """The channels, each with its number of subscribers at this node, and the patterns."""
+        channels = Counter(name for subscriber in self._subscribers for name in subscriber.channels)
+        return channels, {name for subscriber in self._subscribers for name in subscriber.patterns}
+
+    def matches(self, channel: bytes) -> list[_Match]:
+        """A message on this channel, at this node."""
+        found = self._matches.get(channel)
+        if found is None:
+            if len(self._matches) >= _CACHED_CHANNELS_MAX:
+                self._matches.clear()
+            found = [matched for subscriber in self._subscribers for matched in subscriber.matches(channel)]
+            self._matches[channel] = found
+        return found
+
+    async def _follow_history(self) -> None:
+        while True:
+            changes = await self._read_changes(self._position + 1)
+            if changes is None:
+                await asyncio.sleep(_RETRY_S)
+            elif changes.oldest > self._position + 1:
+                self._position = changes.oldest - 1
+                for subscriber in list(self._subscribers):
+                    subscriber.disconnect()
+            else:
+                for subscriber in list(self._subscribers):
+                    if not await subscriber.is_authorized():
+                        subscriber.disconnect()
+                await self._deliver(changes.events)
+
+    async def _deliver(self, events: list[ChangeEvent]) -> None:
+        slice_ends_ns = deadline_after_ms(_TIME_SLICE_MS)
+        for revision, _, flat, by in events:
+            for key, value in zip(flat[::2], flat[1::2], strict=True):
+                assert key is not None
+                self._publish(revision, key, value, has_expired=by in (TTL_EXPIRED, LEASE_ENDED))
+            self._position = revision
+            if ms_until(slice_ends_ns) <= 0:
+                await asyncio.sleep(0)
+                slice_ends_ns = deadline_after_ms(_TIME_SLICE_MS)
+
+    def _publish(self, revision: int, key: bytes, value: bytes | None, *, has_expired: bool) -> None:
+        if key.startswith(MESSAGE_PREFIX):
+            if value is not None:
+                _push(self.matches(channel_of(key)), revision, value)
+            return
+        if self._notification_subscribers is None:
+            self._notification_subscribers = [
+                subscriber for subscriber in self._subscribers if subscriber.wants_notifications
+            ]
+        names = [_DELETED if value is None else _SET, *([_EXPIRED] if has_expired else [])]
+        for subscriber in self._notification_subscribers:
+            for name in names:
+                _push(subscriber.notification_matches(KEYSPACE, key), revision, name)
+                _push(subscriber.notification_matches(KEYEVENT, name), revision, key)
+
+
+def _push(matched: list[_Match], revision: int, message: bytes) -> None:
+    for subscriber, after_revision, header in matched:
+        if after_revision < revision:
+            subscriber.push([*header, message])

@@ -1,0 +1,270 @@
+"""Commands carried out together, as one atomic step.
+
+Most transactions that clients make of their pipelines need not look before they write: one command of the state machine
+carries them out, and nobody else's writes can make it try again. All others, and scripts, take one or more rounds
+(optimistic.py). Those that wait at this node for the same keys share one view and one write, so that many clients of
+one key do not make each other try again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import LINEARIZABLE
+from vaultdb.api.model.node import Node, write
+from vaultdb.api.resp.plans import ReadPlan
+from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode, error_reply
+from vaultdb.api.resp.txn.attempt import (
+    RedisTxn,
+    TxnCallback,
+    TxnResult,
+    attempt_key,
+    refusal_command,
+    reply_or_error,
+    stored_reply,
+)
+from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, TxnBuffer, compare_state
+from vaultdb.api.resp.txn.optimistic import ATTEMPTS_MAX, TRY_AGAIN, OptimisticExecutor
+from vaultdb.errors import AnswerTooLarge, NotANumber, OutOfRange, Rejected, TooMuchAtOnce
+from vaultdb.kv import commands
+from vaultdb.runtime.clock import wall_ms
+from vaultdb.wire.codec import pack
+
+if TYPE_CHECKING:
+    from vaultdb.api.resp.lua.process_client import ScriptProcess
+    from vaultdb.api.resp.lua.script_store import ScriptStore
+    from vaultdb.api.resp.pubsub.broker import PubSubBroker
+    from vaultdb.api.resp.session import RedisSession
+
+_MERGED_MAX = 100
+"""Transactions that share one write."""
+
+_Waiting = list[tuple[RedisTxn, TxnCallback]]
+
+
+class TxnCoordinator:
+    """Those of all connections of a node."""
+
+    def __init__(self, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess) -> None:
+        self.script_store = script_store
+        self.script_process = script_process
+        self._executor = OptimisticExecutor(broker, script_store, script_process)
+        self._waiting: dict[Any, _Waiting] = {}
+        """Behind a transaction that is under way, by what they must have in common with it."""
+
+    async def execute(
+        self, node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
+    ) -> list[Reply] | None:
+        """The answers to `calls`, carried out as one; None: a watched key is in another state than that. Raises
+        Rejected or Refusal, and then nothing was done, or Unknown.
+        """
+        calls = [await self._prepare(node, call) if call.is_script or call.before else call for call in calls]
+        replies = await self._execute(node, session, [call for call in calls if call.after is None], watched)
+        if replies is None:
+            return None
+        rest = iter(replies)
+        return [next(rest) if call.after is None else reply_or_error(call.after) for call in calls]
+
+    async def _prepare(self, node: Node, call: CommandCall) -> CommandCall:
+        """Find the text of a script, or answer SCRIPT. An unknown or invalid script fails only its own command."""
+        try:
+            if call.before is None:
+                return await self.script_store.resolve(call)
+            reply = await call.before(node)
+        except CommandError as refused:
+            if str(refused).startswith(TRY_AGAIN):
+                raise
+            reply = error_reply(refused)
+        return call._replace(after=lambda: reply)
+
+    async def _execute(
+        self, node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
+    ) -> list[Reply] | None:
+        if (
+            any(call.writes for call in calls)
+            and (whole := _as_one_command(calls, watched, node.commands_in_use)) is not None
+        ):
+            command, replies_from = whole
+            # The state machine refuses all where Redis would refuse one, such as INCR of a word: then a view is needed.
+            with contextlib.suppress(NotANumber, OutOfRange, AnswerTooLarge, TooMuchAtOnce):
+                result = await write(node, command)
+                session.revision = max(session.revision, result.revision)
+                succeeded, results = result.body
+                return replies_from(results) if succeeded else None
+        future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
+        self.begin(node, session, calls, watched, partial(_resolve_future, future))
+        return (await future).replies
+
+    def begin(
+        self,
+        node: Node,
+        session: RedisSession,
+        calls: Sequence[CommandCall],
+        watched: Mapping[bytes, KeyState],
+        callback: TxnCallback,
+    ) -> None:
+        """Carry out `calls` as one, on a view. Raises BadRequest or TooLarge for a key."""
+        self._begin_or_wait(_make_transaction(node, session, calls, watched), partial(_finish, session, callback))
+
+    async def execute_idempotent(
+        self, node: Node, session: RedisSession, call: CommandCall, idempotency_key: IdempotencyKey
+    ) -> Reply:
+        """The answer to a call that writes, which is that of the first time if it was carried out before. Raises as
+        `execute`.
+        """
+        call = await self.script_store.resolve(call)
+        idempotency_key = idempotency_key._replace(request=pack(call.request))
+        idempotency_key.nth(ATTEMPTS_MAX)  # the longest name of all
+        transaction = _make_transaction(node, session, [call], {})._replace(idempotency_key=idempotency_key)
+        future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
+        self._executor.begin(transaction, partial(_finish, session, partial(_resolve_future, future)))
+        try:
+            replies = (await future).replies
+        except CommandError as refused:
+            if str(refused).startswith(TRY_AGAIN):  # under the same name
+                raise
+            return await self._record_refusal(node, idempotency_key, encode(error_reply(refused), session.protocol))
+        assert replies is not None, "nothing was watched"
+        return replies[0]
+
+    async def _record_refusal(self, node: Node, idempotency_key: IdempotencyKey, reply: bytes) -> EncodedReply:
+        """Answer a named call with a refusal, unless it has another answer already."""
+        for attempt in range(ATTEMPTS_MAX):
+            stored = stored_reply(await write(node, refusal_command(reply), attempt_key(idempotency_key, attempt)))
+            if stored is not None:
+                return stored
+        return EncodedReply(reply)  # no attempt is left that could still do it
+
+    def _begin_or_wait(self, transaction: RedisTxn, callback: TxnCallback) -> None:
+        """Carry a transaction out, together with others that wait for the same keys."""
+        if transaction.watched or not transaction.writes:
+            self._executor.begin(transaction, callback)
+            return
+        place = (id(transaction.node), frozenset(transaction.keys), transaction.protocol)
+        waiting = self._waiting.get(place)
+        if waiting is None:
+            self._waiting[place] = []
+            self._executor.begin(transaction, partial(self._begin_waiting, place, callback))
+        else:
+            waiting.append((transaction, callback))
+
+    def _begin_waiting(self, place: Any, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
+        """The transaction at a place has ended: carry out those that wait, as many at once as may go together."""
+        waiting = self._waiting[place]
+        if waiting:
+            merged, self._waiting[place] = waiting[:_MERGED_MAX], waiting[_MERGED_MAX:]
+            whole = merged[0][0]._replace(calls=[call for transaction, _ in merged for call in transaction.calls])
+            self._executor.begin(whole, partial(self._begin_waiting, place, partial(self._split_outcome, merged)))
+        else:
+            del self._waiting[place]
+        callback(outcome)
+
+    def _split_outcome(self, merged: _Waiting, outcome: TxnResult | Exception) -> None:
+        """End transactions that went together. If they were refused, nothing was done, and each goes alone."""
+        if isinstance(outcome, TxnResult):
+            rest = iter(outcome.replies or ())
+            for transaction, callback in merged:
+                callback(TxnResult([next(rest) for _ in transaction.calls], outcome.revision))
+        elif len(merged) > 1 and isinstance(outcome, Rejected | CommandError):
+            self._execute_serially(deque(merged))
+        else:
+            for _, callback in merged:
+                callback(outcome)
+
+    def _execute_serially(self, rest: deque[tuple[RedisTxn, TxnCallback]]) -> None:
+        """At once, they would change the same keys and make each other try again."""
+        transaction, callback = rest.popleft()
+
+        def end(outcome: TxnResult | Exception) -> None:
+            if rest:
+                self._execute_serially(rest)
+            callback(outcome)
+
+        self._executor.begin(transaction, end)
+
+
+def _make_transaction(
+    node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
+) -> RedisTxn:
+    """Raises BadRequest or TooLarge for a key."""
+    keys = list(dict.fromkeys([*watched, *[key for call in calls for key in call.keys]]))
+    for key in keys:
+        commands.check_key(key)
+    writes = any(call.writes for call in calls)
+    level = LINEARIZABLE if writes or watched else session.level
+    principal = None if session.login is None else session.login.principal
+    rights = None if principal is None else principal.rights
+    return RedisTxn(node, calls, keys, writes, watched, level, session.protocol, rights=rights)
+
+
+def _finish(session: RedisSession, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
+    if isinstance(outcome, TxnResult):
+        session.revision = max(session.revision, outcome.revision)
+    callback(outcome)
+
+
+def _resolve_future(future: asyncio.Future[TxnResult], outcome: TxnResult | Exception) -> None:
+    """Unless the client has gone."""
+    if future.done():
+        return
+    if isinstance(outcome, Exception):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)
+
+
+def _as_one_command(
+    calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState], commands_version: int
+) -> tuple[commands.Command, Callable[[list[Any]], list[Reply]]] | None:
+    """With what makes the answers of its results. None: a call must look first, or is refused, which the others must
+    survive.
+    """
+    try:
+        plans = [plan for call in calls if (plan := call.plan()) is not None and not plan.is_conditional]
+        if len(plans) < len(calls):
+            return None
+        operations, positions_by_call = _without_repeated_reads([plan.operations() for plan in plans])
+        compares = [compare_state(key, state, commands_version) for key, state in watched.items()]
+        command = commands.txn(compares, operations)
+    except (CommandError, Rejected):
+        return None
+
+    def replies_from(results: list[Any]) -> list[Reply]:
+        buffers: dict[tuple[int, ...], TxnBuffer] = {}  # commands that read the same hash decode it once
+        replies = []
+        for call, plan, positions in zip(calls, plans, positions_by_call, strict=True):
+            found = [results[place] for place in positions]
+            if isinstance(plan, ReadPlan) and call.execute is not None:
+                if positions not in buffers:
+                    buffers[positions] = TxnBuffer(dict(zip(plan.keys, found, strict=True)), wall_ms())
+                replies.append(reply_or_error(call.execute, buffers[positions]))
+            else:
+                replies.append(plan.reply_from_results(found))
+        return replies
+
+    return command, replies_from
+
+
+def _without_repeated_reads(parts: list[list[commands.Op]]) -> tuple[list[commands.Op], list[tuple[int, ...]]]:
+    """The operations of all parts, in which a key is not read again unless it was changed, and for each part the
+    positions of its results.
+    """
+    operations: list[commands.Op] = []
+    reads: dict[bytes, int] = {}
+
+    def place_of(operation: commands.Op) -> int:
+        kind, key = operation[:2]
+        if kind != commands.GET:
+            reads.pop(key, None)
+        elif reads.setdefault(key, len(operations)) < len(operations):
+            return reads[key]
+        operations.append(operation)
+        return len(operations) - 1
+
+    return operations, [tuple(map(place_of, part)) for part in parts]

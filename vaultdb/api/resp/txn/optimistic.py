@@ -1,0 +1,360 @@
+"""Transactions that must look before they write: read, compute, and write if nothing has changed meanwhile, else again.
+
+Those that begin at the same moment share their messages: one reads the keys of all, one gives all scripts to their
+process, and one command makes the changes of all that share no keys. If that fails, each has a command of its own.
+
+A script that reads a key which it has not declared runs again with that key. If that happens several times, it is
+explored (api/resp/lua/executor.py), so that the number of runs does not grow with the number of keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import defaultdict
+from collections.abc import Coroutine, Iterable, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.api.auth.rights import MESSAGE_PREFIX
+from vaultdb.api.gateway.ipc.batcher import TickBatcher
+from vaultdb.api.gateway.writes import WriteOutcome as Written
+from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.node import KeyAccess, read_parts
+from vaultdb.api.model.results import ReadValues, Versioned, WriteResult
+from vaultdb.api.resp.key_listing import matching_keys
+from vaultdb.api.resp.lua.jobs import ExploredKeys, JobDone, JobOutcome, JobRefused, MissingData, ScriptJob
+from vaultdb.api.resp.lua.process_client import ScriptProcess
+from vaultdb.api.resp.lua.script_store import ScriptStore
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.api.resp.replies import CommandError, Reply, encode
+from vaultdb.api.resp.txn.attempt import (
+    RedisTxn,
+    TxnAttempt,
+    TxnCallback,
+    TxnResult,
+    attempt_key,
+    stored_reply,
+    validation_command,
+    with_stored_reply,
+)
+from vaultdb.api.resp.txn.buffer import is_consistent_snapshot, state_of
+from vaultdb.errors import Rejected, Unknown, VaultError
+from vaultdb.kv import commands
+
+TRY_AGAIN = "TRYAGAIN"
+"""The first word of refusals that may not come another time. Redis has it too."""
+ATTEMPTS_MAX = 64
+_IMMEDIATE_ATTEMPTS = 4
+"""So many follow at once; later ones wait for a moment, a longer one each time, so that one of many gets through."""
+_BACKOFF_S = 0.001
+_BACKOFF_DOUBLINGS_MAX = 5
+_MERGED_MAX = 64
+"""Transactions that share a command."""
+_RUNS_PER_EXPLORATION = 5
+"""Other runs share their messages with the whole round, so they are cheaper for scripts that miss only a few keys."""
+_RUNS_BEFORE_WAITING = 20
+"""Only one script is explored at a time. Others continue with ordinary runs, and wait for it only after this many."""
+_TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
+
+
+class _PendingCommit(NamedTuple):
+    """What a transaction has come to."""
+
+    attempt: TxnAttempt
+    replies: list[Reply]
+    command: commands.Command
+
+
+class OptimisticExecutor:
+    """Owns the transactions under way."""
+
+    def __init__(self, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess) -> None:
+        self._broker = broker
+        self._script_store = script_store
+        self._script_process = script_process
+        self._batcher: TickBatcher | None = None
+        self._next_round: list[TxnAttempt] = []
+        self._commits: list[_PendingCommit] = []
+        """Those of one round that are still to be proposed."""
+        self._merged_max = _MERGED_MAX
+        """Less while others often change the same keys."""
+        self._explorations = 0
+        """The number that are running or waiting."""
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def begin(self, transaction: RedisTxn, callback: TxnCallback) -> None:
+        self._schedule(TxnAttempt(transaction, callback))
+
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.ensure_future(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _schedule(self, attempt: TxnAttempt) -> None:
+        """To the next round."""
+        if self._batcher is None:
+            self._batcher = TickBatcher(asyncio.get_running_loop(), self._begin_round)
+        self._next_round.append(attempt)
+        self._batcher.schedule()
+
+    def _begin_round(self) -> None:
+        scheduled, self._next_round = self._next_round, []
+        groups: defaultdict[Any, list[TxnAttempt]] = defaultdict(list)
+        for attempt in scheduled:
+            groups[
+                id(attempt.transaction.node), attempt.fresh, attempt.is_script, attempt.is_alone and id(attempt)
+            ].append(attempt)
+        for attempts in groups.values():
+            self._spawn(self._run_round(attempts))
+
+    async def _run_round(self, attempts: list[TxnAttempt]) -> None:
+        """One attempt of each. They read from the same node, at one level."""
+        if self._broker.pending_subscriptions:
+            await self._broker.wait_for_subscriptions()
+        node, read_level, is_script = attempts[0].transaction.node, attempts[0].fresh, attempts[0].is_script
+        if is_script:
+            attempts = [attempt for attempt in attempts if attempt.requests or await self._resolve_scripts(attempt)]
+        try:
+            parts = await read_all(node, [key for attempt in attempts for key in attempt.keys], read_level)
+        except Exception as error:  # noqa: BLE001  the clients must hear of it
+            for attempt in attempts:
+                if len(attempts) == 1:
+                    attempt.then(error)
+                else:
+                    attempt.is_alone = True
+                    self._schedule(attempt)
+            return
+        found = iter([one for part in parts for one in part.found])
+        attempts = [attempt for attempt in attempts if not self._store_values(attempt, found, parts)]
+        self._propose_commits()
+        if is_script and attempts:
+            outcomes: Sequence[JobOutcome | None] = await self._script_process.execute([*map(self._job, attempts)])
+        else:
+            outcomes = [None] * len(attempts)
+        for attempt, outcome in zip(attempts, outcomes, strict=True):
+            try:
+                self._handle_outcome(attempt, outcome or attempt.execute(self._count_subscribers), parts)
+            except Exception as error:  # noqa: BLE001  one client's bug must not hold up the others
+                attempt.then(error)
+        self._propose_commits()
+
+    def _store_values(self, attempt: TxnAttempt, values: Iterable[Versioned | None], parts: list[ReadValues]) -> bool:
+        """Whether the transaction has nothing more to compute."""
+        before, attempt.found = attempt.found, dict(zip(attempt.keys, values, strict=False))
+        watched = attempt.transaction.watched
+        if watched and any(state_of(attempt.found[key]) != state for key, state in watched.items()):
+            attempt.then(TxnResult(None))
+            return True
+        if attempt.replies is None or any(state_of(before[key]) != state_of(attempt.found[key]) for key in before):
+            attempt.replies = None  # they are of an older state
+            return False
+        self._handle_outcome(attempt, JobDone(attempt.replies, None), parts)
+        return True
+
+    def _handle_outcome(self, attempt: TxnAttempt, outcome: JobOutcome, parts: list[ReadValues]) -> None:
+        """`parts`: what was read."""
+        assert not isinstance(outcome, ExploredKeys), "rounds do not explore"
+        if isinstance(outcome, JobRefused):
+            attempt.then(CommandError(outcome.reason))
+        elif isinstance(outcome, MissingData):
+            self._spawn(self._fetch_and_rerun(attempt, outcome))
+        elif outcome.command is not None or attempt.transaction.idempotency_key is not None:
+            self._commits.append(
+                _PendingCommit(attempt, outcome.replies, outcome.command or validation_command(attempt))
+            )
+        elif attempt.fresh is not attempt.transaction.level:
+            attempt.fresh, attempt.replies = attempt.transaction.level, outcome.replies
+            self._schedule(attempt)
+        elif attempt.fresh is not LINEARIZABLE or is_consistent_snapshot(parts):
+            attempt.then(TxnResult(outcome.replies))
+        else:  # the keys may never have been like this together
+            self._commits.append(_PendingCommit(attempt, outcome.replies, validation_command(attempt)))
+
+    def _job(self, attempt: TxnAttempt) -> ScriptJob:
+        return attempt.job(has_subscribers=self._broker.has_subscribers)
+
+    async def _fetch_and_rerun(self, attempt: TxnAttempt, missing: MissingData) -> None:
+        """Find out what was missing, and try again."""
+        attempt.runs += 1
+        may_explore = not self._explorations or attempt.runs >= _RUNS_BEFORE_WAITING
+        explores = may_explore and not attempt.runs % _RUNS_PER_EXPLORATION
+        self._explorations += explores
+        try:
+            if attempt.runs > _RUNS_PER_EXPLORATION * ATTEMPTS_MAX:
+                raise CommandError(f"{TRY_AGAIN} the script used other keys each time that it ran; nothing was done")
+            if missing.time or explores:
+                attempt.log_ms = await attempt.transaction.node.log_time_ms()
+            if explores:
+                await self._explore(attempt)
+            else:
+                attempt.keys = [*attempt.keys, *await self._resolve_missing(attempt, missing)]
+        except Exception as error:  # noqa: BLE001  the client must hear of it
+            attempt.then(error)
+        else:
+            self._schedule(attempt)
+        finally:
+            self._explorations -= explores
+
+    async def _resolve_missing(self, attempt: TxnAttempt, missing: MissingData) -> list[bytes]:
+        """List the wanted patterns, count the wanted subscribers, and return the keys that must be read in addition."""
+        keys = _with_read_ahead(attempt, missing.keys)
+        if len(attempt.found) + len(keys) + len(attempt.listed) > limits.COMMAND_OPERATIONS_MAX:
+            raise CommandError(f"ERR the script uses over {limits.COMMAND_OPERATIONS_MAX} keys")
+        for pattern in missing.patterns:
+            attempt.listed[pattern] = await matching_keys(attempt.transaction.node, pattern, attempt.transaction.level)
+        attempt.subscribers.update((channel, self._count_subscribers(channel)) for channel in missing.channels)
+        return keys
+
+    async def _explore(self, attempt: TxnAttempt) -> None:
+        """Find all keys that the scripts read. This node's own state will do, since the next round reads them again."""
+        job = self._job(attempt)
+        remaining_bytes = limits.REDIS_ANSWER_BYTES_MAX
+
+        async def fetch(missing: MissingData) -> ScriptJob:
+            nonlocal remaining_bytes
+            keys = await self._resolve_missing(attempt, missing)
+            values = [one for part in await read_all(attempt.transaction.node, keys, STALE) for one in part.found]
+            remaining_bytes -= sum([len(one[0]) for one in values if one is not None])
+            if remaining_bytes < 0:
+                raise CommandError(_TOO_LARGE)
+            found = dict(zip(keys, values, strict=True))
+            attempt.found |= found
+            listed = {pattern: attempt.listed[pattern] for pattern in missing.patterns}
+            subscribers = {channel: attempt.subscribers[channel] for channel in missing.channels}
+            return job._replace(requests=[], found=found, listed=listed, subscribers=subscribers)
+
+        read = await self._script_process.explore(job, fetch)
+        attempt.keys = list(dict.fromkeys([*attempt.transaction.keys, *(attempt.found if read is None else read)]))
+
+    def _propose_commits(self) -> None:
+        """Make all changes of a round."""
+        commits, self._commits = self._commits, []
+        merged: list[_PendingCommit] = []
+        keys: set[bytes] = set()
+        for commit in commits:
+            attempt = commit.attempt
+            is_first = (
+                not attempt.attempt
+                and attempt.transaction.idempotency_key is None
+                and not _message_keys(commit.command)
+            )
+            used_keys = [
+                *attempt.keys,
+                *[operation[1] for operation in commit.command[2]],
+            ]  # not all written keys were read
+            if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
+                merged.append(commit)
+                keys.update(used_keys)
+            else:
+                self._commit(*commit)
+        try:
+            command = commands.txn(
+                [compare for commit in merged for compare in commit.command[1]],
+                [operation for commit in merged for operation in commit.command[2]],
+            )
+        except Rejected:  # there are none, or they are too large together
+            self._commit_each(merged)
+        else:
+            merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
+
+    def _commit_each(self, commits: list[_PendingCommit]) -> None:
+        for commit in commits:
+            self._commit(*commit)
+
+    def _on_merged_commit(self, commits: list[_PendingCommit], outcomes: list[Written]) -> None:
+        (outcome,) = outcomes
+        if isinstance(outcome, WriteResult) and outcome.body[0]:
+            self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
+            for attempt, replies, _ in commits:
+                attempt.then(TxnResult(replies, outcome.revision))
+        elif len(commits) == 1 or isinstance(outcome, Unknown):
+            for attempt, replies, _ in commits:
+                self._on_commit(attempt, replies, outcomes)
+        else:  # nothing was done
+            self._merged_max = max(1, self._merged_max // 2)
+            self._commit_each(commits)
+
+    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Command) -> None:
+        """Make the changes of one. Messages are keys that are deleted at once, so that no read finds them."""
+        transaction, idempotency_key = attempt.transaction, None
+        if transaction.idempotency_key is not None:
+            idempotency_key = attempt_key(transaction.idempotency_key, attempt.attempt)
+            reply = encode(replies[0], transaction.protocol)
+            if len(reply) > limits.ANSWER_BYTES_MAX:
+                attempt.then(
+                    CommandError(f"ERR {limits.ANSWER_BYTES_MAX} bytes are the most that is kept of an answer")
+                )
+                return
+            command = with_stored_reply(command, reply)
+        proposal = [command]
+        if sent := _message_keys(command):
+            proposal.append(commands.delete(sent))
+        names = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
+        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies), names)
+
+    def _on_commit(self, attempt: TxnAttempt, replies: list[Reply], outcomes: list[Written]) -> None:
+        outcome = outcomes[0]
+        if isinstance(outcome, VaultError):
+            attempt.then(outcome)
+        elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
+            attempt.then(TxnResult([reply], outcome.revision))
+        elif outcome.body[0]:
+            attempt.then(TxnResult(replies, outcome.revision))
+        else:
+            self._retry(attempt)
+
+    def _retry(self, attempt: TxnAttempt) -> None:
+        """Others have changed the keys."""
+        attempt.attempt += 1
+        if attempt.attempt == ATTEMPTS_MAX:
+            reason = f"others changed the same keys {ATTEMPTS_MAX} times meanwhile; nothing was done"
+            advice = "" if attempt.transaction.idempotency_key is None else "; send it again under another name"
+            attempt.then(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
+            return
+        attempt.fresh = attempt.transaction.level
+        attempt.reset()
+        doublings = min(attempt.attempt - _IMMEDIATE_ATTEMPTS, _BACKOFF_DOUBLINGS_MAX)
+        if doublings > 0:
+            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, self._schedule, attempt)
+        else:
+            self._schedule(attempt)
+
+    def _count_subscribers(self, channel: bytes) -> int:
+        return len(self._broker.matches(channel))
+
+    async def _resolve_scripts(self, attempt: TxnAttempt) -> bool:
+        """Whether the scripts of a transaction are known."""
+        try:
+            attempt.requests = [(await self._script_store.resolve(call)).request for call in attempt.transaction.calls]
+        except Exception as error:  # noqa: BLE001  the client must hear of it
+            attempt.then(error)
+        return bool(attempt.requests)
+
+
+def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[bytes]:
+    """The keys that a script wants. If it has them from a list, it will want the next ones of that list too, so as many
+    of these are added as have been read so far.
+    """
+    count = len(attempt.found) + len(missing)
+    count_max = min(count, limits.COMMAND_OPERATIONS_MAX - count - len(attempt.listed))
+    for names in attempt.listed.values():
+        if count_max > 0 and missing and missing[0] in names:
+            at = names.index(missing[0])
+            missing = [*missing, *names[at : at + count_max]]
+            break
+    return [key for key in dict.fromkeys(missing) if key not in attempt.found]
+
+
+def _message_keys(command: commands.Command) -> list[bytes]:
+    return [key for kind, key, *_ in command[2] if kind == commands.PUT and key.startswith(MESSAGE_PREFIX)]
+
+
+async def read_all(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> list[ReadValues]:
+    """All keys, in one or more parts. Raises Rejected, or Refusal when the values are too much for one answer."""
+    parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX)
+    sizes_bytes = [0 if found is None else len(found[0]) for part in parts for found in part.found]
+    if len(sizes_bytes) < len(keys) or sum(sizes_bytes) > limits.REDIS_ANSWER_BYTES_MAX:
+        raise CommandError(_TOO_LARGE)
+    return parts

@@ -1,0 +1,140 @@
+"""Sends on one connection: answers and messages in one piece each, and the pushes of watches, which may be too large
+for that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from vaultdb import limits
+from vaultdb.api.model.node import OpenWatch
+
+
+class RespWriter:
+    """Nothing comes between the pieces of a push. Who pushes waits while the client takes nothing."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._is_paused = False
+        self._partial_sender: object = None
+        """Who has sent a part of a push; all others wait."""
+        self._held: list[bytes] = []
+        """To be sent behind it."""
+        self._held_bytes = 0
+        self._waiting: list[asyncio.Future[None]] = []
+
+    def write(self, data: bytes) -> None:
+        """An answer, or a message that nobody waits with."""
+        if self._transport.is_closing():
+            return
+        if self._partial_sender is None:
+            self._transport.write(data)
+        else:
+            self._held.append(data)
+            self._held_bytes += len(data)
+
+    def enforce_unread_limit(self) -> None:
+        """Cut off a client that has left too much unread."""
+        if self._transport.get_write_buffer_size() + self._held_bytes > limits.REDIS_UNREAD_BYTES_MAX:
+            self._transport.abort()
+
+    async def push(self, sender: object, data: bytes, *, has_more: bool) -> None:
+        """A piece of a push by `sender`; `has_more`: there are more. Returns when it may have left."""
+        while self._is_paused or self._partial_sender not in (None, sender):
+            waiter = asyncio.get_running_loop().create_future()
+            self._waiting.append(waiter)
+            await waiter
+        self._partial_sender = None
+        self.write(data)
+        if has_more:
+            self._partial_sender = sender
+        elif self._held:
+            held, self._held, self._held_bytes = self._held, [], 0
+            self.write(b"".join(held))
+        if not has_more:
+            self._wake()
+
+    def abandon_push(self, sender: object) -> None:
+        """`sender` pushes no more. A push without its end makes all that would follow unreadable."""
+        if self._partial_sender is sender:
+            self._transport.abort()
+
+    def pause(self) -> None:
+        self._is_paused = True
+
+    def resume(self) -> None:
+        self._is_paused = False
+        self._wake()
+
+    def _wake(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for waiter in waiting:
+            if not waiter.done():
+                waiter.set_result(None)
+
+
+# Watches.
+
+
+@dataclass(slots=True)
+class _RunningWatch:
+    stream: OpenWatch
+    task: asyncio.Task[None]
+    is_ending: bool = False
+
+
+class ConnectionWatches:
+    """Owns them, by the ids that the client has given."""
+
+    def __init__(self, writer: RespWriter) -> None:
+        self._writer = writer
+        self._watches: dict[bytes, _RunningWatch] = {}
+        self._is_closed = False
+
+    def __contains__(self, id_: bytes) -> bool:
+        return id_ in self._watches
+
+    def begin(self, id_: bytes, stream: OpenWatch) -> None:
+        """Its first push comes in the next turn of the loop: behind the answer to the command."""
+        if self._is_closed:
+            stream.close()
+            return
+        self._watches[id_] = _RunningWatch(stream, asyncio.ensure_future(self._push(id_)))
+
+    async def end(self, id_: bytes) -> bool:
+        """Whether there was such a watch. Nothing of it comes any more then."""
+        watch = self._watches.get(id_)
+        if watch is None:
+            return False
+        watch.is_ending = True
+        if not watch.stream.is_mid_change:
+            watch.task.cancel()
+        await asyncio.wait((watch.task,))
+        return True
+
+    def end_all(self) -> None:
+        """At once: the connection breaks if a push has left in part. Idempotent."""
+        while self._watches:
+            _, watch = self._watches.popitem()
+            watch.task.cancel()
+            watch.stream.close()  # a task that has not begun yet would not
+
+    def close(self) -> None:
+        """The connection is over."""
+        self._is_closed = True
+        self.end_all()
+
+    async def _push(self, id_: bytes) -> None:
+        watch = self._watches[id_]
+        stream = watch.stream
+        try:
+            async for chunk in stream.chunks():
+                await self._writer.push(stream, chunk, has_more=stream.is_mid_change)
+                if watch.is_ending and not stream.is_mid_change:
+                    return
+        finally:
+            if self._watches.get(id_) is watch:  # after `end_all`, another watch may have the id
+                del self._watches[id_]
+            self._writer.abandon_push(stream)
+            stream.close()

@@ -1,0 +1,46 @@
+"""The health of the whole cluster, as one of its nodes finds it. That works without a leader."""
+
+from __future__ import annotations
+
+import asyncio
+
+from vaultdb.api.model.results import Fields
+from vaultdb.config import NodeConfig
+from vaultdb.health.evaluation import evaluate
+from vaultdb.health.node_status import parse_status
+from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer
+from vaultdb.health.status_client import StatusClient
+from vaultdb.net.tls import trust_of
+from vaultdb.runtime.clock import wall_ms
+
+TIMEOUT_MS = 1_000
+"""For an answer of another node. One that is frozen must not hide how the others are."""
+
+
+async def check_cluster(node: NodeConfig, own_status: Fields, token: str) -> Fields:
+    """Ask the other members how they are, and judge all of them. `own_status` is the status of this node. `token` is
+    that of the client, so the others tell no more than it could ask them for itself. Where tokens are required and it
+    has none, because it presented a certificate, only this node is judged.
+    """
+    status = parse_status(own_status)
+    members = node.config.nodes if status.membership is None else [one.address for one in status.membership.members]
+    trust = trust_of(node.config.security)
+
+    async def look(client: StatusClient) -> NodeObservation:
+        try:
+            return await client.observe()
+        finally:
+            client.close()
+
+    others = [StatusClient(one, TIMEOUT_MS, trust, token=token) for one in members if one.id != node.id]
+    seen = [NodeObservation(address=node.me, status=status), *await asyncio.gather(*map(look, others))]
+    usable = [one for one in seen if token or not one.rejects_token]
+    usable.sort(key=lambda one: one.address.id)
+    cluster = ClusterObservation(tuple(usable), wall_ms(), Observer.for_this_process(node.name))
+    names = {one.id: one.name for one in members}
+    return {
+        "observer": node.name,
+        "serves": cluster.serves,
+        "leader": None if cluster.leader is None else names.get(cluster.leader.node_id),
+        "findings": [finding.to_json(cluster.now_ms) for finding in evaluate(cluster)],
+    }

@@ -1,0 +1,269 @@
+"""The status page in Prometheus' text format. Pure: every figure is one that the page has, in Prometheus' base units.
+
+Unknown figures are left out. Alert rules rely on the names, so none is ever renamed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate
+from typing import Any, NamedTuple
+
+from prometheus_client.exposition import generate_latest
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from vaultdb.api.model.levels import LEVELS
+from vaultdb.api.model.results import Fields
+from vaultdb.health.evaluation import evaluate_node
+from vaultdb.health.node_status import parse_status
+from vaultdb.runtime.histograms import BOUNDS_US
+
+CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
+_MS = 1e-3
+_US = 1e-6
+_NS = 1e-9
+_ROLES = ("leader", "follower", "candidate", "pre-candidate")
+_BUCKETS = [*(str(bound_us / 1_000_000) for bound_us in BOUNDS_US), "+Inf"]
+
+
+class MetricField(NamedTuple):
+    """One number of the status page."""
+
+    name: str
+    path: str
+    """The path of the field in the status page."""
+    description: str
+    scale: float = 1
+    """The factor from the field's unit to the base unit."""
+
+
+METRIC_FIELDS = (
+    MetricField("vaultdb_ready", "ready", "1 while this node answers linearizable reads, else 0."),
+    MetricField("vaultdb_unready_seconds", "not_ready_ms", "For how long it has not; missing while it does.", _MS),
+    # Consensus.
+    MetricField("vaultdb_term", "term", "The Raft term that this node is in."),
+    MetricField("vaultdb_commit_index", "commit_index", "The last log entry that this node knows to be committed."),
+    MetricField("vaultdb_last_index", "consensus.last_index", "The last entry in this node's log."),
+    MetricField("vaultdb_admitted", "consensus.admitted", "0 while the cluster does not listen to this node, else 1."),
+    MetricField("vaultdb_leader_changes_total", "consensus.counters.leader_changes_total",
+        "Times that this node learnt of a new leader."),
+    MetricField("vaultdb_proposals_refused_total", "consensus.counters.proposals_refused_total",
+        "Refusals by consensus, each of all writes or reads that arrived in the same moment."),
+    MetricField("vaultdb_proposals_resent_total", "consensus.counters.proposals_resent_total",
+        "Proposals that went to another leader, because the one before had lost them."),
+    MetricField("vaultdb_log_bytes", "consensus.log_bytes", "Bytes of the write-ahead log on the disk."),
+    MetricField("vaultdb_uncommitted_bytes", "consensus.uncommitted_bytes", "Bytes of entries that are not committed yet."),
+    MetricField("vaultdb_snapshots_received_total", "consensus.counters.snapshots_received_total",
+        "Snapshots that other nodes brought, because this one was too far behind."),
+    MetricField("vaultdb_snapshot_sent_bytes_total", "consensus.counters.snapshot_bytes_sent_total",
+        "Bytes of snapshots that were sent to other nodes."),
+    # Disk.
+    MetricField("vaultdb_disk_free_bytes", "consensus.disk_free_bytes", "Free bytes on the disk of the data directory."),
+    MetricField("vaultdb_disk_full", "consensus.disk_full",
+        "1 while writes are refused because less than the reserve is free."),
+    MetricField("vaultdb_log_sync_seconds", "consensus.sync.typical_ms",
+        "The median time of the last syncs of the write-ahead log.", _MS),
+    # Storage.
+    MetricField("vaultdb_applied_index", "applied_index", "The last log entry that this node has executed."),
+    MetricField("vaultdb_revision", "revision", "The revision of this node's data."),
+    MetricField("vaultdb_log_time_seconds", "storage.clock_ms", "The log time, by which keys expire, in Unix time.", _MS),
+    MetricField("vaultdb_keys", "storage.keys_estimate", "Keys in the database. With more than 16,384, an estimate."),
+    MetricField("vaultdb_database_bytes", "storage.rocksdb.sst_bytes", "Bytes of the database's files."),
+    MetricField("vaultdb_kept_changes", "storage.retention.rows", "Changes that are kept by rules of retention."),
+    MetricField("vaultdb_kept_changes_bytes", "storage.retention.bytes", "Their bytes, before they are compressed."),
+    MetricField("vaultdb_kept_changes_removed_total", "storage.retention.removed_total",
+        "Changes that were removed because no rule of retention keeps them any more."),
+    MetricField("vaultdb_compaction_pending_bytes", "storage.rocksdb.pending_compaction_bytes",
+        "Bytes that RocksDB has yet to merge."),
+    MetricField("vaultdb_write_stall_seconds_total", "storage.rocksdb.write_stall_us",
+        "Time for which RocksDB held up writes, since the database was opened.", _US),
+    MetricField("vaultdb_takes_writes", "storage.takes_writes", "0 while committed entries wait for RocksDB, else 1."),
+    MetricField("vaultdb_compaction_paused", "storage.compaction_paused",
+        "1 while the disk has no room to merge files, else 0."),
+    MetricField("vaultdb_commands_total", "storage.counters.commands_total",
+        "Commands executed here, of all nodes' clients."),
+    MetricField("vaultdb_keys_written_total", "storage.counters.keys_written_total",
+        "Keys written here, for all nodes' clients."),
+    MetricField("vaultdb_keys_deleted_total", "storage.counters.keys_deleted_total", "Keys deleted or expired here."),
+    # The node.
+    MetricField("vaultdb_starts_last_hour", "starts.last_hour", "How often this node was started in the last hour."),
+    MetricField("vaultdb_certificate_end_seconds", "api.machine.certificate.ends_ms",
+        "Until when callers accept this node's certificate, in Unix time.", _MS),
+    MetricField("vaultdb_backup_time_seconds", "api.machine.backup.created_ms",
+        "When the newest verified backup was made, in Unix time; 0 if there is none.", _MS),
+    # The api.
+    MetricField("vaultdb_writes_total", "api.writes_total", "Writes that clients asked this node for."),
+    MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),
+    MetricField("vaultdb_cached_reads_total", "api.cached_reads", "Reads of one key that the api answered from its cache."),
+    MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are under way."),
+    MetricField("vaultdb_watches", "api.watches", "Open watches."),
+    MetricField("vaultdb_scans", "api.scans", "Scans that are being streamed."),
+    MetricField("vaultdb_connections", "api.connections", "Open HTTP connections."),
+    MetricField("vaultdb_redis_connections", "api.redis.connections", "Open connections of Redis' clients."),
+    MetricField("vaultdb_redis_commands_total", "api.redis.commands_total", "Commands answered to Redis' clients."),
+    MetricField("vaultdb_outbox_bytes", "api.outbox_bytes", "Bytes of writes that have no answer yet."),
+    MetricField("vaultdb_time_seconds", "api.time_ms", "This node's clock, in Unix time.", _MS),
+)  # fmt: skip
+
+HTTP_REQUESTS = "HTTP requests by outcome: refused ones were turned away before they reached a route."
+
+HISTOGRAMS = {
+    "write_queued": "From the api until a write is in a log entry or on its way to the leader: at the node asked.",
+    "write_synced": "From the making of a write's log entry until it is on the leader's disk: at the leader.",
+    "write_replicated": "From the making of a write's log entry until it is on a majority's disks: at the leader.",
+    "write_applied": "Execution of a write, until it is in the database: at the node asked.",
+    "write_answered": "From a write's arrival until its answer, whatever that says: at the node asked.",
+}
+"""The histograms, by their names in `times` of the processes."""
+
+
+def exposition(status: Fields) -> bytes:
+    """The body of GET /metrics. `status` is the result of `status.compose`, in which anything may be missing."""
+    return generate_latest(_StatusCollector(status))
+
+
+class _StatusCollector(Collector):
+    def __init__(self, status: Fields) -> None:
+        self._status = status
+
+    def collect(self) -> Iterator[Metric]:
+        status = self._status
+        yield _metric("vaultdb_node_info", "1; the labels say which node this is.", [_identity(status)])
+        for field in METRIC_FIELDS:
+            value = _field(status, field.path)
+            if value is not None:
+                yield _metric(field.name, field.description, [({}, value * field.scale)])
+        yield from _findings(status)
+        yield from _cluster(status)
+        yield from _processes(status)
+        outcomes = (_field(status, "api.requests_total") or {}).items()
+        yield _metric("vaultdb_http_requests_total", HTTP_REQUESTS, [({"outcome": name}, n) for name, n in outcomes])
+        yield from _times(status)
+
+
+_Samples = Iterable[tuple[Mapping[str, str], float]]
+"""Labels and values."""
+
+
+def _metric(name: str, description: str, samples: _Samples) -> Metric:
+    """A counter if its name ends with _total, and otherwise a gauge."""
+    metric = CounterMetricFamily(name, description) if name.endswith("_total") else GaugeMetricFamily(name, description)
+    for labels, value in samples:
+        metric.add_sample(name, dict(labels), value)
+    return metric
+
+
+def _field(status: Fields, path: str) -> Any:
+    """The value of a field, or None if the field or one that contains it is missing."""
+    found: Any = status
+    for name in path.split("."):
+        found = None if found is None else found.get(name)
+    return found
+
+
+def _identity(status: Fields) -> tuple[dict[str, str], float]:
+    return {name: str(status.get(name, "")) for name in ("cluster", "node", "version")}, 1
+
+
+def _findings(status: Fields) -> Iterator[Metric]:
+    findings = (
+        evaluate_node(parse_status(status), _field(status, "api.time_ms") or 0) if status.get("consensus") else []
+    )
+    yield _metric(
+        "vaultdb_finding",
+        "1 for each finding that this node has without asking the others; see docs/health.md.",
+        [({"code": one.code, "severity": one.severity, "member": one.node, "part": one.part}, 1) for one in findings],
+    )
+    names = {row["id"]: row["name"] or str(row["id"]) for row in _field(status, "consensus.membership.members") or ()}
+    links = [
+        ({"member": names.get(peer["id"], str(peer["id"]))}, peer)
+        for peer in _field(status, "consensus.peers") or ()
+        if peer.get("round_trip_ms") is not None
+    ]
+    yield _metric(
+        "vaultdb_link_round_trip_seconds",
+        "The time of a round trip to each member.",
+        [(labels, link["round_trip_ms"] * _MS) for labels, link in links],
+    )
+    yield _metric(
+        "vaultdb_link_lost_ratio",
+        "The share of the packets to each member that were lost lately.",
+        [(labels, link["lost_percent"] / 100) for labels, link in links],
+    )
+
+
+def _cluster(status: Fields) -> Iterator[Metric]:
+    """The leader and the members, from this node's point of view."""
+    role = status.get("role")
+    if role is None:
+        return
+    yield _metric(
+        "vaultdb_role", "1 for the part that this node has in Raft.", [({"role": r}, r == role) for r in _ROLES]
+    )
+    has_leader = status.get("leader_id") is not None
+    yield _metric("vaultdb_has_leader", "1 while this node knows a leader, else 0.", [({}, has_leader)])
+    rows = [
+        ({"member": row["name"] or str(row["id"]), "role": row["role"]}, row)
+        for row in _field(status, "consensus.membership.members") or ()
+    ]
+    yield _metric(
+        "vaultdb_member_connected",
+        "1 for each member that this node is connected to, and for itself; 0 for the others.",
+        [(labels, row["connected"]) for labels, row in rows],
+    )
+    last_index = _field(status, "consensus.last_index")
+    yield _metric(
+        "vaultdb_member_lag_entries",
+        "Log entries that the leader has and a member has not confirmed; only the leader tells.",
+        [(labels, last_index - row["match_index"]) for labels, row in rows if row["match_index"] is not None],
+    )
+
+
+def _processes(status: Fields) -> Iterator[Metric]:
+    yield _metric(
+        "vaultdb_process_answers",
+        "1 for each process that told its figures in time; those of the others are missing here.",
+        [({"process": name}, status.get(name) is not None) for name in ("consensus", "storage")],
+    )
+    rows = [({"process": row["name"]}, row) for row in status.get("processes") or ()]
+    yield _metric(
+        "vaultdb_process_restarts_total",
+        "Times that the supervisor started a process again.",
+        [(labels, row["restarts"]) for labels, row in rows if "restarts" in row],
+    )
+    yield _metric(
+        "vaultdb_process_start_time_seconds",
+        "When a process was started, in Unix time.",
+        [(labels, row["create_time"]) for labels, row in rows if row.get("create_time") is not None],
+    )
+    yield _metric(
+        "vaultdb_process_resident_memory_bytes",
+        "Memory that a process has in use, with what it shares with others.",
+        [(labels, row["rss_bytes"]) for labels, row in rows if "rss_bytes" in row],
+    )
+
+
+def _times(status: Fields) -> Iterator[Metric]:
+    times: Fields = {}
+    for process in ("consensus", "storage", "api"):
+        times |= _field(status, f"{process}.times") or {}
+    for name, description in HISTOGRAMS.items():
+        if name in times:
+            metric = HistogramMetricFamily(f"vaultdb_{name}_seconds", description)
+            metric.add_metric([], *_histogram(times[name]))
+            yield metric
+    reads = HistogramMetricFamily(
+        "vaultdb_read_seconds",
+        "From the arrival of a read of one key until its answer, whatever that says, by consistency level.",
+        labels=["level"],
+    )
+    for level in LEVELS:
+        if (histogram := times.get(f"read_{level}")) is not None:
+            reads.add_metric([level], *_histogram(histogram))
+    yield reads
+
+
+def _histogram(histogram: Fields) -> tuple[list[tuple[str, float]], float]:
+    """The buckets in Prometheus' form, each of which includes all quicker ones, and the sum in seconds."""
+    return list(zip(_BUCKETS, accumulate(histogram["counts"]), strict=True)), histogram["sum_ns"] * _NS

@@ -1,0 +1,117 @@
+"""The status page, composed of the descriptions from the node's processes. Pure, except for reading the supervisor's
+file.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from vaultdb import __version__
+from vaultdb.api.gateway.readiness import NotReady
+from vaultdb.api.model.results import Fields, ProcessStatuses
+from vaultdb.config import Config, NodeAddress, NodeConfig
+from vaultdb.net import hosts
+
+
+def compose(
+    node: NodeConfig, statuses: ProcessStatuses, api: Fields, supervisor: Fields, unready: NotReady | None = None
+) -> Fields:
+    """Every field is always present; unknown ones are null. `degraded` names the processes that did not answer; if both
+    did, "reads" when the node does not serve; and "disk" when it is full. `supervisor` is the record of the node's
+    supervisor.
+    """
+    consensus, storage = statuses
+    raft = consensus or {}
+    stored = storage or {}
+    leader_id = _leader_id(raft.get("leader"))
+    members = _members(node, raft)
+    unresponsive = [name for name, fields in statuses._asdict().items() if fields is None]
+    return {
+        "node": node.name,
+        "id": node.id,
+        "cluster": node.config.cluster.name,
+        "version": __version__,
+        "ready": unready is None,
+        "not_ready_reason": None if unready is None else unready.reason,
+        "not_ready_ms": None if unready is None else unready.for_ms,
+        "role": raft.get("role"),
+        "term": raft.get("term"),
+        "commit_index": raft.get("commit_index"),
+        "applied_index": stored.get("applied_index"),
+        "revision": stored.get("revision"),
+        "leader_id": leader_id,
+        "me": _member(node.config, node.me),
+        "leader": None if leader_id is None else members.get(leader_id),
+        "followers": [member for member_id, member in members.items() if member_id != leader_id],
+        "consensus": consensus,
+        "storage": storage,
+        "api": api,
+        "processes": supervisor.get("processes", []),
+        "starts": supervisor.get("starts"),
+        "service": supervisor.get("service"),
+        "exposure": node.config.exposure,
+        "degraded": [
+            *(unresponsive or ([] if unready is None else ["reads"])),
+            *(["disk"] if raft.get("disk_full") else []),
+        ],
+    }
+
+
+def unready_reason(statuses: ProcessStatuses) -> str | None:
+    """The reason why no linearizable read can succeed, if the processes name one."""
+    for name, fields in statuses._asdict().items():
+        if fields is None:
+            return f"the {name} process of this node does not answer"
+    consensus = statuses.consensus or {}
+    if consensus.get("notice"):
+        return str(consensus["notice"])
+    leader_id = _leader_id(consensus.get("leader"))
+    if leader_id is None:
+        return "no leader is known"
+    if any(peer["id"] == leader_id and not peer["connected"] for peer in consensus.get("peers") or ()):
+        return f"this node has no connection to the leader, node {leader_id}"
+    return None
+
+
+def _leader_id(leader_id: int | None) -> int | None:
+    """The id of the leader, or None: consensus uses a negative number if it knows none."""
+    return None if leader_id is None or leader_id < 0 else leader_id
+
+
+def read_supervisor(path: Path) -> Fields:
+    """The record of the supervisor, empty if its file cannot be read."""
+    try:
+        record = json.loads(path.read_bytes())
+    except (OSError, ValueError):
+        return {}
+    return record if isinstance(record, dict) else {}
+
+
+def rebuild_state(path: Path) -> str | None:
+    """What `NotReady.rebuild` says, from the record of the supervisor."""
+    for process in read_supervisor(path).get("processes", []):
+        if process.get("name") == "rebuild":
+            return str(process.get("last_words") or "")
+    return None
+
+
+def _members(node: NodeConfig, raft: Fields) -> dict[int, dict[str, str]]:
+    """The members of the cluster, as consensus has them from the log or, if it does not answer, as the configuration
+    does.
+    """
+    members = {address.id: _member(node.config, address) for address in node.config.nodes}
+    rows = (raft.get("membership") or {}).get("members")
+    if not rows:
+        return members
+    from_log = {row["id"]: _row(node.config, row) for row in rows if row["host"] is not None}
+    return {row["id"]: member for row in rows if (member := from_log.get(row["id"]) or members.get(row["id"]))}
+
+
+def _row(config: Config, row: Fields) -> dict[str, str]:
+    address, http = (hosts.with_port(row["host"], row[port]) for port in ("peer_port", "http_port"))
+    return {"id": row["name"], "address": address, "http": f"{config.security.http_scheme}://{http}"}
+
+
+def _member(config: Config, address: NodeAddress) -> dict[str, str]:
+    return {"id": address.name, "address": address.peer_address, "http": config.url_of(address)}

@@ -1,0 +1,103 @@
+"""The sockets on which a node accepts clients, for all protocols."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import socket
+from collections.abc import Callable, Sequence
+
+from vaultdb import limits
+from vaultdb.errors import AddressTaken, Fatal, IoFailed
+from vaultdb.net import hosts
+from vaultdb.net.certificates import ServerCertificates
+from vaultdb.net.tls_listener import ProtocolFactory, TlsListener
+
+BACKLOG = 1024
+UNSENT_BYTES_MAX = 128 * limits.KIB
+"""The most unsent bytes of one connection in the kernel. With more, a slow client would receive outdated changes for
+minutes, and might need longer to make room than it is allowed.
+"""
+_HAS_UNSENT_BOUND = hasattr(socket, "TCP_NOTSENT_LOWAT")
+
+
+def bind(
+    addresses: list[str], port: int, scheme: str, options: Sequence[hosts.SocketOption] = ()
+) -> list[socket.socket]:
+    """Sockets bound to all of these addresses, ready to listen. Every connection inherits `options`. Raises
+    AddressTaken, or IoFailed if none of the addresses exists any more.
+    """
+    unsent_limit = [(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)] if _HAS_UNSENT_BOUND else []
+    endpoints = [place for address in addresses for place in hosts.addresses_of(address, port)]
+    try:
+        listeners = hosts.listen_at_all(endpoints, None, [*unsent_limit, *options])
+    except OSError as error:
+        raise bind_error(f"{scheme}://{hosts.with_port(addresses[0], port)}", error) from error
+    for listener in listeners:
+        listener.setblocking(False)
+    return listeners
+
+
+def bind_error(address: str, error: OSError) -> Fatal:
+    kind = IoFailed if error.errno == errno.EADDRNOTAVAIL else AddressTaken
+    return kind(f"{address} cannot be bound: {error.strerror}")
+
+
+def accept_pending(listener: socket.socket) -> list[socket.socket]:
+    """Accept all clients that are waiting at the listener, and close it."""
+    clients: list[socket.socket] = []
+    with listener, contextlib.suppress(OSError):
+        while len(clients) < BACKLOG:
+            clients.append(listener.accept()[0])
+    return clients
+
+
+class Listeners:
+    """Accepts the clients of one protocol, with or without TLS."""
+
+    def __init__(
+        self,
+        protocol_factory: ProtocolFactory,
+        certificates: ServerCertificates | None,
+        plaintext_refusal: Callable[[], bytes],
+    ) -> None:
+        """`protocol_factory` creates the protocol of a connection. The other parameters are those of TlsListener;
+        without certificates, no TLS is spoken.
+        """
+        self._protocol_factory = protocol_factory
+        self._certificates = certificates
+        self._plaintext_refusal = plaintext_refusal
+        self._sockets: Sequence[socket.socket] = ()
+        self._servers: list[asyncio.Server | TlsListener] = []
+
+    async def open(self, sockets: Sequence[socket.socket]) -> None:
+        self._sockets = sockets
+        loop = asyncio.get_running_loop()
+        for listener in sockets:
+            if self._certificates is None:
+                self._servers.append(await loop.create_server(self._protocol_factory, sock=listener, backlog=BACKLOG))
+            else:
+                self._servers.append(
+                    TlsListener(listener, self._certificates, self._protocol_factory, self._plaintext_refusal)
+                )
+
+    async def close(self) -> None:
+        """Accept no new clients, but take those that still wait for that. The kernel would reset them: they may have
+        sent a request, and would not learn what became of it.
+        """
+        waiting = [listener.dup() for listener in self._sockets]
+        for server in self._servers:
+            server.close()
+        for client in [client for listener in waiting for client in accept_pending(listener)]:
+            if isinstance(self._servers[0], TlsListener):
+                self._servers[0].add_client(client)
+                continue
+            with contextlib.suppress(OSError):
+                await asyncio.get_running_loop().connect_accepted_socket(self._protocol_factory, client)
+
+    async def abort_handshakes(self) -> None:
+        """Drop clients that do not finish their handshake in a moment."""
+        for server in self._servers:
+            if isinstance(server, TlsListener):
+                await server.shutdown()

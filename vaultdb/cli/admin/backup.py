@@ -1,0 +1,204 @@
+"""Commands for data at rest: backup, restore, rebuild; recover is next door."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from http.client import HTTPResponse
+from pathlib import Path
+
+import click
+
+from vaultdb.cli.console import DescribedGroup, exit_on_termination
+from vaultdb.cli.options import ClusterOptions, admin_of, cluster_options, find_node
+from vaultdb.cli.paths import PATH
+from vaultdb.client.admin import ClusterAdmin
+from vaultdb.cluster import view
+from vaultdb.config import Config, NodeConfig
+from vaultdb.errors import ConfigInvalid, CorruptData
+from vaultdb.maintenance import backup, progress, rebuild, restore, stopped_node, verify
+from vaultdb.runtime import clock
+from vaultdb.supervisor.ownership import lock_holder
+
+_ELSEWHERE = "Later writes may exist on other nodes."
+
+
+class DirectoryGroup(DescribedGroup):
+    """A group in which `backup DIR` is short for `backup create DIR`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in self.commands and args[0] not in ctx.help_option_names:
+            args = ["create", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group("backup", cls=DirectoryGroup)
+def backups() -> None:
+    """Back up the running cluster, or check a backup. `backup DIR` is short for `backup create DIR`."""
+
+
+@backups.command("create")
+@cluster_options
+@click.argument("directory", metavar="DIR", type=PATH)
+@click.option("--node", "name", metavar="NODE", help="Node that makes the backup; default: the first that can.")
+@click.option(
+    "--local",
+    "is_local",
+    is_flag=True,
+    help="Back up a single node, even without a quorum; default: the one on this machine with the most data.",
+)
+@click.option(
+    "--from",
+    "source",
+    metavar="DATA",
+    type=PATH,
+    help="With --local: data directory of a stopped node.",
+)
+@exit_on_termination()
+def create_backup(
+    options: ClusterOptions, directory: Path, name: str | None, is_local: bool, source: Path | None
+) -> None:
+    """Write every key and value to the new or empty directory DIR, while the cluster keeps running."""
+    if source is not None and (name is not None or not is_local):
+        raise click.UsageError("--from requires --local, and cannot be combined with --node.")
+    backup.check_target(directory)
+    if is_local:
+        _back_up_one_node(options.local_cluster().config, directory, name, source)
+        return
+    configuration, admin = options.connect()
+    if name is not None:
+        admin = _admin_of_one(configuration, find_node(configuration, name))
+    _receive(configuration, directory, admin.backup)
+
+
+def _back_up_one_node(configuration: Config, directory: Path, name: str | None, source: Path | None) -> None:
+    """Ask a node that runs for what it has; read the data of one that does not."""
+    if source is None:
+        node = stopped_node.most_up_to_date(configuration) if name is None else find_node(configuration, name)
+        if lock_holder(node.lock_path) is not None or not node.log_dir.is_dir():
+            _back_up_running_node(configuration, directory, node)
+            return
+        source = node.data_dir
+    begun_ns, existed = clock.monotonic_ns(), directory.exists()
+    captured = backup.copy(source, directory, configuration.storage)
+    try:
+        keys = verify.verify_and_describe(directory, captured.manifest, configuration.backup.target_dir)
+    except CorruptData as error:
+        backup.discard(directory, captured.manifest, keep_directory=existed)
+        raise CorruptData(f"{source} is damaged, so the backup was deleted: {error}") from error
+    click.echo(backup.summary(directory, captured.manifest, keys, begun_ns))
+    click.echo(
+        f"This is everything that {source} has, up to term {captured.term}, index {captured.manifest.index}."
+        f" {stopped_node.unconfirmed_text(captured.unconfirmed)} {_ELSEWHERE}"
+    )
+
+
+def _back_up_running_node(configuration: Config, directory: Path, node: NodeConfig) -> None:
+    consensus = view.fetch(node, "/status", view.PARALLEL_TIMEOUT_S).get("consensus") or {}
+    applied = _receive(configuration, directory, _admin_of_one(configuration, node).backup_here)
+    term, index = consensus.get("last_term", "unknown"), consensus.get("last_index", 0)
+    rest = f" To get the rest, stop {node.name} and run the command again." if index > applied else ""
+    click.echo(
+        f"This is what {node.name} had applied, up to index {applied}. Its log ended at term {term}, index {index}."
+        f"{rest} {_ELSEWHERE}"
+    )
+
+
+def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
+    return admin_of(configuration, [(node.me.host, node.me.http_port)])
+
+
+def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPResponse]) -> int:
+    """The log index that the backup stands for."""
+    begun_ns, existed = clock.monotonic_ns(), directory.exists()
+    with contextlib.closing(begin()) as stream:
+        size_bytes = stream.length or 0
+        with progress.display("backup", size_bytes) as advance:
+            manifest = backup.receive(stream, size_bytes, directory, advance)
+    try:
+        keys = verify.verify_and_describe(directory, manifest, configuration.backup.target_dir)
+    except CorruptData as error:
+        try:  # Has it come so, or is it the disk here?
+            verify.check_files(directory, manifest, lambda _bytes: None)
+        finally:
+            backup.discard(directory, manifest, keep_directory=existed)
+        source_name = next((node.name for node in configuration.nodes if node.id == manifest.node), str(manifest.node))
+        raise CorruptData(
+            f"the data on the disk of {source_name} is damaged, so the backup was deleted: {error}. Rebuild {source_name}, and"
+            " back up another node (--node)"
+        ) from error
+    click.echo(backup.summary(directory, manifest, keys, begun_ns))
+    return manifest.index
+
+
+@backups.command("verify")
+@cluster_options
+@click.argument("directory", metavar="DIR", type=PATH)
+def verify_backup(options: ClusterOptions, directory: Path) -> None:
+    """Compare every file with its checksum and read every key. DIR is not changed."""
+    manifest = verify.load(directory)
+    with progress.display("checksums", manifest.total_bytes) as advance:
+        verify.check_files(directory, manifest, advance)
+    found = verify.read_all(directory, manifest)
+    with contextlib.suppress(ConfigInvalid):  # a backup can be verified without any
+        verify.mark_verified(directory, manifest, options.load()[0].backup.target_dir)
+    click.echo(
+        f"{directory} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, of"
+        f" {manifest.created}; state hash {found.digest}."
+    )
+
+
+@click.command("restore")
+@cluster_options
+@click.argument("directory", metavar="DIR", type=PATH)
+@click.option(
+    "--bump-revisions",
+    "bump",
+    type=click.IntRange(1, 1 << 50),
+    default=restore.REVISIONS_BUMP,
+    show_default=True,
+    metavar="N",
+    help="Must exceed the number of writes since the backup.",
+)
+@click.option("--node", "names", metavar="NODE", multiple=True, help="Restore only this node; repeatable.")
+@exit_on_termination()
+def restore_backup(options: ClusterOptions, directory: Path, bump: int, names: tuple[str, ...]) -> None:
+    """Create the data of a new cluster from the backup DIR. The cluster must not be running; start it afterwards."""
+    configuration, _ = options.load()
+    chosen = {node.id: node for node in (find_node(configuration, name) for name in names)}
+    nodes = list(chosen.values()) or [configuration.node(address.id) for address in configuration.nodes]
+    manifest = verify.load(directory)
+    restore.check_targets(configuration, nodes)
+    verify.read_all(directory, manifest)
+    with progress.display("restore", manifest.total_bytes) as advance:
+        restored = restore.restore(configuration, directory, manifest, bump, advance, only=nodes)
+    made = ", ".join(node.name for node in nodes)
+    click.echo(
+        f"Restored {made} in {configuration.data_path} from {directory} (revision {manifest.revision}). The next"
+        f" revision is {restored.revision + 1}. You can start the new cluster now."
+    )
+
+
+@click.command("rebuild")
+@cluster_options
+@click.argument("name", metavar="NODE")
+@click.option("--force", is_flag=True, help="Rebuild the node even if it leads; leadership is transferred first.")
+@click.option("--discard", is_flag=True, help="Delete the damaged data instead of keeping it.")
+def rebuild_node(options: ClusterOptions, name: str, force: bool, discard: bool) -> None:
+    """Replace the data of a node whose disk is damaged.
+
+    It gets a fresh copy from the other nodes. Run this on the node's machine. If it is interrupted, run it again.
+    """
+    configuration = options.cluster().config
+    name = next((one.name for one in configuration.nodes if name == str(one.id)), name)
+    _, admin = options.connect()
+    work = rebuild.Rebuild(configuration, name, admin, click.echo)
+    work.run(
+        force=force,
+        discard=discard,
+        progress=lambda entries: progress.display(f"{name} is catching up", entries, "entries"),
+    )
+    click.echo(f"{name} is rebuilt.")
+
+
+COMMANDS = (backups, restore_backup, rebuild_node)

@@ -1,0 +1,135 @@
+"""Commands that write configurations, certificates and keys."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import click
+
+from vaultdb import config
+from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.options import LOCAL_CONFIG, ClusterOptions, Setting, cluster_options
+from vaultdb.cli.paths import PATH
+from vaultdb.cluster import defaults
+from vaultdb.cluster.provisioning import template
+from vaultdb.config import Config
+from vaultdb.net import tokens
+from vaultdb.net.tls import CALLER, MONITOR
+from vaultdb.runtime.command_line import program
+
+
+@click.group("config", cls=DescribedGroup)
+def configurations() -> None:
+    """Create configuration files, certificates and keys."""
+
+
+@configurations.command("init")
+@click.argument("path", metavar="[FILE]", required=False, type=PATH)
+@click.option(
+    "--hosts", metavar="A,B,C", help="One node on each host (name or address); default: five nodes on this machine."
+)
+@click.option(
+    "--secure",
+    is_flag=True,
+    help="Enable encryption and tokens, and create all keys in the directory `keys` next to FILE.",
+)
+@click.option("--force", is_flag=True, help="Overwrite an existing FILE.")
+@click.pass_obj
+def write_config(setting: Setting, path: Path | None, hosts: str | None, secure: bool, force: bool) -> None:
+    """Write a commented configuration to FILE (default: config/local.toml; with --hosts: config/production.toml)."""
+    if hosts is None:
+        path = path or LOCAL_CONFIG
+        data_dir = defaults.load().data_path
+        _write(path, template.for_this_machine(data_dir), secure=secure, force=force)
+        is_default = path.resolve() == setting.default_config.resolve()
+        option = "" if is_default else f" --config {shlex.quote(str(path))}"
+        click.echo(f"Wrote {path}: five nodes on this machine, with their data in {data_dir}.")
+        if secure:
+            click.echo(f"Clients need {path.parent / 'keys/ca.crt'} (--cacert, or the variable VAULTDB_CACERT).")
+            click.echo(
+                f"They also need a token. {path.parent / 'keys/token'} has every right; `token create` makes others."
+            )
+        click.echo(f"To start them: {program()} start{option}")
+        return
+    path = path or Path("config/production.toml")
+    text, nodes = template.for_hosts([host.strip() for host in hosts.split(",")])
+    _write(path, text, secure=secure, force=force)
+    click.echo(f"Wrote {path}. Copy it to every host, and start that host's node there:")
+    for node in nodes:
+        click.echo(f"  {node.host}: vaultdb node --id {node.id} --config {shlex.quote(str(path))}")
+    if secure:
+        click.echo("Before that, copy the certificates and keys to the same place next to the configuration:")
+        loaded = config.load(path, environment={})
+        _print_copy_instructions(loaded)
+        click.echo("On each host, these files must belong to the user that runs the node and the monitor.")
+        token = _display_path(loaded.security.token_file)
+        click.echo(f"Also keep {token}, the token that has every right. `vaultdb token create` makes others.")
+
+
+def _write(path: Path, text: str, *, secure: bool, force: bool) -> None:
+    if secure:
+        text = template.secured(text, tokens.ensure_root_token(path.parent / "keys/token"))
+    template.write(path, text, overwrite=force)
+    if secure:
+        from vaultdb.cluster.provisioning import credentials  # cryptography takes a while to load
+
+        credentials.generate(config.load(path, environment={}))
+
+
+@configurations.command("keys")
+@cluster_options
+@click.argument("names", metavar="[NODE]...", nargs=-1)
+@click.option("--host", metavar="HOST", help="Host of a new NODE that is not in the configuration.")
+@click.option("--new-authority", is_flag=True, help="Only create a new authority; the old ones remain trusted.")
+def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None, new_authority: bool) -> None:
+    """Create new certificates and keys for each NODE, or for all, at the paths in the [security] section.
+
+    NODE can also be `monitor` or `client`. docs/security.md says how to switch to them while the cluster runs.
+    """
+    from vaultdb.cluster.provisioning import credentials
+
+    loaded, _ = options.load()
+    if host is not None and len(names) != 1:
+        raise click.UsageError("--host requires exactly one NODE.")
+    if new_authority:
+        if names:
+            raise click.UsageError("--new-authority cannot be combined with NODE.")
+        path = _display_path(str(credentials.add_authority(loaded)))
+        click.echo(
+            f"Added a new authority to {path}. Copy this file to every host and client before you create new keys."
+        )
+        return
+    credentials.generate(loaded, names, host)
+    click.echo("Created new certificates and keys. Copy them to the same place on each host:")
+    _print_copy_instructions(loaded, names, host)
+
+
+def _print_copy_instructions(loaded: Config, names: tuple[str, ...] = (), host: str | None = None) -> None:
+    """Every secret goes to its own host only. New keys of some nodes get to the others by the membership."""
+    security = loaded.security
+    shared = [security.ca_file, security.peers_file]
+    if not names:
+        click.echo(f"  every host, first: {' '.join(map(_display_path, shared))}")
+    nodes = {node.name: node.host for node in loaded.nodes}
+    if host is not None:
+        nodes |= dict.fromkeys(names, host)
+    for name, place in nodes.items():
+        if not names or name in names:
+            files = [*(shared if names else ()), *security.cert_of(name), security.peer_key_of(name)]
+            click.echo(f"  {place}: {' '.join(map(_display_path, files))}")
+    if not names or MONITOR in names:
+        click.echo(f"  the monitor's host: {' '.join(map(_display_path, security.cert_of(MONITOR)))}")
+    shown = "" if security.client_certs == "none" else f"; {' '.join(map(_display_path, security.cert_of(CALLER)))}"
+    click.echo(f"  clients: {_display_path(security.ca_file)}, for --cacert or the variable VAULTDB_CACERT{shown}")
+    signer = _display_path(str(Path(security.ca_file).with_suffix(".key")))
+    click.echo(f"Keep {signer}, which signs new certificates, and do not copy it anywhere.")
+
+
+def _display_path(file: str) -> str:
+    """As it is seen from the working directory, if it lies below it."""
+    path, here = Path(file), Path.cwd()
+    return shlex.quote(str(path.relative_to(here) if path.is_relative_to(here) else path))
+
+
+COMMANDS = (configurations,)

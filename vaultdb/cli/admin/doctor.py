@@ -1,0 +1,51 @@
+"""The command that checks a machine before it serves: doctor."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import click
+
+from vaultdb.cli import output
+from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
+from vaultdb.cluster import doctor
+from vaultdb.cluster.doctor import CheckLevel, DoctorCheck
+from vaultdb.errors import ConfigInvalid
+
+
+@click.command("doctor")
+@cluster_options
+@click.argument("name", metavar="[NODE]", required=False)
+@click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
+def examine(options: ClusterOptions, name: str | None, as_json: bool) -> None:
+    """Check whether this machine has what its nodes need.
+
+    Without NODE, this concerns all nodes that have their data or their address here. They may be running. If there is
+    an error, the exit status is 1; warnings do not change it.
+    """
+    checks = _checks(options, name)
+    if as_json:
+        rows = [check._asdict() | {"command": check.command or None, "host": check.host or None} for check in checks]
+        click.echo(json.dumps({"checks": rows}, indent=2))
+    else:
+        for check in checks:
+            place = f"On {check.host}, run" if check.host else "Run"
+            advice = f". {place}: {check.command}" if check.command and check.verdict is not CheckLevel.OK else ""
+            click.echo(output.printable(f"{check.verdict:<8} {check.name:<14} {check.text}{advice}".encode()))
+    sys.exit(1 if any(check.verdict is CheckLevel.ERROR for check in checks) else 0)
+
+
+def _checks(options: ClusterOptions, name: str | None) -> list[DoctorCheck]:
+    try:
+        config = options.local_cluster().config
+    except ConfigInvalid as error:
+        return [DoctorCheck("configuration", CheckLevel.ERROR, str(error))]
+    chosen = doctor.local_nodes(config) if name is None else [find_node(config, name)]
+    if not chosen:
+        message = "no node of the configuration has an address of this machine; pass the name of the one for it"
+        return [DoctorCheck("configuration", CheckLevel.ERROR, message)]
+    return list(doctor.run_checks(config, options.observer(config), chosen))
+
+
+COMMANDS = (examine,)

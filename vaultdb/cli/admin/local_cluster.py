@@ -1,0 +1,261 @@
+"""Commands that run the cluster of this machine, or break it: start, stop, kill, restart, demo."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import signal
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+
+import click
+from rich.console import Console
+
+from vaultdb.cli.console import echo_if_possible
+from vaultdb.cli.options import ClusterOptions, Setting, cluster_options, find_node, http_addresses
+from vaultdb.client.admin import ClusterAdmin
+from vaultdb.cluster import (
+    discovery,
+    expansion,
+    health,
+    logfiles,
+    preflight,
+    processes,
+    record,
+    systemd_units,
+    tables,
+    view,
+)
+from vaultdb.cluster.launcher import config_reload, control, daemon, node_control
+from vaultdb.cluster.launcher.children import EntryPoints
+from vaultdb.cluster.launcher.runner import START_DEADLINE_MS, ClusterRunner
+from vaultdb.config import Config
+from vaultdb.errors import ConfigInvalid, Unavailable
+from vaultdb.health.observations import Observer
+from vaultdb.net import tokens
+from vaultdb.net.tls import trust_of
+from vaultdb.runtime import logs
+from vaultdb.runtime.service import unit_of
+from vaultdb.supervisor import memory, supervisor
+from vaultdb.supervisor.ownership import lock_holder
+
+
+@click.command()
+@cluster_options
+@click.option("--nodes", "nodes_max", type=int, metavar="N", help="Start only the first N nodes of the configuration.")
+@click.option("--detach", is_flag=True, help="Run the cluster in the background, and return once it serves.")
+@click.pass_obj
+def start(setting: Setting, options: ClusterOptions, nodes_max: int | None, detach: bool) -> None:
+    """Start the cluster and the monitor. Ctrl-C stops them."""
+    configuration, source = _load(options, nodes_max)
+    parts = setting.parts()
+    if not detach:
+        runner = runner_of(configuration, source, parts, echo_if_possible)
+        sys.exit(runner.run(lambda serves: announce(configuration, serves, "Ctrl-C stops the cluster.")))
+
+    serves = start_detached(configuration, source, parts)
+    to_stop = options.command_line("stop")
+    announce(configuration, serves, f"The cluster is running in the background. To stop it: {to_stop}")
+    sys.exit(0 if serves else 1)
+
+
+def _load(options: ClusterOptions, nodes_max: int | None = None) -> tuple[Config, config_reload.ConfigSource]:
+    """Return the configuration for a launcher, and where it came from."""
+    configuration, path = options.load(nodes_max)
+    source = config_reload.ConfigSource((options.file() or path).absolute(), options.overrides, nodes_max)
+    return memory.fit_to_memory(configuration, nodes=len(configuration.nodes)), source
+
+
+def runner_of(
+    configuration: Config, source: config_reload.ConfigSource, parts: EntryPoints, say: Callable[[str], None]
+) -> ClusterRunner:
+    cluster = ClusterAdmin(
+        http_addresses(configuration),
+        timeout_s=expansion.CHANGE_TIMEOUT_S,
+        trust=trust_of(configuration.security),
+        token=tokens.find(configuration.security.token_file),
+    )
+    return ClusterRunner(configuration, source, parts, say, cluster)
+
+
+def start_detached(configuration: Config, source: config_reload.ConfigSource, parts: EntryPoints) -> bool:
+    """Start a cluster in a daemon; whether it serves. Raises VaultError when it could not be started."""
+    preflight.check(configuration)  # before there is a log file
+
+    def background(report: daemon.StartupPipe) -> int:
+        runner = runner_of(configuration, source, parts, logs.logger("launcher").info)
+        return runner.run(report.send_started, report.close_in_child)
+
+    return daemon.run_detached(background, logfiles.paths(configuration)["launcher"], configuration.logging)
+
+
+def announce(configuration: Config, serves: bool, hint: str) -> None:
+    with contextlib.suppress(OSError):  # as in say_if_possible
+        Console().print(tables.endpoints(configuration))
+        click.echo(f"The data is stored in {configuration.data_path}.")
+    if not serves:
+        found = health.report_of(view.probe_cluster(configuration), Observer.for_this_process("this command"))
+        no_leader = (
+            f"There is no leader after {START_DEADLINE_MS // 1000} s. The nodes keep trying: see `status` and `logs`."
+        )
+        echo_if_possible("\n".join(found.format(found.faults)) or no_leader)
+    echo_if_possible(hint)
+
+
+@click.command()
+@cluster_options
+def stop(
+    options: ClusterOptions,
+) -> None:
+    """Stop all nodes on this machine. Nodes on other machines keep running."""
+    cluster = options.local_cluster()
+    nodes = processes.nodes_with_data(cluster.config)
+    running = {node.name: unit_of(one.pid) for node in nodes for one in processes.of_node(node)[:1]}
+    elsewhere = _running_elsewhere(cluster) if cluster.launcher else []
+    stop_cluster(cluster)
+    if hidden := discovery.unreadable_data_dirs(cluster.config):
+        raise Unavailable(f"{hidden[0]} belongs to another user: only that user or root can stop its nodes")
+    if not cluster.launcher and not running:
+        click.echo("Nothing is running here.")
+        if hint := _other_data_hint(options, cluster.config):
+            click.echo(f"The cluster {hint}.", err=True)
+    elif cluster.launcher and not elsewhere:
+        click.echo("The cluster is stopped.")
+    else:
+        click.echo(f"Stopped on this machine: {', '.join(running) or 'the launcher'}.")
+    if elsewhere:
+        click.echo(f"Still running, on other machines or with other data directories: {', '.join(elsewhere)}.")
+    for name, unit in running.items():
+        if unit is not None:
+            click.echo(f"{name} is run by systemd. To start it again: {unit.systemctl('start')}")
+
+
+def _running_elsewhere(cluster: record.RunningCluster) -> list[str]:
+    """Return the members that answer, and whose processes cannot be found from this data directory."""
+    launched = record.launched_node_names(cluster.config)
+    try:
+        seen = discovery.discover(cluster.config).nodes
+    except ConfigInvalid:  # a missing certificate must not prevent a stop
+        return []
+    return [
+        f"{one.node.name} ({one.node.me.http_address})"
+        for one in seen
+        if one.node.name not in launched and one.supervisor is None and (one.answer is not None or one.refuses_status)
+    ]
+
+
+def _other_data_hint(options: ClusterOptions, configuration: Config) -> str:
+    """Say where the cluster of this file runs, if it was started with --data or before `data_dir` was changed."""
+    path = options.file()
+    found = record.data_dirs_started_with(configuration, path) if path and options.data_dir is None else []
+    return f"that was started with {path} is running on other data; use --data {shlex.quote(found[0])}" if found else ""
+
+
+def stop_cluster(cluster: record.RunningCluster) -> None:
+    """Return when nothing runs on its data any more. Raises Unavailable when something would not stop."""
+    nodes = processes.nodes_with_data(cluster.config)
+    living = {node.name: processes.of_node(node) for node in nodes}
+    launched = record.launched_node_names(cluster.config)
+    try:
+        control.send_command(cluster.config, "stop", timeout_ms=node_control.STOP_GRACE_MS)
+    except Unavailable:  # no launcher, or one that hangs: its nodes take the order themselves
+        launched = set()
+        if cluster.launcher is not None:
+            cluster.launcher.signal(signal.SIGTERM)
+    for name, found in living.items():
+        if found and name not in launched:
+            found[0].signal(signal.SIGTERM)
+    deadline_ms = cluster.config.supervisor.stop_deadline_ms + node_control.STOP_GRACE_MS
+    left = processes.wait_until_gone([*filter(None, [cluster.launcher]), *chain(*living.values())], deadline_ms)
+    if left:
+        raise Unavailable(f"still running after {deadline_ms // 1000} s: pid {', '.join(str(one.pid) for one in left)}")
+    for node in nodes:
+        if holder := lock_holder(node.lock_path):
+            raise Unavailable(f"{node.data_dir} is still in use by {holder}, which may be starting; run `stop` again")
+
+
+@click.command()
+@cluster_options
+@click.argument("name", metavar="NODE")
+@click.argument("process", required=False, type=click.Choice(["supervisor", *supervisor.START_ORDER]))
+def kill(options: ClusterOptions, name: str, process: str | None) -> None:
+    """Send SIGKILL to a node, or to one of its processes. This simulates a failure."""
+    cluster = options.local_cluster()
+    node = find_node(cluster.config, name)
+    unit = systemd_units.of_running(cluster.config).get(node.name)
+    killed = node_control.kill(node, process)
+    what = f"{process} of {node.name}" if process else node.name
+    click.echo(f"Killed {what} (pid {', '.join(str(one.pid) for one in killed)}).")
+    if process not in (None, "supervisor"):
+        return
+    if unit is not None:
+        click.echo(f"systemd may restart it. If not: {unit.systemctl('start')}")
+    elif node.name not in record.launched_node_names(cluster.config):
+        click.echo("It stays down until you start it again, in the same way as before.")
+    else:
+        click.echo(f"To start it again: {options.observer(cluster.config).command('restart', node.name)}")
+
+
+@click.command()
+@cluster_options
+@click.argument("name", metavar="NODE")
+def restart(options: ClusterOptions, name: str) -> None:
+    """Start a killed node again. If the node is running, it is stopped cleanly first.
+
+    The node reads the configuration again.
+    """
+    cluster = options.local_cluster()
+    configuration = cluster.config
+    node = find_node(configuration, name)
+    unit = systemd_units.of_running(configuration).get(node.name)
+    if unit is not None:
+        raise Unavailable(f"{node.name} is run by systemd, not by a launcher. Use: {unit.systemctl('restart')}")
+    launched = record.launched_node_names(configuration)
+    if launched and node.name not in launched:
+        raise Unavailable(f"{node.name} is not run by the launcher: start it with the command that it joined with")
+    if not launched and (hint := _other_data_hint(options, configuration)):
+        raise Unavailable(f"the cluster {hint}")
+    warn = partial(click.echo, err=True)
+    if cluster.is_outdated:
+        warn("An earlier release started the cluster, so the node keeps its configuration until `stop` and `start`.")
+    settings = config_reload.settings_of_command(options.config_path, options.overrides)
+    click.echo(f"{node.name} serves as {node_control.restart(configuration, node, settings, warn)}.")
+
+
+@click.command("demo")
+@cluster_options
+@click.option("--days", type=click.IntRange(100), metavar="N", help="Load only the first N trading days.")
+@click.pass_obj
+def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> None:
+    """Load real prices while the leader is killed.
+
+    The demo loads 33 years of prices, and verifies every price on every node. It uses the running cluster. If there is
+    none, it starts one on a temporary directory, and deletes it afterwards.
+    """
+    from vaultdb.demo import scenario
+
+    console = Console()
+    with contextlib.ExitStack() as stack:
+        if processes.of_cluster(options.cluster()):
+            configuration = options.cluster().config
+        else:
+            temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="vaultdb-demo-"))
+            configuration, source = _load(replace(options, data_dir=temporary))
+            console.print(f"No cluster is running, so one is started on {temporary}.")
+            start_detached(configuration, source, setting.parts())
+            stack.callback(stop_cluster, record.find(configuration))
+        is_good = scenario.run(
+            configuration,
+            console,
+            kill=lambda name: node_control.kill(find_node(configuration, name)),
+            restart=lambda name: node_control.restart(configuration, find_node(configuration, name)),
+            days=days,
+        )
+    sys.exit(0 if is_good else 1)
+
+
+COMMANDS = (start, stop, kill, restart, run_demo)

@@ -1,0 +1,64 @@
+"""Asks the monitor which alerts are silenced, and changes that."""
+
+from __future__ import annotations
+
+from vaultdb.client.admin import ClusterAdmin, Document, NotReached
+from vaultdb.config import Config
+from vaultdb.errors import Unavailable, VaultError
+from vaultdb.net import tokens
+from vaultdb.net.tls import trust_of
+
+_PATH = "/api/silences"
+_TIMEOUT_S = 5.0
+_SHORT_TIMEOUT_S = 1.0
+"""For a command that does not depend on the answer."""
+_LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+"""Where a monitor that listens everywhere is reached on its machine."""
+
+
+class MonitorAdmin(ClusterAdmin):
+    """The monitor of a configuration. Every method returns what is silenced then, and raises a VaultError."""
+
+    def __init__(self, config: Config, timeout_s: float = _TIMEOUT_S) -> None:
+        host = _LOOPBACK_OF_WILDCARD.get(config.monitor.host, config.monitor.host)
+        security = config.security
+        super().__init__(
+            [(host, config.monitor.port)],
+            timeout_s=timeout_s,
+            trust=trust_of(security),
+            token=tokens.find(security.token_file),
+        )
+        self._headers["Content-Type"] = "application/json"
+        self._config = config
+
+    def silences(self) -> Document:
+        return self._request_monitor("GET")
+
+    def silence(self, node: str | None, duration_ms: int, reason: str) -> Document:
+        self.silences()  # raises if it is the monitor of another cluster
+        return self._request_monitor("POST", {"node": node, "duration_ms": duration_ms, "reason": reason})
+
+    def end_silence(self, node: str | None) -> Document:
+        self.silences()
+        return self._request_monitor("DELETE", {"node": node})
+
+    def _request_monitor(self, method: str, body: Document | None = None) -> Document:
+        [(host, port)] = self._addresses
+        try:
+            answer = self._request(host, port, method, _PATH, body)
+        except NotReached as error:
+            raise Unavailable(
+                f"the monitor does not take this order: {error}. It must run, and this machine must reach it at"
+                " monitor.host and monitor.port of the configuration"
+            ) from error
+        if answer.get("cluster") != self._config.cluster.name:
+            raise Unavailable(f"the monitor at {self._config.monitor.address} watches another cluster")
+        return answer
+
+
+def silence_messages(config: Config) -> list[str]:
+    """What is silenced; nothing if the monitor does not tell."""
+    try:
+        return [str(silence["sentence"]) for silence in MonitorAdmin(config, _SHORT_TIMEOUT_S).silences()["silences"]]
+    except VaultError:
+        return []

@@ -1,0 +1,118 @@
+"""Commands for one process in the foreground, as a service manager runs it."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from vaultdb.cli.console import echo_if_possible
+from vaultdb.cli.options import ClusterOptions, Setting, admin_of, cluster_options
+from vaultdb.client.admin import address_of
+from vaultdb.cluster import discovery, foreground, joining
+from vaultdb.config import Config
+from vaultdb.errors import Fatal
+from vaultdb.runtime import logs
+from vaultdb.supervisor import memory, supervisor
+
+_NEXT = "; default: one above the highest in use."
+
+
+@click.command()
+@cluster_options
+@click.option("--id", "node_id", type=int, metavar="ID", help="Run this node of the configuration.")
+@click.option(
+    "--join", "seed", metavar="URL", help="Join the cluster of the node at URL (http://host:port) as a new node."
+)
+@click.option("--name", metavar="NAME", help="With --join: name of the new node.")
+@click.option(
+    "--host", metavar="HOST", help=f"With --join: address for the other members; default {joining.DEFAULT_HOST}."
+)
+@click.option("--listen", metavar="HOST", help="With --join: address to listen on, if not --host; 0.0.0.0 for all.")
+@click.option("--http-port", type=int, metavar="PORT", help=f"With --join: port for clients{_NEXT}")
+@click.option("--peer-port", type=int, metavar="PORT", help=f"With --join: port for the other members{_NEXT}")
+@click.option("--native-port", type=int, metavar="PORT", help=f"With --join: port for the Redis protocol{_NEXT}")
+@click.pass_obj
+def node(
+    setting: Setting, options: ClusterOptions, node_id: int | None,
+    seed: str | None, name: str | None, host: str | None, listen: str | None, http_port: int | None,
+    peer_port: int | None, native_port: int | None,
+) -> None:  # fmt: skip
+    """Run one node in the foreground, for production. It logs to standard error, and stops on SIGTERM.
+
+    With --join, the node is added to a running cluster as a learner. Its data directory is named after it. Use the same
+    command to start it again.
+    """
+    chosen = {"host": host, "http_port": http_port, "peer_port": peer_port, "native_port": native_port}
+    wanted = {field: value for field, value in chosen.items() if value is not None}
+    is_new = bool(wanted) or listen is not None
+    if seed is None and node_id is None:
+        raise click.UsageError("Missing option '--id', for a node of the configuration, or '--join', for a new one.")
+    if (seed is None) != (name is None) or (seed is None and is_new) or (seed is not None and node_id is not None):
+        raise click.UsageError(
+            "--join and --name require each other, and exclude --id. --host, --listen and ports require --join."
+        )
+    given, _ = options.load()
+    configuration = memory.fit_to_memory(given, nodes=1)
+    try:
+        if seed is not None and name is not None:
+            node_config = joining.join(configuration, name, wanted, admin_of(configuration, [address_of(seed)]), listen)
+            echo_if_possible(
+                f"{node_config.name} is member {node_config.id} of the cluster, and will serve at {node_config.http_url}."
+            )
+        else:
+            assert node_id is not None
+            node_config = configuration.node(node_id)
+        parts = setting.parts()
+        logs.configure(node_config.config.logging, node=node_config.name, process="supervisor")
+        if configuration != memory.with_api_cache_share(given, nodes=1):
+            logs.logger("supervisor").info(
+                "the caches are smaller than configured, to fit into the cgroup's memory",
+                cache_bytes=configuration.storage.cache_bytes,
+            )
+        code = supervisor.run(node_config, parts.mains)
+    except Fatal as error:
+        click.echo(f"Error: {error}", err=True)
+        code = error.exit_code
+    sys.exit(int(code))
+
+
+@click.command("monitor")
+@cluster_options
+@click.option(
+    "--test-alert", is_flag=True, help="Send a test message to every receiver of alerts, say which have it, and exit."
+)
+def run_monitor(options: ClusterOptions, test_alert: bool) -> None:
+    """Run the monitor in the foreground, for production.
+
+    Its web page shows the state of the cluster, and it sends alerts. It logs to standard error, and stops on SIGTERM or
+    Ctrl-C.
+    """
+    configuration, _ = options.load()
+    if test_alert:
+        sys.exit(_test_alerts(configuration))
+    from monitor.server import run as monitor  # the other commands do without it
+
+    logs.configure(configuration.logging, process="monitor")
+    try:
+        code = monitor(discovery.endpoints(configuration)[0], foreground.ForegroundSupervision())
+    except Fatal as error:
+        click.echo(f"Error: {error}", err=True)
+        code = error.exit_code
+    sys.exit(int(code))
+
+
+def _test_alerts(configuration: Config) -> int:
+    """The exit status: 1 unless every receiver has the message."""
+    from monitor.alerts.selftest import try_all
+
+    outcomes = []
+    for outcome in try_all(configuration):
+        click.echo(f"{outcome.receiver}: {(outcome.fault and f'did not arrive: {outcome.fault}') or 'arrived'}")
+        outcomes.append(outcome)
+    if not outcomes:
+        click.echo("Error: the configuration has no receivers of alerts; docs/alerts.md shows how to add one", err=True)
+    return 0 if outcomes and not any(outcome.fault for outcome in outcomes) else 1
+
+
+COMMANDS = (node, run_monitor)

@@ -1,0 +1,105 @@
+"""The command for a cluster whose majority is lost."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import click
+
+from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import PATH
+from vaultdb.config import Config
+from vaultdb.errors import Unavailable
+from vaultdb.maintenance import recover, restore, stopped_node
+from vaultdb.maintenance.loginspect import LogEnd
+
+CONFIRMATION = "the others are lost"
+
+
+@click.command("recover")
+@cluster_options
+@click.option(
+    "--from",
+    "source",
+    metavar="DIR",
+    required=True,
+    type=PATH,
+    help="Data directory of the best survivor: highest term of the last entry, then highest index.",
+)
+@click.option(
+    "--other",
+    "others",
+    metavar="DIR",
+    multiple=True,
+    type=PATH,
+    help="Data directory of another survivor, for comparison; repeatable. Those next to DIR are always compared.",
+)
+@click.option("--node", "name", metavar="NODE", help="Node that gets the data; default: the node that it came from.")
+@click.option(
+    "--bump-revisions",
+    "bump",
+    type=click.IntRange(1, 1 << 50),
+    default=restore.REVISIONS_BUMP,
+    show_default=True,
+    metavar="N",
+    help="Must exceed the number of writes that DIR is missing.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def recover_cluster(
+    options: ClusterOptions, source: Path, others: tuple[Path, ...], name: str | None, bump: int, yes: bool
+) -> None:
+    """Create a new cluster after a majority is lost for good.
+
+    The new cluster has one node, with the data in DIR. Everything in DIR is kept, but writes that only the lost nodes
+    had are gone. No node can be running on the data. Old data in the same place is moved aside. If the command is
+    interrupted, run it again.
+    """
+    listed, configuration = options.load()[0], options.local_cluster().config
+    made = recover.finish(configuration)
+    if made is None:
+        end = stopped_node.read_log_end(source)
+        click.echo(f"{source}: the last entry has term {end.term} and index {end.index}.")
+        node = recover.target_of(configuration, source, end, name)
+        with stopped_node.locked(source):
+            _compare(configuration, source, end, others)
+        _confirm(end, yes=yes)
+        is_listed = any(address.id == node.id for address in listed.nodes)
+        made = recover.recover(configuration, node, source, bump, is_listed=is_listed)
+    click.echo(
+        f"{made.node} in {configuration.data_path} has everything up to index {made.index}; the next revision is"
+        f" {made.revision + 1}. {stopped_node.unconfirmed_text(made.unconfirmed)}"
+    )
+    if made.moved:
+        asides = ", ".join(str(configuration.data_path / aside) for aside in made.moved.values())
+        click.echo(f"The old data was moved to {asides}. Delete it once you are sure that the new cluster works.")
+    click.echo(
+        f"You can start {made.node} now, as a new cluster of one node. Other nodes can join it without their old data."
+    )
+
+
+def _compare(configuration: Config, source: Path, end: LogEnd, directories: tuple[Path, ...]) -> None:
+    """Tell of the other survivors. Raises Unavailable if one of them is to be preferred, or a cluster is there."""
+    here, faults = recover.local_survivors(configuration, source)
+    running = recover.running_survivors(configuration, end)
+    given = [recover.Survivor(str(directory), stopped_node.read_log_end(directory)) for directory in directories]
+    for other in (*here, *given, *running):
+        click.echo(f"{other.name}: the last entry has term {other.end.term} and index {other.end.index}.")
+    for message in faults:
+        click.echo(message)
+    recover.check_best(source, end, (*here, *given, *running))
+
+
+def _confirm(end: LogEnd, *, yes: bool) -> None:
+    click.echo(
+        f"This creates a new cluster from this data. Writes after term {end.term}, index {end.index} are lost, even if"
+        " they were acknowledged. The lost nodes must never start again."
+    )
+    if yes:
+        return
+    click.echo(f'Type "{CONFIRMATION}" to continue: ', nl=False)
+    if sys.stdin.readline().strip() != CONFIRMATION:
+        raise Unavailable("not confirmed, so nothing was changed. In a script, use --yes")
+
+
+COMMANDS = (recover_cluster,)

@@ -1,0 +1,149 @@
+"""Commands for who may ask the cluster, and for what."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.console import Console
+
+from vaultdb.cli.console import DescribedGroup
+from vaultdb.cli.durations import Duration
+from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import PATH
+from vaultdb.cluster import tables
+from vaultdb.net import tokens
+from vaultdb.runtime import clock
+
+_RIGHTS = ("members", "backup", "tokens", "metrics")
+_JOIN = "join"
+"""A right of tokens alone: they are good for one time then."""
+
+_read = click.option(
+    "--read",
+    metavar="PREFIX",
+    multiple=True,
+    help="Allow reading keys that start with PREFIX ('' for all); repeatable.",
+)
+_write = click.option(
+    "--write", metavar="PREFIX", multiple=True, help="Allow writing keys that start with PREFIX; repeatable."
+)
+_purge = click.option(
+    "--purge",
+    metavar="PREFIX",
+    multiple=True,
+    help="Allow purging the history of keys that start with PREFIX; repeatable.",
+)
+
+
+@click.group("token", cls=DescribedGroup)
+def token() -> None:
+    """Create, list and revoke access tokens."""
+
+
+@token.command("create")
+@cluster_options
+@click.argument("name", metavar="NAME")
+@_read
+@_write
+@_purge
+@click.option("--may", type=click.Choice((*_RIGHTS, _JOIN)), multiple=True, help="Allow this action; repeatable.")
+@click.option("--role", metavar="ROLE", help="Use the current rights of this role, instead of rights of its own.")
+@click.option(
+    "--days",
+    "ttl_s",
+    type=Duration("d"),
+    metavar="N",
+    help="Let the token expire after N days, or a duration such as 12h; default: never, or an hour with --may join.",
+)
+@click.option("--file", type=PATH, metavar="FILE", help="Write the token to FILE, which only you can read.")
+def create(
+    options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
+    role: str | None, purge: tuple[str, ...], ttl_s: float | None, file: Path | None,
+) -> None:  # fmt: skip
+    """Create a token and print it. It cannot be shown again, because the cluster stores only its hash."""
+    wanted: dict[str, Any] = {"name": name, "role": role, "read": read, "write": write, "may": may}
+    if purge:  # nodes of release 0.2.0 refuse the field
+        wanted["purge"] = purge
+    if ttl_s is not None:
+        wanted["ttl_ms"] = round(1000 * ttl_s)
+    _, admin = options.connect()
+    if file is None:
+        click.echo(admin.create_token(wanted)["token"])
+        return
+    with tokens.new_file(file) as kept:  # before there is a token that could not be written
+        kept.write(admin.create_token(wanted)["token"] + "\n")
+    click.echo(f"Wrote the token {name} to {file}. To let programs use it, set VAULTDB_TOKEN_FILE={file}.")
+
+
+@token.command("list")
+@cluster_options
+@click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
+def list_tokens(options: ClusterOptions, as_json: bool) -> None:
+    """Show the names and rights of all tokens, but not the tokens themselves."""
+    _, admin = options.connect()
+    found = admin.tokens()["tokens"]
+    if as_json:
+        click.echo(json.dumps(found, indent=2))
+    else:
+        Console().print(tables.tokens(found, clock.wall_ms()))
+
+
+@token.command("revoke")
+@cluster_options
+@click.argument("name", metavar="NAME")
+def revoke(options: ClusterOptions, name: str) -> None:
+    """Revoke a token, on every node at once."""
+    _, admin = options.connect()
+    admin.revoke_token(name)
+    click.echo(f"Revoked the token {name}.")
+
+
+@click.group("role", cls=DescribedGroup)
+def role() -> None:
+    """Set, list and delete roles. A role is a set of rights that several tokens share."""
+
+
+@role.command("set")
+@cluster_options
+@click.argument("name", metavar="NAME")
+@_read
+@_write
+@_purge
+@click.option("--may", type=click.Choice(_RIGHTS), multiple=True, help="Allow this action; repeatable.")
+def set_role(
+    options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
+    purge: tuple[str, ...],
+) -> None:  # fmt: skip
+    """Set the rights of a role and of all tokens that have it, on every node at once."""
+    _, admin = options.connect()
+    admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
+    click.echo(f"Set the role {name}.")
+
+
+@role.command("list")
+@cluster_options
+@click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
+def list_roles(options: ClusterOptions, as_json: bool) -> None:
+    """Show all roles and their rights."""
+    _, admin = options.connect()
+    found = admin.roles()["roles"]
+    if as_json:
+        click.echo(json.dumps(found, indent=2))
+    else:
+        Console().print(tables.roles(found))
+
+
+@role.command("delete")
+@cluster_options
+@click.argument("name", metavar="NAME")
+def delete_role(options: ClusterOptions, name: str) -> None:
+    """Delete a role that no token uses."""
+    _, admin = options.connect()
+    admin.delete_role(name)
+    click.echo(f"Deleted the role {name}.")
+
+
+COMMANDS = (token, role)

@@ -1,0 +1,287 @@
+"""Measures for `vaultdb bench`: calls of one client, and how long each took as a program sees it, with its retries.
+
+In a closed loop a number of callers have one call open each, and the next begins when the one before has ended. While
+the cluster is slow it is asked less, and the calls that would have waited are missing from the figures. In an open loop
+calls come at a fixed rate, as from users who know nothing of each other, and each is counted from the moment at which
+it was due: nothing is missing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import random
+import selectors
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
+from typing import Any, NamedTuple, Self
+
+from vaultdb.cli.data import workloads
+from vaultdb.cli.data.workloads import INSERT, MODIFY, READ, SCAN, SCANNED_MAX, UPDATE, YcsbWorkload
+from vaultdb.client import AsyncClient, Bounded
+from vaultdb.errors import Rejected, VaultError
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+
+STALENESS_MS = 500
+"""Of `get-bounded`."""
+IN_FLIGHT_MAX = 900
+"""In an open loop: a selector that is exact takes 1,024 connections. Calls beyond wait, and are counted from when they
+were due all the same.
+"""
+_WARM_UP_SHARE = 0.2
+_WARM_UP_S_MAX = 1.0
+OVERLOAD = "overload"
+"""Of calls that never began, for so many were under way."""
+_LATE_NS_MAX = NS_PER_S
+"""So long behind time this program itself may be with the last calls."""
+_STARTS_PER_YIELD = 64
+_BUCKETS_PER_LOG_UNIT = 100
+"""Durations are kept by the hundredth of their logarithm, which is 1 %."""
+_LOAD_BATCH_KEYS = 1_000
+_LOAD_BATCH_BYTES = 1 << 20
+
+LEVELS: dict[str, Any] = {
+    "get": "linearizable",
+    "get-session": "session",
+    "get-bounded": Bounded(STALENESS_MS),
+    "get-stale": "stale",
+}
+WORKLOADS = ("put", *LEVELS, "mixed")
+
+
+class BenchSettings(NamedTuple):
+    seconds: float
+    calls: int
+    """Open at a time, in a closed loop."""
+    rate: float | None
+    """Calls a second, in an open loop; None: it is closed."""
+    keys: int
+    size: int
+    """Of a value, in bytes."""
+    reads: float
+    """Their share of `mixed`."""
+    distribution: str = "uniform"
+    """Of the keys."""
+
+
+class CallLatencies:
+    """Of the calls of one kind. One that failed was not answered within any time."""
+
+    def __init__(self) -> None:
+        self.answered = 0
+        self.longest_ns = 0
+        self.failed: Counter[str] = Counter()
+        """By code."""
+        self._buckets: Counter[int] = Counter()
+
+    def add(self, duration_ns: int) -> None:
+        self.answered += 1
+        self.longest_ns = max(self.longest_ns, duration_ns)
+        self._buckets[int(_BUCKETS_PER_LOG_UNIT * math.log(max(duration_ns, 1)))] += 1
+
+    def percentile_ms(self, percent: float) -> float:
+        """Within so long that many were answered; infinite where too many failed, and not a number where there were too
+        few calls to tell.
+        """
+        failed = self.failed.total()
+        beyond = round((self.answered + failed) * (100 - percent) / 100, 6)
+        if beyond < 1:
+            return math.nan
+        if failed > beyond:
+            return math.inf
+        slower = failed
+        for step in sorted(self._buckets, reverse=True):
+            slower += self._buckets[step]
+            if slower > beyond:
+                return min(math.exp((step + 1) / _BUCKETS_PER_LOG_UNIT), self.longest_ns) / NS_PER_MS
+        return 0.0
+
+
+class BenchResult(NamedTuple):
+    kinds: dict[str, CallLatencies]
+    """By name; a workload that mixes operations has one for each kind."""
+    seconds: float
+    processor: float
+    """The share of one that this program used."""
+
+
+class OperationMix(NamedTuple):
+    """Calls without end."""
+
+    level: Any
+    kinds: Iterator[str]
+    choose: Callable[[int], int]
+    """One of so many keys."""
+    durations: dict[str, CallLatencies]
+    """By kind."""
+
+
+class BenchRunner:
+    """Calls to keys of its own, which all begin with `prefix` and are deleted at the end of the `with`."""
+
+    def __init__(self, client: AsyncClient[bytes], prefix: str, plan: BenchSettings) -> None:
+        self._client = client
+        self._prefix = prefix
+        self._plan = plan
+        self._value = "".join(random.choices("0123456789", k=plan.size)).encode()
+        self._keys = self._inserted = plan.keys
+        """That are there, one behind the other; and those that were begun as well."""
+        self._out_of_order = set[int]()
+        """Inserted before one that has a lower number."""
+        # The timers of the usual event loop are exact to a millisecond, which is more than a read takes.
+        precise = partial(asyncio.SelectorEventLoop, selectors.SelectSelector())
+        self.has_written = False
+        """Whether keys of it may be there."""
+        self._main: asyncio.Task[Any] | None = None
+        self._in_flight = set[asyncio.Task[Any]]()
+        self._runner = asyncio.Runner(loop_factory=None if plan.rate is None else precise)
+
+    def __enter__(self) -> Self:
+        """Writes every key once. Raises VaultError."""
+        try:
+            self._runner.run(self._load())
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Raises VaultError when keys may be left."""
+        try:
+            if self.has_written:
+                self._runner.run(self._clean())
+        finally:
+            self._runner.close()
+
+    def measure(self, workload: str) -> BenchResult:
+        self._runner.run(self._run(workload, min(_WARM_UP_SHARE * self._plan.seconds, _WARM_UP_S_MAX)))
+        return self._runner.run(self._run(workload, self._plan.seconds))
+
+    async def _load(self) -> None:
+        together = max(min(_LOAD_BATCH_KEYS, _LOAD_BATCH_BYTES // self._plan.size), 1)
+        for first in range(0, self._plan.keys, together):
+            numbers = range(first, min(first + together, self._plan.keys))
+            self.has_written = True
+            try:
+                await self._client.put_many({self._key(number): self._value for number in numbers})
+            except Rejected:
+                self.has_written = first > 0
+                raise
+
+    async def _clean(self) -> None:
+        """By the client that wrote the keys: a write of it that is still on its way is refused then."""
+        if self._main is not None:  # a signal may have broken it off
+            tasks = {self._main, *self._in_flight}
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        while await self._client.delete_range(self._prefix):
+            pass
+        self.has_written = False
+        await self._client.close()
+
+    async def _run(self, workload: str, seconds: float) -> BenchResult:
+        self._main = asyncio.current_task()
+        names, mix = self._mix(workload)
+        begun_ns, used_s = monotonic_ns(), _cpu_time_s()
+        ends_ns = begun_ns + int(seconds * NS_PER_S)
+        if self._plan.rate is None:
+            for _ in range(self._plan.calls):
+                self._spawn(self._caller(mix, ends_ns))
+        else:
+            await self._open_loop(mix, begun_ns, ends_ns, self._plan.rate)
+        if self._in_flight:
+            await asyncio.gather(*self._in_flight)
+        took_s = (monotonic_ns() - begun_ns) / NS_PER_S
+        kinds = {names[kind]: durations for kind, durations in mix.durations.items()}
+        return BenchResult(kinds, took_s, (_cpu_time_s() - used_s) / took_s)
+
+    def _mix(self, name: str) -> tuple[dict[str, str], OperationMix]:
+        """And how its kinds of operations are shown."""
+        if name in workloads.WORKLOADS:
+            workload = workloads.WORKLOADS[name]
+            names = {kind: f"{name}-{kind}" for kind in workload.shares}
+        elif name == "mixed":
+            workload = YcsbWorkload({READ: self._plan.reads, UPDATE: 1 - self._plan.reads})
+            names = {READ: "mixed-get", UPDATE: "mixed-put"}
+        else:
+            names = {UPDATE if name == "put" else READ: name}
+            workload = YcsbWorkload(dict.fromkeys(names, 1.0))
+        generator = random.Random()
+        choose = workloads.record_chooser(workload, self._plan.distribution, generator)
+        durations = {kind: CallLatencies() for kind in names}
+        return names, OperationMix(
+            LEVELS.get(name, "linearizable"), workloads.operation_kinds(workload, generator), choose, durations
+        )
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._in_flight.add(task)
+        task.add_done_callback(self._in_flight.discard)
+
+    async def _caller(self, mix: OperationMix, ends_ns: int) -> None:
+        while (now_ns := monotonic_ns()) < ends_ns:
+            await self._call(mix, now_ns)
+
+    async def _open_loop(self, mix: OperationMix, begun_ns: int, ends_ns: int, rate: float) -> None:
+        calls = math.ceil((ends_ns - begun_ns) * rate / NS_PER_S)
+        for number in range(calls):
+            due_ns = begun_ns + int(number * NS_PER_S / rate)
+            while (early_ns := due_ns - monotonic_ns()) > 0:
+                await asyncio.sleep(early_ns / NS_PER_S)
+            gives_up_ns = ends_ns + _LATE_NS_MAX
+            if len(self._in_flight) >= IN_FLIGHT_MAX:
+                await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
+                gives_up_ns = ends_ns
+            elif number % _STARTS_PER_YIELD == 0:
+                await asyncio.sleep(0)  # answers are taken also while there is much to begin
+            if monotonic_ns() > gives_up_ns:
+                next(iter(mix.durations.values())).failed[OVERLOAD] += calls - number
+                break
+            self._spawn(self._call(mix, due_ns))
+
+    async def _call(self, mix: OperationMix, due_ns: int) -> None:
+        kind = next(mix.kinds)
+        durations = mix.durations[kind]
+        try:
+            if kind == INSERT:
+                await self._insert()
+            else:
+                await self._execute(kind, self._key(mix.choose(self._keys)), mix.level)
+        except VaultError as error:
+            durations.failed[error.code] += 1
+        else:
+            durations.add(monotonic_ns() - due_ns)
+
+    async def _execute(self, kind: str, key: str, level: Any) -> None:
+        if kind == SCAN:
+            limit = random.randint(1, SCANNED_MAX)
+            async for _ in self._client.scan(start=key, end=self._prefix + ":", limit=limit):
+                pass
+        if kind in (READ, MODIFY):
+            await self._client.get(key, read=level)
+        if kind in (UPDATE, MODIFY):
+            await self._client.put(key, self._value)
+
+    async def _insert(self) -> None:
+        number = self._inserted
+        self._inserted += 1
+        await self._client.put(self._key(number), self._value)
+        self._out_of_order.add(number)
+        while self._keys in self._out_of_order:
+            self._out_of_order.remove(self._keys)
+            self._keys += 1
+
+    def _key(self, number: int) -> str:
+        return f"{self._prefix}{number:08}"
+
+
+def _cpu_time_s() -> float:
+    """The time of a processor that this process has had."""
+    times = os.times()
+    return times.user + times.system

@@ -1,0 +1,79 @@
+"""Commands for how much of the past is kept."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from vaultdb.cli import durations
+from vaultdb.cli.connection import data_command
+from vaultdb.cli.console import DataCommand, DescribedGroup
+from vaultdb.cli.data.keys import AS_JSON
+from vaultdb.cli.output import printable
+
+if TYPE_CHECKING:
+    from vaultdb.client.blocking import Client
+
+
+@click.group("retention", cls=DescribedGroup)
+def retention() -> None:
+    """Set, list and remove the rules about how long the past of keys is kept."""
+
+
+@retention.command("set", cls=DataCommand)
+@data_command
+@click.argument("prefix")
+@click.option("--all", "everything", is_flag=True, help="Keep all changes.")
+@click.option("--age", metavar="DURATION", help="Keep the changes of this time (30m, 2h, 1d).")
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Keep the last N changes of each key.")
+def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | None, count: int | None) -> None:
+    """Keep the changes of all keys that start with PREFIX ('' for every key), from now on.
+
+    With --age and --count, those are kept that are within both limits. The rule with the longest prefix applies.
+    """
+    if everything == (age is not None or count is not None):
+        raise click.UsageError("Write --all, or --age, --count or both.")
+    age_s = None if age is None else durations.Duration(None).convert(age, None, None)
+    client.set_retention(prefix, age_s=age_s, count=count)
+    click.echo(f"The changes of {_describe_prefix(prefix)} are kept from now on: {_describe_rule(age_s, count)}.")
+
+
+@retention.command("list", cls=DataCommand)
+@data_command
+@AS_JSON
+def list_rules(client: Client[bytes], as_json: bool) -> None:
+    """Show all rules: the prefix and what is kept, separated by a tab."""
+    rules = client.retention()
+    for rule in rules:
+        click.echo(
+            json.dumps(asdict(rule))
+            if as_json
+            else f"{printable(rule.prefix.encode())}\t{_describe_rule(rule.age_s, rule.count)}"
+        )
+    if not rules:
+        click.echo("There are no rules.", err=True)
+
+
+@retention.command("remove", cls=DataCommand)
+@data_command
+@click.argument("prefix")
+def remove(client: Client[bytes], prefix: str) -> None:
+    """Remove the rule for PREFIX, and with it what only this rule has kept."""
+    client.remove_retention(prefix)
+    click.echo(f"Removed the rule for {_describe_prefix(prefix)}.")
+
+
+def _describe_prefix(prefix: str) -> str:
+    return json.dumps(prefix, ensure_ascii=False) if prefix else "every key"
+
+
+def _describe_rule(age_s: float | None, count: int | None) -> str:
+    limits = [f"those of {durations.format_duration(age_s)}"] if age_s else []
+    limits += [f"the last {count} of each key"] if count else []
+    return ", at most ".join(limits) or "all"
+
+
+COMMANDS = (retention,)

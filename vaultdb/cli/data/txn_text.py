@@ -1,0 +1,129 @@
+"""Transactions as people write them for `vaultdb txn`.
+
+    if missing fills/8812           every `if` must hold
+    then                            may be left out
+      put fills/8812 100
+      incr positions/AAPL 100 --max 300
+    else
+      get positions/AAPL
+
+A line is split as a shell does it, so quotes hold spaces together. What is done is written as the command of that name
+is.
+"""
+
+from __future__ import annotations
+
+import shlex
+from typing import NamedTuple
+
+import click
+
+from vaultdb import decimals
+from vaultdb.cli import output
+from vaultdb.cli.console import DataCommand
+from vaultdb.cli.durations import Duration
+from vaultdb.client._core.requests import Comparison, Operation, key_of
+from vaultdb.client.expressions import Key
+from vaultdb.errors import VaultError
+
+RELATIONS = ("=", "!=", "<", ">")
+
+
+class ParsedTxn(NamedTuple):
+    compare: list[Comparison]
+    then: list[Operation]
+    otherwise: list[Operation]
+
+
+def parse(text: str) -> ParsedTxn:
+    """Raises UsageError, which names the line."""
+    transaction = ParsedTxn([], [], [])
+    actions = transaction.then
+    for number, line in enumerate(text.splitlines(), 1):
+        try:
+            words = [] if line.lstrip().startswith("#") else shlex.split(line)
+            if words and words[0] in ("then", "else"):
+                actions = transaction.then if words[0] == "then" else transaction.otherwise
+                del words[0]
+            if not words:
+                continue
+            if words[0] == "if":
+                if transaction.then or transaction.otherwise:
+                    raise click.UsageError("every `if` must come before the first operation")
+                transaction.compare.append(_comparison(words[1:]))
+            else:
+                actions.append(_action(words))
+        except (VaultError, ValueError, click.ClickException) as error:
+            reason = error.format_message() if isinstance(error, click.ClickException) else error
+            raise click.UsageError(f"line {number}, {line.strip()!r}: {reason}") from error
+    if not (transaction.then or transaction.otherwise):
+        raise click.UsageError("a transaction needs at least one operation: put, del, get or incr")
+    return transaction
+
+
+def _comparison(words: list[str]) -> Comparison:
+    match words:
+        case ["missing" | "exists" as what, name]:
+            return Key(name).missing if what == "missing" else Key(name).exists
+        case ["revision", name, relation, operand] if operand.isdecimal():
+            return make_comparison(name, "revision", relation, int(operand))
+        case ["value", name, "<" | ">" as relation, operand] if decimals.parse(_bytes(operand)) is not None:
+            return make_comparison(name, "number", relation, operand)
+        case ["value", name, relation, operand]:
+            return make_comparison(name, "value", relation, _bytes(operand))
+    raise click.UsageError(
+        "a comparison must be `if missing KEY`, `if exists KEY`, `if revision KEY = NUMBER` or `if value KEY = TEXT`"
+    )
+
+
+def make_comparison(name: str, what: str, relation: str, operand: int | bytes | str) -> Comparison:
+    """Raises BadRequest or UsageError."""
+    if relation not in RELATIONS:
+        raise click.UsageError(f"{relation!r} is not one of {' '.join(RELATIONS)}")
+    return Comparison(key_of(name), what, relation, operand)
+
+
+def _bytes(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
+
+
+def _action(words: list[str]) -> Operation:
+    command = _ACTIONS.get(words[0])
+    if command is None:
+        raise click.UsageError(f"{words[0]!r} is not one of {', '.join(_ACTIONS)}")
+    action: Operation = command.main(words[1:], words[0], standalone_mode=False)
+    return action
+
+
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("key")
+@click.argument("value")
+@click.option("--ttl", type=Duration())
+@click.option("--hex", "is_hex", is_flag=True)
+def _put(key: str, value: str, ttl: float | None, is_hex: bool) -> Operation:
+    given = _bytes(value)
+    return Key(key).put(output.from_hex(given) if is_hex else given, ttl_s=ttl)
+
+
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("key")
+def _delete(key: str) -> Operation:
+    return Key(key).delete()
+
+
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("key")
+def _get(key: str) -> Operation:
+    return Key(key).get()
+
+
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("key")
+@click.argument("by", type=int, default=1)
+@click.option("--min", "low", type=int)
+@click.option("--max", "high", type=int)
+def _increment(key: str, by: int, low: int | None, high: int | None) -> Operation:
+    return Key(key).increment(by, min=low, max=high)
+
+
+_ACTIONS = {"put": _put, "del": _delete, "get": _get, "incr": _increment}

@@ -1,0 +1,102 @@
+"""Remembers for a minute how a command for keys reached its cluster.
+
+Reading the configuration and asking every node takes several times as long as a `get`, and scripts call that in loops.
+A node of this machine is remembered together with its supervisor, and used only while that runs: after that, another
+cluster may have its port.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+from collections.abc import Iterable
+from dataclasses import astuple
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from vaultdb import __version__
+from vaultdb.cli.options import ClusterOptions
+from vaultdb.net import hosts
+from vaultdb.runtime import clock
+from vaultdb.runtime.disks import file_stamps
+from vaultdb.supervisor import status
+from vaultdb.supervisor.identity import ProcessIdentity
+
+_VALID_MS = 60_000
+_TOKEN_VARIABLE = "VAULTDB_TOKEN"
+
+
+class ClusterEndpoints(NamedTuple):
+    """To a cluster."""
+
+    nodes: list[str]
+    """URLs."""
+    cacert: str | None
+    cert: tuple[str, str] | None
+    token_file: str
+
+
+class DiscoveredNode(NamedTuple):
+    """A node that was found."""
+
+    url: str
+    host: str
+    supervisor: ProcessIdentity | None
+    """None: it is not known to run on this machine."""
+
+
+def load(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints | None:
+    """The way that was remembered for the same options, if it still leads there."""
+    found = status.read(_path(options, cacert)) or {}
+    try:
+        is_valid = 0 <= clock.wall_ms() - found["time_ms"] < _VALID_MS and found["stamp"] == _stamp(options)
+        nodes = [url for url, supervisor in found["nodes"] if supervisor is None or _is_running(supervisor)]
+        cert = None if found["cert"] is None else (str(found["cert"][0]), str(found["cert"][1]))
+        return ClusterEndpoints(nodes, found["cacert"], cert, found["token_file"]) if is_valid and nodes else None
+    except (KeyError, TypeError, ValueError):  # written by another release
+        return None
+
+
+def save(
+    places: Iterable[DiscoveredNode], endpoints: ClusterEndpoints, options: ClusterOptions, cacert: str | None
+) -> None:
+    """A failure is none of the command."""
+    nodes = [
+        (one.url, one.supervisor and one.supervisor.record())
+        for one in places
+        if one.url in endpoints.nodes and (one.supervisor is not None or not hosts.is_loopback(one.host))
+    ]
+    if not nodes:
+        return
+    path = _path(options, cacert)
+    with contextlib.suppress(OSError):
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    fields = endpoints._asdict() | {"nodes": nodes, "time_ms": clock.wall_ms(), "stamp": _stamp(options)}
+    status.write(path, fields)
+
+
+def _is_running(supervisor: dict[str, Any]) -> bool:
+    identity = ProcessIdentity.parse(supervisor)
+    return identity is not None and identity.is_alive()
+
+
+def _stamp(options: ClusterOptions) -> list[Any]:
+    """Of the configuration file, as JSON has it."""
+    file = options.file()
+    return [] if file is None else [one and list(one) for one in file_stamps(str(file))]
+
+
+def _path(options: ClusterOptions, cacert: str | None) -> Path:
+    """Another file for everything else that decides which cluster is found."""
+    variables = sorted(
+        item for item in os.environ.items() if item[0].startswith("VAULTDB_") and item[0] != _TOKEN_VARIABLE
+    )
+    places = [os.environ.get(name) for name in ("TMPDIR", "HOME", "XDG_DATA_HOME")]
+    identity_json = json.dumps(
+        [__version__, os.getcwd(), places, variables, str(options.file()), *astuple(options), cacert]
+    )
+    digest = hashlib.blake2b(identity_json.encode(), digest_size=8).hexdigest()
+    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    return Path(base) / "vaultdb" / f"reached-{digest}.json"

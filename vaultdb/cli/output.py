@@ -1,0 +1,114 @@
+"""How commands show keys and values: to people, to other programs, and as they are."""
+
+from __future__ import annotations
+
+import json
+import sys
+from base64 import b64encode
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+if TYPE_CHECKING:
+    from vaultdb.client.values import Entry, Event
+
+
+def is_terminal() -> bool:
+    return sys.stdout.isatty()
+
+
+def printable(value: bytes, *, keep: str = "") -> str:
+    """Text that a terminal may show: control characters but those to `keep`, and what is no UTF-8, are escaped."""
+    text = value.decode(errors="backslashreplace")
+    if text.isprintable():
+        return text
+    return "".join(one if one.isprintable() or one in keep else _escaped(one) for one in text)
+
+
+def format_log_line(line: str) -> str:
+    """A line of a log as people read it: when, how bad, what, and then the rest. What is no JSON stays."""
+    try:
+        fields = json.loads(line)
+        when, level, event = (fields.pop(name) for name in ("timestamp", "level", "event"))
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return line
+    for name in ("node", "process"):  # the command tells the first, and `component` the second
+        fields.pop(name, None)
+    rest = [f"{name}={one if isinstance(one, str) else json.dumps(one)}" for name, one in fields.items()]
+    return printable(f"{when[:19]}Z {level:7} {event}  {' '.join(rest)}".rstrip().encode(errors="backslashreplace"))
+
+
+def _escaped(character: str) -> str:
+    return character.encode("unicode_escape").decode()
+
+
+def document(key: str, value: bytes | None, **others: Any) -> dict[str, Any]:
+    """As the server has it: `value` is text, `value_base64` other bytes."""
+    if value is None:
+        return {"key": key, **others}
+    try:
+        return {"key": key, "value": value.decode(), **others}
+    except UnicodeDecodeError:
+        return {"key": key, "value_base64": b64encode(value).decode(), **others}
+
+
+def print_json(data: Any) -> None:
+    click.echo(json.dumps(data, ensure_ascii=False))
+
+
+def print_bytes(value: bytes) -> None:
+    """To a pipe or a file exactly; to a terminal so that it does no harm there."""
+    if is_terminal():
+        click.echo(printable(value, keep="\n\t"), nl=False)
+    else:
+        sys.stdout.buffer.write(value)
+
+
+def check_output_options(*, as_json: bool, as_hex: bool) -> None:
+    """Raises UsageError."""
+    if as_json and as_hex:
+        raise click.UsageError("--json and --hex cannot be combined: JSON shows bytes that are not text in base64")
+
+
+def from_hex(text: bytes) -> bytes:
+    """Of digits with or without spaces, line ends and 0x. Raises UsageError."""
+    digits = text.strip()
+    try:
+        return bytes.fromhex(digits.removeprefix(b"0x").decode())
+    except ValueError as error:
+        raise click.UsageError(f"the value is not in hexadecimal: {error}") from error
+
+
+def format_entry(key: str, value: bytes | None, *, as_hex: bool = False) -> str:
+    shown = printable(key.encode())
+    return shown if value is None else f"{shown}\t{value.hex() if as_hex else printable(value)}"
+
+
+def print_table(entries: Iterable[Entry[bytes]], *, as_hex: bool = False) -> None:
+    from rich.console import Console  # a pipe does not need it
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(show_edge=False, pad_edge=False)
+    for heading in ("key", "value"):
+        table.add_column(heading, overflow="fold")
+    table.add_column("revision", justify="right", no_wrap=True)
+    for entry in entries:
+        key, _, value = format_entry(entry.key, entry.value, as_hex=as_hex).partition("\t")
+        table.add_row(Text(key), Text(value), str(entry.revision))
+    Console().print(table)
+
+
+def print_event(event: Event[bytes], *, as_json: bool, as_hex: bool) -> None:
+    """One line for each key; of JSON, one for the event."""
+    if as_json:
+        changes = [
+            document(key, value, **({"deleted": True} if key in event.deleted else {}))
+            for key, value in event.changes.items()
+        ]
+        print_json({"revision": event.revision, "time_ms": event.time_ms, "changes": changes})
+        return
+    for key, value in event.changes.items():
+        what = "deleted" if key in event.deleted else "put"
+        click.echo(f"{event.revision}\t{what}\t{format_entry(key, value, as_hex=as_hex)}")

@@ -1,0 +1,92 @@
+"""What `vaultdb export` does."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, BinaryIO, cast
+
+import click
+
+from vaultdb.cli.options import ClusterOptions
+from vaultdb.cli.transfer import common
+from vaultdb.client._core.history import Moment, moment_parameter
+from vaultdb.errors import shown
+from vaultdb.files import disk_space, encoding, exporter, sources
+from vaultdb.files.csv_writer import CsvWriter
+from vaultdb.files.records import pluralize
+from vaultdb.files.sources import FileFormat
+
+
+def target_format(file: str, report: str | None) -> FileFormat:
+    """Raises UsageError."""
+    kind = report or sources.format_of_target(file) or ("jsonl" if file == "-" else None)
+    if kind is None:
+        raise click.UsageError(f"Cannot tell the format from the name {file}: use --format csv, jsonl or directory.")
+    return cast(FileFormat, kind)
+
+
+def run(
+    options: ClusterOptions, nodes: str | None, cacert: str | None, file: str, kind: FileFormat, writer: CsvWriter,
+    *, prefix: str, strip_prefix: bool, coding: str, moment: Moment | None, force: bool, as_json: bool,
+) -> None:  # fmt: skip
+    is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())
+    if is_stream and kind == "directory":
+        raise click.UsageError("A directory cannot be written to a stream.")
+    report: dict[str, Any] = {"file": file, "format": kind, "keys": None, "revision": None}
+    with common.json_report_on_error(report, as_json=as_json, err=is_stream), common.errors_prefixed_with(file):
+        encoding.check_name(coding)
+        target = Path(file).resolve()
+        if not is_stream:
+            exporter.check_target(target, is_directory=kind == "directory", is_forced=force)
+        with (
+            common.open_store(options, nodes, cacert) as (store, _),
+            common.progress_bar(
+                "export", store.count(prefix) if moment is None else None, "keys", common.PROGRESS_ROWS_MIN
+            ) as advance,
+        ):
+            revision, found = store.scan(
+                prefix, {} if moment is None else moment_parameter(moment, "at_revision", "at")
+            )
+            rows = exporter.without_prefix(found, prefix) if strip_prefix else found
+            if kind == "directory":
+                with exporter.atomic_directory(target) as place:
+                    count = exporter.write_directory(rows, place, advance)
+            else:
+                with _open_output(file, None if is_stream else target) as stream:
+                    if kind == "csv":
+                        beside = None if is_stream else target.parent
+                        count = exporter.write_csv(rows, stream, writer, coding, beside, advance)
+                    else:
+                        count = exporter.write_json_lines(rows, stream, advance)
+    for name in writer.missing if count else ():
+        click.echo(f"{file}: no value has a field {shown(name)}, so this column is empty.", err=True)
+    report |= {"keys": count, "revision": revision}
+    message = f"{file}: {pluralize(count, 'key')}, as of revision {revision}."
+    click.echo(json.dumps(report, indent=2) if as_json else message, err=is_stream)
+
+
+@contextlib.contextmanager
+def _open_output(file: str, target: Path | None) -> Iterator[BinaryIO]:
+    """A file that takes the place of `target` when it is whole; without one, the stream that `file` names."""
+    if target is not None:
+        with exporter.atomic_file(target) as place, place.open("wb") as stream:
+            yield stream
+    else:
+        # The cluster ends a stream that is not taken for ten seconds, as by a pager.
+        with tempfile.TemporaryFile() as whole:
+            with disk_space.report_if_full():
+                yield whole
+                whole.flush()
+            whole.seek(0)
+            if file == "-":
+                shutil.copyfileobj(whole, sys.stdout.buffer)
+                sys.stdout.buffer.flush()
+            else:
+                with open(file, "wb") as stream:
+                    shutil.copyfileobj(whole, stream)

@@ -1,0 +1,104 @@
+"""What `vaultdb import-redis` does."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import click
+
+from vaultdb.cli import output
+from vaultdb.cli.options import ClusterOptions
+from vaultdb.cli.transfer import common
+from vaultdb.files import redis_cluster, redis_import
+from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
+from vaultdb.files.redis_import import ImportTarget
+from vaultdb.maintenance import progress
+from vaultdb.net.tls import Trust
+
+
+@contextlib.contextmanager
+def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Iterator[ImportTarget]:
+    """The cluster, by its port for the Redis protocol. Raises Unavailable."""
+    reach = common.find_cluster(options, nodes, cacert)
+    if reach.configuration is not None:
+        found = [(node.host, node.native_port) for node in reach.configuration.nodes]
+    else:
+        members = reach.admin.members(stale=True)["members"]
+        found = [(host, _native_port(host, port, members)) for host, port in reach.addresses]
+    addresses = [RedisAddress(host, port, password=reach.token or None) for host, port in found]
+    with contextlib.closing(ImportTarget(addresses, reach.trust)) as cluster:
+        yield cluster
+
+
+def _native_port(host: str, http_port: int, members: list[dict[str, Any]]) -> int:
+    """The cluster may know the node by another name."""
+    same = [one for one in members if one["http_port"] == http_port]
+    return int(next((one for one in same if one["host"] == host), (same or members)[0])["native_port"])
+
+
+def run(
+    url: str, cluster: ImportTarget, begin: str, *, pattern: str, prefix: str, overwrite: bool, persist_fields: bool
+) -> bool:
+    """Whether everything was copied. `begin` is `0`, or what an import that was interrupted has said."""
+    address, trust = address_of(url)
+    with RedisClient(address, trust=trust) as source:
+        addresses = redis_cluster.primaries(source)
+    rest, cursor = _remaining(addresses, begin)
+    copied, left_out, place = 0, Counter[str](), begin
+    try:
+        with progress.display("import", _count(rest, trust), "keys") as advance:
+            for one in rest:
+                with RedisClient(one, trust=trust) as source:
+                    for step in redis_import.copy(
+                        source,
+                        cluster,
+                        pattern=pattern,
+                        cursor=cursor,
+                        prefix=prefix,
+                        overwrite=overwrite,
+                        persist_fields=persist_fields,
+                    ):
+                        for key, reason in step.skipped:
+                            click.echo(f"left out: {output.printable(key)} ({reason})", err=True)
+                            left_out[reason] += 1
+                        copied += step.copied
+                        place = f"{one}/{step.cursor}" if len(addresses) > 1 else str(step.cursor)
+                        advance(step.copied + len(step.skipped))
+                cursor = 0
+    except BaseException:
+        click.echo(f"copied: {copied}; to continue, add --cursor {place}", err=True)
+        raise
+    click.echo(f"copied: {copied}")
+    for reason, count in left_out.most_common():
+        click.echo(f"left out, {reason}: {count}")
+    if redis_import.EXISTS in left_out:
+        click.echo("To replace such keys, use --overwrite; to keep both, use --prefix.", err=True)
+    if redis_import.EXPIRING_FIELDS in left_out:
+        click.echo("VaultDB expires only whole keys. To copy such fields as permanent, use --persist-fields.", err=True)
+    return not left_out
+
+
+def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAddress], int]:
+    """The nodes from which keys are still to be copied, and the cursor of the first. Raises UsageError."""
+    name, _, cursor = begin.rpartition("/")
+    names = [str(one) for one in addresses]
+    if cursor.isdecimal() and name in names:
+        return addresses[names.index(name) :], int(cursor)
+    if cursor.isdecimal() and not name and (len(names) == 1 or cursor == "0"):
+        return addresses, int(cursor)
+    raise click.UsageError(f"--cursor {begin} is not what an interrupted import from these nodes has printed.")
+
+
+def _count(addresses: list[RedisAddress], trust: Trust | None) -> int | None:
+    """None if one of them does not say."""
+    total = 0
+    for one in addresses:
+        with RedisClient(one, trust=trust) as source:
+            (count,) = source.pipeline([["DBSIZE"]])
+            if not isinstance(count, int):
+                return None
+            total += count
+    return total

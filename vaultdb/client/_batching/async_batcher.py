@@ -1,0 +1,128 @@
+"""Sends calls that tasks make at the same time together. Programs need not ask for it (batch_queue.py)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from copy import copy
+from functools import lru_cache, partial
+from typing import Any, NamedTuple
+
+from vaultdb.client._batching.batch_queue import IN_FLIGHT_MAX, QUEUES_MAX, BatchQueue, execute_one, kind_of
+from vaultdb.client._core.event_loops import LoopLocal, fail
+from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.requests import SingleRequest
+from vaultdb.client._core.steps import Steps, run_async
+from vaultdb.errors import Undecided, VaultError
+
+
+class _AsyncCall(NamedTuple):
+    request: SingleRequest
+    future: asyncio.Future[Any]
+
+    @property
+    def is_over(self) -> bool:
+        return self.future.done()
+
+
+class _AsyncQueue(BatchQueue[_AsyncCall]):
+    in_flight = 0
+    started = 0
+    """The number of requests begun so far."""
+    recent_batch_size = 1
+    """The number of calls that were recently sent together. If it is 1, a call does not wait for others."""
+    is_flush_scheduled = False
+    """Whether the waiting calls will be sent at the end of this turn of the loop."""
+    timer: asyncio.TimerHandle | None = None
+
+
+class AsyncBatcher:
+    """Carries out calls over a transport."""
+
+    def __init__(self, core: RequestExecutor, transport: Any, *, joint_puts: bool = False) -> None:
+        """With `joint_puts`, plain puts that are made at the same time may share one revision."""
+        self._core = core
+        self._transport = transport
+        self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, core, joint_puts=joint_puts)))
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def join(self, request: SingleRequest, timeout_s: float) -> Awaitable[Any]:
+        """Carry out one call, alone or together with others, and return its result."""
+        kind = kind_of(request, self._core.nodes)
+        if kind is None:
+            return self._execute_one(request, timeout_s)
+        queue = self._queues.get()(kind, timeout_s)
+        loop = asyncio.get_running_loop()
+        if queue.in_flight < IN_FLIGHT_MAX:
+            if queue.recent_batch_size == 1:
+                return self._execute_unbatched(queue, request)
+            if not queue.is_flush_scheduled:  # others may come in the same turn
+                queue.is_flush_scheduled = True
+                loop.call_soon(self._flush, queue)
+        future: asyncio.Future[Any] = loop.create_future()
+        queue.waiting.append(_AsyncCall(request, future))
+        if queue.timer is None:
+            self._start_timer(queue)
+        return future
+
+    async def _execute_one(self, request: SingleRequest, timeout_s: float) -> Any:
+        return (await run_async(execute_one(self._core, request, timeout_s), self._transport)).result
+
+    async def _execute_unbatched(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
+        """Send a call by itself, as is done while there are few calls."""
+        queue.in_flight += 1
+        queue.started += 1
+        try:
+            return await self._execute_one(request, queue.timeout_s)
+        finally:
+            queue.in_flight -= 1
+            self._flush(queue)
+
+    def _flush(self, queue: _AsyncQueue) -> None:
+        """Send the calls that wait, while there is room."""
+        queue.is_flush_scheduled = False
+        while queue.waiting and queue.in_flight < IN_FLIGHT_MAX:
+            self._start_batch(queue)
+
+    def _start_batch(self, queue: _AsyncQueue) -> None:
+        calls, steps = queue.next_batch()
+        if calls:
+            queue.in_flight += 1
+            queue.started += 1
+            queue.recent_batch_size = max(len(calls), queue.recent_batch_size // 2)
+            task = asyncio.create_task(self._execute_batch(queue, calls, steps))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    def _start_timer(self, queue: _AsyncQueue) -> None:
+        loop = asyncio.get_running_loop()
+        queue.timer = loop.call_later(queue.delay_s_max, self._on_timer, queue, queue.started)
+
+    def _on_timer(self, queue: _AsyncQueue, started: int) -> None:
+        """Send the waiting calls if no request has begun since the last look."""
+        queue.timer = None
+        if queue.waiting:
+            if queue.started == started:
+                self._start_batch(queue)
+            self._start_timer(queue)
+
+    async def _execute_batch(
+        self, queue: _AsyncQueue, calls: Sequence[_AsyncCall], steps: Steps[Sequence[Any]]
+    ) -> None:
+        try:
+            results = await run_async(steps, self._transport)
+            for (_, future), result in zip(calls, results, strict=True):
+                if isinstance(result, VaultError):
+                    fail(future, result)
+                elif not future.done():  # its caller was not cancelled
+                    future.set_result(result)
+        except VaultError as error:
+            for _, future in calls:
+                fail(future, copy(error))
+        except BaseException:
+            for _, future in calls:
+                fail(future, Undecided("the event loop was stopped"))
+            raise
+        finally:
+            queue.in_flight -= 1
+            self._flush(queue)

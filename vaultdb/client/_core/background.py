@@ -1,0 +1,48 @@
+"""Runs steps in a thread beside the program, to keep a lease or follow a watch."""
+
+from __future__ import annotations
+
+import queue
+import threading
+from contextlib import closing, suppress
+from typing import Any
+
+from vaultdb.client._core.steps import EventStream, ReceiveStep, SleepStep, Steps, Transport
+from vaultdb.errors import VaultError
+
+
+class BackgroundRunner:
+    """Runs steps in a thread, which begins at once. The program can exit without waiting for the thread."""
+
+    def __init__(self, steps: Steps[None], transport: Transport, name: str) -> None:
+        self._transport = transport
+        self._stream: EventStream | None = None
+        self._is_stopped = False
+        self._wake: queue.SimpleQueue[None] = queue.SimpleQueue()
+        threading.Thread(target=self._run, args=(steps,), name=name, daemon=True).start()
+
+    def stop(self) -> None:
+        """Stop the steps, without waiting for anything. The garbage collector may call this, and could be blocked for
+        good by a lock.
+        """
+        self._is_stopped = True
+        self._wake.put(None)
+        if self._stream is not None:
+            self._stream.abort()
+
+    def _run(self, steps: Steps[None]) -> None:
+        """Like steps.run, but until `stop`."""
+        with closing(steps), suppress(StopIteration):
+            step = next(steps)
+            while not self._is_stopped:
+                try:
+                    result = self._wait(step) if isinstance(step, SleepStep) else step.execute(self._transport)
+                except VaultError as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(result)
+                self._stream = step.stream if isinstance(step, ReceiveStep) else None
+
+    def _wait(self, pause: SleepStep) -> Any:
+        with suppress(queue.Empty):
+            return self._wake.get(timeout=pause.seconds)

@@ -1,0 +1,272 @@
+"""The methods of the clients, as steps: values and options become requests, and answers become values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Generic, TypeVar
+
+from vaultdb import limits
+from vaultdb.client._core.decoder import ValueDecoder, separate_unreadable, unreadable_error
+from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.ranges import Paginator, ResumingWatcher, read_range
+from vaultdb.client._core.requests import (
+    Comparison,
+    DeleteRange,
+    Get,
+    GetMany,
+    Increment,
+    KeyRange,
+    KeyState,
+    NodeReply,
+    Operation,
+    Put,
+    PutMany,
+    RawEvent,
+    Read,
+    ReadLevel,
+    ReadRequest,
+    ScanPage,
+    Txn,
+    TxnReply,
+    WatchRequest,
+    WriteRequest,
+    increment_of,
+    integer_of,
+    key_of,
+    keys_of,
+    read_of,
+    seconds_of,
+    value_of,
+)
+from vaultdb.client._core.steps import Steps
+from vaultdb.client.codecs import BUILT_IN, BYTES, MSGPACK, Codec, msgpack, reads_decimal_text
+from vaultdb.client.expressions import compare_of, lease_of, ttl_ms_of
+from vaultdb.client.values import Entry, Event, Outcome, Snapshot
+from vaultdb.errors import BadRequest, VaultError
+
+V = TypeVar("V")
+_NONE_TYPE = type(None)
+_NOW: Mapping[str, str | int] = {}
+
+
+class ClientCalls(Generic[V]):
+    """The options of a client, and its calls."""
+
+    def __init__(
+        self, core: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: float = 30.0
+    ) -> None:
+        """Raises BadRequest."""
+        if not isinstance(codec, Codec):
+            raise BadRequest(f"a codec is BYTES, TEXT, JSON, MSGPACK or a Codec of your own, not {codec!r}")
+        if codec is MSGPACK:
+            msgpack()
+        self.core = core
+        self.codec: Codec[V] = codec
+        self.read_level = read_of(read)
+        self.timeout_s = seconds_of("timeout_s", timeout_s)
+
+    def encode(self, value: V) -> bytes:
+        """Raises BadRequest or TooLarge."""
+        codec = self.codec
+        if codec is BYTES and isinstance(value, bytes) and len(value) <= limits.VALUE_BYTES_MAX:
+            return value
+        try:
+            encoded = value_of(codec.encode(value))
+        except VaultError:
+            raise
+        except Exception as error:
+            raise BadRequest(f"the codec {codec.name} does not take this value: {error}") from error
+        if codec not in BUILT_IN:
+            try:
+                codec.decode(encoded)
+            except Exception as error:
+                raise BadRequest(f"the codec {codec.name} could not read this value back: {error}") from error
+        return encoded
+
+    def _encode_all(self, values: Collection[V]) -> list[bytes]:
+        """Raises BadRequest or TooLarge."""
+        found = list(values)
+        if self.codec is BYTES and set(map(type, found)) == {bytes}:
+            largest: int = max(map(len, found))  # type: ignore[arg-type]
+            if largest <= limits.VALUE_BYTES_MAX:
+                return found  # type: ignore[return-value]
+        return [self.encode(value) for value in found]
+
+    def decode(self, key: str, value: bytes) -> V:
+        """Raises Unreadable."""
+        try:
+            return self.codec.decode(value)
+        except Exception as error:
+            raise unreadable_error(self.codec, key, error) from error
+
+    def entry(self, key: str, found: KeyState) -> Entry[V]:
+        return _entry(self.decode, key, found)
+
+    # Calls that may be sent together with others (client/_batching/batch_queue.py): the request, and the result for the
+    # program.
+
+    def get(self, key: str, read: Read | None, *, with_revision: bool = False) -> GetMany:
+        return GetMany((key_of(key),), self._level(read), with_revision)
+
+    def value(self, request: GetMany, found: Sequence[bytes | None]) -> V | None:
+        """The value of the only key."""
+        value = found[0]
+        return None if value is None else self.decode(request.keys[0], value)
+
+    def get_many(self, keys: Iterable[str], read: Read | None) -> GetMany:
+        return GetMany([*dict.fromkeys(keys_of(keys))], self._level(read))
+
+    def values(self, request: GetMany, found: Sequence[bytes | None]) -> dict[str, V]:
+        """The values of the keys that exist."""
+        values = dict(zip(request.keys, found, strict=True))
+        if self.codec is BYTES and _NONE_TYPE not in {*map(type, found)}:
+            return values  # type: ignore[return-value]
+        decoder = ValueDecoder(self.codec)
+        return decoder.checked({key: decoder.decode(key, value) for key, value in values.items() if value is not None})
+
+    def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
+        return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
+
+    def increment(self, key: str, by: int, min: int | None, max: int | None) -> Increment:
+        """Raises BadRequest, also if the codec would misread the sum."""
+        if not reads_decimal_text(self.codec):
+            raise BadRequest(
+                f"an increment stores decimal text, which the codec {self.codec.name} would misread:"
+                f" use `client.using(codec=JSON)` for the counter {key!r}"
+            )
+        return increment_of(key, by, min, max)
+
+    # Calls that are sent by themselves.
+
+    def read(self, request: ReadRequest) -> Steps[NodeReply]:
+        return self.core.read(request, self.timeout_s)
+
+    def write(self, request: WriteRequest) -> Steps[NodeReply]:
+        return self.core.write(request, self.timeout_s)
+
+    def put_many(self, values: Mapping[str, V], ttl_s: float | None, lease: Any) -> Steps[int]:
+        if not isinstance(values, Mapping):
+            raise BadRequest(f"put_many takes a dictionary of keys and values, not {type(values).__name__}")
+        request = PutMany(keys_of(values), self._encode_all(values.values()), ttl_ms_of(ttl_s), lease_of(lease))
+        return (yield from self.write(request)).revision if request.keys else self.core.revision
+
+    def delete_range(self, span: KeyRange, everything: bool) -> Steps[int]:
+        if span == ALL_KEYS and not everything:
+            raise BadRequest("without a prefix, a start or an end this deletes every key: say everything=True")
+        deleted = 0
+        while True:
+            result: Any = (yield from self.write(DeleteRange(span))).result
+            count, is_more = result
+            deleted += int(count)
+            if not is_more:
+                return deleted
+
+    def txn(
+        self,
+        compare: Iterable[Comparison],
+        then: Iterable[Operation] | Operation,
+        otherwise: Iterable[Operation] | Operation,
+        once: bool,
+    ) -> Steps[Outcome]:
+        request = Txn(
+            [compare_of(one, self.codec, self.encode) for one in compare],
+            self._operations(then),
+            self._operations(otherwise),
+        )
+        answer = yield from self.core.write(request, self.timeout_s, once=once)
+        assert isinstance(answer.result, TxnReply)
+        done = request.then if answer.result.succeeded else request.otherwise
+        decoder = ValueDecoder(self.codec)
+        results = [
+            _entry(decoder.decode, operation.key, result) if isinstance(operation, Get) else result
+            for operation, result in zip(done, answer.result.results, strict=True)
+        ]
+        return decoder.checked(Outcome(answer.result.succeeded, results, answer.revision))
+
+    def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
+        """The operations with encoded values. Raises BadRequest."""
+        listed = list(given) if isinstance(given, Iterable) and not isinstance(given, Operation) else [given]
+        return [self._operation(one) for one in listed]
+
+    def _operation(self, given: Any) -> Operation:
+        if isinstance(given, Put):
+            return given._replace(value=self.encode(given.value))  # type: ignore[arg-type]
+        if isinstance(given, Increment):
+            return self.increment(*given)
+        if not isinstance(given, Operation):
+            raise BadRequest(f"a transaction does things like Key('a').put(value), not {given!r}")
+        return given
+
+    # Ranges.
+
+    def pages(
+        self,
+        span: KeyRange,
+        limit: int | None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        read: Read | None = None,
+        at: Mapping[str, str | int] = _NOW,
+    ) -> Paginator:
+        if limit is not None:
+            limit = integer_of("limit is a number of entries above 0", limit, least=1)
+        page = ScanPage(span, self._level(read), limit, reverse, keys_only, at=at)
+        return Paginator(self.core, page, self.timeout_s)
+
+    def row(self, pages: Paginator, key: str, value: bytes, revision: int) -> Entry[V]:
+        return Entry(key, None if pages.keys_only else self.decode(key, value), revision)
+
+    def snapshot(self, span: KeyRange) -> Steps[Snapshot[V]]:
+        revision, rows = yield from read_range(self.core, span, self.timeout_s)
+        decoder = ValueDecoder(self.codec)
+        return decoder.checked(Snapshot(revision, {key: decoder.decode(key, value) for key, value, _ in rows}))
+
+    def follower(self, span: KeyRange, key: str | None, from_revision: int | None, conflate: bool) -> ResumingWatcher:
+        """A follower of a range, or of one key."""
+        span = span if key is None else KeyRange.of_key(key_of(key))
+        if from_revision is not None:
+            from_revision = integer_of("from_revision is the revision to begin with", from_revision)
+        return ResumingWatcher(self.core, WatchRequest(span, from_revision, conflate), self.timeout_s)
+
+    def event(self, result: RawEvent) -> Event[V]:
+        """The event of a watch. The keys whose values cannot be decoded are in its `unreadable_error`."""
+        decoder = ValueDecoder(self.codec)
+        changes = {key: None if value is None else decoder.decode(key, value) for key, value in result.changes}
+        deleted = frozenset(key for key, value in result.changes if value is None)
+        event = Event(result.revision, changes, deleted, result.time_ms)
+        if result.by or result.cause:  # without them, it is pickled as in earlier releases
+            event.by, event.cause = result.by, result.cause
+        return separate_unreadable(event) if decoder.errors else event
+
+    def _level(self, read: Read | None) -> ReadLevel:
+        """Raises BadRequest."""
+        return self.core.level(self.read_level if read is None else read_of(read))
+
+
+def _entry(decode: Callable[[str, bytes], V], key: str, found: Any) -> Entry[V]:
+    return Entry(key, None if found.value is None else decode(key, found.value), found.revision)
+
+
+def revision_of(if_revision: int | None) -> int | None:
+    """Raises BadRequest."""
+    message = "if_revision is the revision of the key's value, or 0 for no such key"
+    if if_revision is True:
+        raise BadRequest(f"{message}, not True")
+    return None if if_revision is None else integer_of(message, if_revision, least=0)
+
+
+ALL_KEYS = KeyRange("")
+
+
+def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
+    """Raises BadRequest."""
+    if prefix and (start or end):
+        raise BadRequest("a range has a prefix, or a start and an end, not both")
+    for bound in (prefix, start, end):
+        if bound:
+            key_of(bound)
+    if start or end:
+        if end and start >= end:
+            raise BadRequest(f"the range is empty: its start {start!r} is not before its end {end!r}")
+        return KeyRange(None, start, end)
+    return KeyRange(prefix or "")

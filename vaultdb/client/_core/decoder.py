@@ -1,0 +1,59 @@
+"""Decodes the values of a reply. A value that the codec cannot read does not affect the others."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Generic, TypeVar
+
+from vaultdb.client.codecs import Codec
+from vaultdb.client.values import Event
+from vaultdb.errors import Unreadable
+
+V = TypeVar("V")
+T = TypeVar("T")
+
+
+def combined_error(errors: Sequence[Unreadable], result: object = None) -> Unreadable:
+    """A new error that describes the first of `errors`, counts the rest, and carries the result of the call."""
+    first = errors[0]
+    error = Unreadable(f"{first} (and {len(errors) - 1:,} more)" if len(errors) > 1 else str(first))
+    error.about, error.result, error.__cause__ = first.about, result, first.__cause__
+    return error
+
+
+class ValueDecoder(Generic[V]):
+    """Decodes the values of one result, and collects the errors."""
+
+    def __init__(self, codec: Codec[V]) -> None:
+        self._codec = codec
+        self.errors: list[Unreadable] = []
+
+    def decode(self, key: str, value: bytes) -> V:
+        """The decoded value, or an Unreadable in its place. Pass the result that contains it through `checked`."""
+        try:
+            return self._codec.decode(value)
+        except Exception as cause:  # noqa: BLE001 - A codec of the program may raise anything.
+            self.errors.append(unreadable_error(self._codec, key, cause))
+            return self.errors[-1]  # type: ignore[return-value]
+
+    def checked(self, result: T) -> T:
+        """Return `result` if all values were decoded. Otherwise raises Unreadable, which carries it."""
+        if self.errors:
+            raise combined_error(self.errors, result)
+        return result
+
+
+def separate_unreadable(event: Event[V]) -> Event[V]:
+    """The event, with the errors that a Decoder left in its `changes` moved to `unreadable_error`."""
+    errors = {key: value for key, value in event.changes.items() if isinstance(value, Unreadable)}
+    if errors:
+        event = event._replace(changes={key: value for key, value in event.changes.items() if key not in errors})
+        event.unreadable = errors
+    return event
+
+
+def unreadable_error(codec: Codec[V], key: str, cause: Exception) -> Unreadable:
+    """The error for a value that made the codec raise `cause`."""
+    error = Unreadable(f"the value of {key!r} is nothing that {codec.name} can read: {type(cause).__name__}: {cause}")
+    error.__cause__ = cause
+    return error.naming(key=key)

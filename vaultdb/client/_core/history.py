@@ -1,0 +1,145 @@
+"""Reads of earlier revisions, as steps."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any, Generic, TypeVar
+
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.decoder import ValueDecoder
+from vaultdb.client._core.ranges import Paginator
+from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, integer_of, key_of, keys_of
+from vaultdb.client._core.steps import Steps
+from vaultdb.client.times import utc_of
+from vaultdb.client.values import Difference, Entry, History, Purge, Version
+from vaultdb.errors import Compacted
+
+V = TypeVar("V")
+
+Moment = int | datetime
+"""A revision, or the time of day at which it was the last one. A time without a zone is local."""
+_PAGE_ROWS = 1_000
+"""The most rows that a node returns at once."""
+
+
+class HistoryCalls(Generic[V]):
+    """Serves one call of a client."""
+
+    def __init__(self, calls: ClientCalls[V], read: Read | None = None) -> None:
+        self._calls = calls
+        self._decoder = ValueDecoder(calls.codec)
+        self._level = calls.core.level(calls.read_level if read is None else read)
+
+    def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
+        """The changes up to `moment`, the last one first."""
+        if limit is not None:
+            limit = integer_of("limit is a number of changes above 0", limit, least=1)
+        query: dict[str, str | int] = {"key": key_of(key)}
+        if moment is not None:
+            query |= moment_parameter(moment, "revision", "at")
+        found: History[V] = History()
+        while True:
+            query["limit"] = _PAGE_ROWS if limit is None else min(limit - len(found), _PAGE_ROWS)
+            try:
+                document = yield from self._query("/history", query)
+            except Compacted:
+                if not found:
+                    raise
+                return self._decoder.checked(found)  # the rest has been discarded since the last page
+            found += [self._version(key, row) for row in document["changes"]]
+            purges = document.get("purges", ())  # nodes of release 0.2.0 do not list them
+            found.purges = tuple(Purge(row["revision"], _time_in(row), row.get("by")) for row in purges)
+            if not document["more"] or len(found) == limit:
+                return self._decoder.checked(found)
+            query.pop("at", None)
+            query["revision"] = document["next_revision"]
+
+    def entry(self, key: str, moment: Moment) -> Steps[Entry[V]]:
+        found = yield from self.history(key, 1, moment)
+        if not found or found[0].deleted:
+            return Entry(key, None, 0)
+        return Entry(key, found[0].value, found[0].revision)
+
+    def pages(self, span: KeyRange, moment: Moment, limit: int | None, keys_only: bool) -> Paginator:
+        return self._calls.pages(span, limit, keys_only=keys_only, at=moment_parameter(moment, "at_revision", "at"))
+
+    def values(self, keys: Iterable[str], moment: Moment) -> Steps[dict[str, V]]:
+        """The values of those keys that existed, all at one revision. Each key takes a request of its own.
+
+        A node may resolve one time to different revisions for different keys, since it only guarantees the state of the
+        key that was asked for. The latest of these revisions is right for all keys.
+        """
+        states = {}
+        for key in dict.fromkeys(keys_of(keys)):
+            states[key] = yield from self._state(key, moment)
+        latest = max((revision for revision, _ in states.values()), default=0)
+        found: dict[str, V] = {}
+        for key, state in states.items():
+            _, values = state if state[0] == latest else (yield from self._state(key, latest))
+            for value in values:
+                found[key] = self._decoder.decode(key, value)
+        return self._decoder.checked(found)
+
+    def _state(self, key: str, moment: Moment) -> Steps[tuple[int, list[Any]]]:
+        """The revision that `moment` stands for, and a list with the key's value if it existed then."""
+        pages = self.pages(KeyRange.of_key(key), moment, 1, keys_only=False)
+        rows = (yield from pages.next()).rows
+        return pages.revision, [value for _, value, _ in rows]
+
+    def diff(self, span: KeyRange, begin: Moment, until: Moment | None) -> Steps[list[Difference[V]]]:
+        query: dict[str, str | int] = {**moment_parameter(begin, "from_revision", "from"), "limit": _PAGE_ROWS}
+        if until is not None:
+            query |= moment_parameter(until, "to_revision", "to")
+        query |= {"prefix": span.prefix} if span.prefix is not None else {"start": span.start}
+        if span.end:
+            query["end"] = span.end
+        found: list[Difference[V]] = []
+        while True:
+            document = yield from self._query("/diff", query)
+            found += [self._difference(row) for row in document["keys"]]
+            if not document["more"]:
+                return self._decoder.checked(found)
+            for name in ("from", "to"):
+                query.pop(name, None)
+                query[f"{name}_revision"] = document[f"{name}_revision"]
+            query["cursor"] = document["cursor"]
+
+    def _query(self, route: str, query: dict[str, str | int]) -> Steps[Any]:
+        return (yield from self._calls.read(HistoryRequest(route, dict(query), self._level))).result
+
+    def _version(self, key: str, row: dict[str, Any]) -> Version[V]:
+        deleted = "deleted" in row
+        value = None if deleted else self._decoder.decode(key, _bytes_in(row, "value"))
+        return Version(row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"))
+
+    def _difference(self, row: dict[str, Any]) -> Difference[V]:
+        key = _bytes_in(row, "key").decode(errors="replace")
+        before, after = row["before"], row["after"]
+        is_kept = before is None or "oldest_revision" not in before
+        return Difference(
+            key, self._entry(key, before) if is_kept else None, self._entry(key, after), "bound" in (after or ())
+        )
+
+    def _entry(self, key: str, state: dict[str, Any] | None) -> Entry[V]:
+        if state is None:
+            return Entry(key, None, 0)
+        return Entry(key, self._decoder.decode(key, _bytes_in(state, "value")), state["revision"])
+
+
+def moment_parameter(moment: Moment, revision: str, time: str) -> dict[str, str | int]:
+    """One of these two parameters. Raises BadRequest."""
+    if isinstance(moment, datetime):
+        return {time: utc_of(moment, trusts_fold=moment.tzinfo is not None).isoformat()}
+    return {revision: integer_of("a revision is a number from 0 on, and a time a datetime", moment, least=0)}
+
+
+def _time_in(row: dict[str, Any]) -> datetime | None:
+    return datetime.fromisoformat(row["time"]) if "time" in row else None
+
+
+def _bytes_in(row: dict[str, Any], name: str) -> bytes:
+    """The text or the bytes of this name in JSON."""
+    text: str | None = row.get(name)
+    return b64decode(row[f"{name}_base64"]) if text is None else text.encode()

@@ -1,0 +1,196 @@
+"""Chooses the node to ask. Pure.
+
+It must be one that answers, and preferably the leader, which can read without asking another node and sends writes to
+the others at once. While several calls of this client wait for the leader, further calls go to other nodes.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from operator import attrgetter
+from urllib.parse import urlsplit
+
+from vaultdb.client._core.requests import MemberList
+from vaultdb.errors import ConfigInvalid
+from vaultdb.net import hosts
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
+
+DEFAULT_PORT = 11000
+LOCAL_NODES = tuple(f"127.0.0.1:{port}" for port in range(DEFAULT_PORT, DEFAULT_PORT + 5))
+"""The addresses of the nodes that `vaultdb start` starts."""
+
+_BACKOFF_MS_MIN = 50
+_BACKOFF_MS_MAX = 10_000
+_BACKOFF_FACTOR = 5
+"""A node that made a call wait in vain is not asked again for this many times as long, if there is another node."""
+
+
+_PORT_BACKOFF_S_MIN = 1
+_PORT_BACKOFF_S_MAX = 60
+
+
+class NodePort:
+    """One port of a node, which speaks HTTP or, as a native port, Redis' protocol."""
+
+    __slots__ = ("_backoff_s", "_retry_at_ns", "cluster", "is_open", "node", "number")
+
+    def __init__(self, node: NodeEndpoint, number: int, cluster: str = "") -> None:
+        self.node = node
+        self.number = number
+        self.cluster = cluster
+        """The id of the cluster that must answer at a native port. Empty for HTTP."""
+        self.is_open = False
+        """Whether the last attempt to connect to this native port succeeded."""
+        self._backoff_s = 0
+        self._retry_at_ns = 0
+
+    def opened(self) -> None:
+        self.is_open, self._backoff_s, self._retry_at_ns = True, 0, 0
+
+    def failed(self, now_ns: int) -> None:
+        """Do not use the port for a while. That time doubles with each failure."""
+        self.is_open = False
+        self._backoff_s = min(max(2 * self._backoff_s, _PORT_BACKOFF_S_MIN), _PORT_BACKOFF_S_MAX)
+        self._retry_at_ns = now_ns + self._backoff_s * NS_PER_S
+
+    def is_backing_off(self, now_ns: Callable[[], int]) -> bool:
+        return self._retry_at_ns > 0 and now_ns() < self._retry_at_ns
+
+
+class NodeEndpoint:
+    """A node at one address. `in_flight` has one element for each call that waits for the node."""
+
+    __slots__ = ("backoff_ms", "dns_name", "host", "http", "in_flight", "name", "native", "port", "rank", "retry_at_ns")
+
+    def __init__(self, host: str, port: int, rank: int) -> None:
+        self.dns_name = host
+        """The host as the program gave it. A final dot says that the name is complete, which only DNS wants to know."""
+        self.host = host.removesuffix(".")
+        self.port = port
+        self.name = hosts.with_port(self.host, port)
+        self.rank = rank
+        self.http = NodePort(self, port)
+        self.native: NodePort | None = None
+        """None if the node can only be asked over HTTP."""
+        self.in_flight: set[object] = set()
+        self.backoff_ms = 0
+        self.retry_at_ns = 0
+
+    def __repr__(self) -> str:
+        return self.name
+
+    @property
+    def is_open(self) -> bool:
+        """Whether calls to the node are likely to use its native port."""
+        return self.native is not None and self.native.is_open
+
+    def set_native_port(self, number: int, cluster: str) -> None:
+        """Set the number of the node's native port and the id of its cluster. They are 0 and empty if unknown."""
+        native = self.native
+        if not number or not cluster:
+            self.native = None
+        elif native is None or (native.number, native.cluster) != (number, cluster):
+            self.native = NodePort(self, number, cluster)
+
+
+class NodeSelector:
+    """Distributes calls over the nodes. Successive calls go to the leader or, while it is not known, to one node chosen
+    at random. Simultaneous calls are spread over the nodes. A node that failed is not asked for a time that doubles
+    with each failure.
+    """
+
+    def __init__(self, addresses: Sequence[tuple[str, int]], generator: random.Random) -> None:
+        ranks = generator.sample(range(len(addresses)), len(addresses))
+        self.all = [NodeEndpoint(host, port, rank) for (host, port), rank in zip(addresses, ranks, strict=True)]
+        self._ranks = ranks
+        self._by_rank = sorted(self.all, key=attrgetter("rank"))
+
+    @property
+    def are_open(self) -> bool:
+        """Whether calls are likely to use the native port, whichever node they go to."""
+        return all(node.is_open for node in self.all)
+
+    def update(self, members: MemberList) -> None:
+        """Learn the leader and the native ports. Members that are not among these nodes are ignored."""
+        leader = members.leader and (members.leader.host, members.leader.http_port)
+        for node, rank in zip(self.all, self._ranks, strict=True):
+            node.rank = -1 if (node.host, node.port) == leader else rank
+            node.set_native_port(_native_port(node, members), members.cluster)
+        self._by_rank = sorted(self.all, key=attrgetter("rank"))
+
+    def choose(self, now_ns: int, avoid: NodeEndpoint | None = None, *, spill_at: int = 1) -> NodeEndpoint:
+        """The node to ask next. It is not `avoid`, if there is any other. `spill_at` is the number of calls that the
+        first node gets before the next one gets any.
+        """
+        for node in self._by_rank:
+            if len(node.in_flight) < spill_at and node.retry_at_ns <= now_ns and node is not avoid:
+                return node
+        return min(
+            self._by_rank,
+            key=lambda node: (node is avoid, max(node.retry_at_ns - now_ns, 0), len(node.in_flight) // spill_at),
+        )
+
+    def failed(self, node: NodeEndpoint, now_ns: int, begun_ns: int | None = None) -> None:
+        """Do not ask the node for a while. `begun_ns` is the time at which the failed call began."""
+        waited_ms = 0 if begun_ns is None else (now_ns - begun_ns) // NS_PER_MS
+        node.backoff_ms = min(max(2 * node.backoff_ms, _BACKOFF_FACTOR * waited_ms, _BACKOFF_MS_MIN), _BACKOFF_MS_MAX)
+        node.retry_at_ns = now_ns + node.backoff_ms * NS_PER_MS
+
+
+def _native_port(node: NodeEndpoint, members: MemberList) -> int:
+    """The native port of a node, or 0 if it is unknown. The cluster may know the node by another name than
+    this client.
+    """
+    same = [one for one in members.all if (one.host, one.http_port) == (node.host, node.port)]
+    ports = {one.native_port for one in same or members.all if one.http_port == node.port}
+    return ports.pop() if len(ports) == 1 else 0
+
+
+def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
+    """The hosts and ports in "host:port,host,…", or in a list of such addresses. Raises ConfigInvalid, naming every
+    fault.
+    """
+    found: list[tuple[str, int]] = []
+    faults: list[str] = []
+    for text in _texts_of(nodes):
+        try:
+            found.append(_address_of(text))
+        except ValueError as error:
+            faults.append(f"{text!r}: {error}")
+    if faults and any("@" in text for text in _texts_of(nodes)):
+        # The other faults would quote the password.
+        faults = ["an address must not contain a user name or password; use a token (VAULTDB_TOKEN)"]
+    if not found and not faults:
+        faults.append("at least one host is needed, such as 127.0.0.1:11000")
+    if faults:
+        raise ConfigInvalid("the nodes of a client", faults)
+    return list(dict.fromkeys(found))
+
+
+def scheme_of(nodes: str | Sequence[str]) -> str:
+    """The scheme of the addresses, http or https, or "" if none has one. Raises ConfigInvalid if they differ."""
+    found = {text.lower().partition("://")[0] for text in _texts_of(nodes) if "://" in text}
+    if len(found) > 1:
+        raise ConfigInvalid("the nodes of a client", [f"some are called {' and some '.join(sorted(found))}"])
+    return next(iter(found), "")
+
+
+def _texts_of(nodes: str | Sequence[str]) -> list[str]:
+    texts = nodes.split(",") if isinstance(nodes, str) else nodes
+    return [text.strip() for text in texts if text.strip()]
+
+
+def _address_of(text: str) -> tuple[str, int]:
+    """Raises ValueError."""
+    location = text.rpartition("://")[2]
+    if location.count(":") > 1 and "[" not in location:
+        raise ValueError("an IPv6 address stands in brackets, [::1]:11000")
+    parts = urlsplit(text if "//" in text else f"//{text}")
+    if parts.scheme not in ("", "http", "https"):
+        raise ValueError(f"{parts.scheme} is not spoken; write host:port")
+    if parts.path not in ("", "/") or parts.query or parts.username:
+        raise ValueError("is not of the form host:port")
+    name = parts.hostname or ""
+    host = hosts.canonical(name.removesuffix("."))
+    return host + "." * name.endswith("."), DEFAULT_PORT if parts.port is None else parts.port

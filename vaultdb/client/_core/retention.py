@@ -1,0 +1,55 @@
+"""Changes what is kept of the past, as steps. Any of it may happen twice without harm."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.executor import RetryBudget
+from vaultdb.client._core.requests import HistoryRequest, NodeReply, integer_of, key_of, seconds_of
+from vaultdb.client._core.steps import Steps
+from vaultdb.client.values import RetentionRule
+from vaultdb.errors import BadRequest, NotFound
+
+_ROUTE = "/retention"
+
+
+def rules(calls: ClientCalls[Any]) -> Steps[list[RetentionRule]]:
+    document: Any = (yield from calls.read(HistoryRequest(_ROUTE, {}))).result
+    return [
+        RetentionRule(row["prefix"], None if row["age_ms"] is None else row["age_ms"] / 1000, row["count"])
+        for row in document["rules"]
+    ]
+
+
+def set_rule(calls: ClientCalls[Any], prefix: str, age_s: float | None, count: int | None) -> Steps[NodeReply]:
+    query: dict[str, str | int] = {"prefix": _prefix_of(prefix)}
+    if age_s is not None:
+        query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
+    if count is not None:
+        query["count"] = integer_of("count is a number of changes above 0", count, least=1)
+    return calls.read(HistoryRequest(_ROUTE, query, method="PUT"))
+
+
+def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
+    """If the answer to one attempt is lost, the next one finds no rule. That is not an error if the rule existed."""
+    removal, budget = (
+        HistoryRequest(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"),
+        RetryBudget(calls.core, calls.timeout_s),
+    )
+    before: Any = (yield from calls.core.read_with_node(HistoryRequest(_ROUTE, {}), budget))[0].result
+    try:
+        yield from calls.core.read_with_node(removal, budget)
+    except NotFound:
+        if all(rule["prefix"] != prefix for rule in before["rules"]):
+            raise
+
+
+def purge(calls: ClientCalls[Any], key: str) -> Steps[NodeReply]:
+    return calls.read(HistoryRequest("/history", {"key": key_of(key)}, method="DELETE"))
+
+
+def _prefix_of(prefix: object) -> str:
+    if not isinstance(prefix, str):
+        raise BadRequest(f"a prefix is a str, not {type(prefix).__name__}: {str(prefix)[:60]}")
+    return key_of(prefix) if prefix else prefix

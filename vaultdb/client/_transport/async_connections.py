@@ -1,0 +1,380 @@
+"""Connections to the nodes in event loops, in whichever format a port speaks (wires.py)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Self
+
+from vaultdb.client._core.event_loops import LoopLocal, fail
+from vaultdb.client._core.nodes import NodePort
+from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
+from vaultdb.client._core.requests import (
+    Get,
+    GetMany,
+    NodeReply,
+    OpenSession,
+    RawEvent,
+    Request,
+    ScanPage,
+    WatchRequest,
+    WriteId,
+)
+from vaultdb.client._transport import in_memory
+from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
+from vaultdb.client._transport.wires import Wire, wire_of
+from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
+from vaultdb.net.tls import Trust, not_reached
+from vaultdb.net.tokens import NO_TOKEN, TokenSource
+from vaultdb.runtime import clock
+
+NATIVE_CONNECTIONS_MAX = 4
+"""The most connections to one native port for each kind of call. An idle connection is used first."""
+HTTP_CALLS_MAX = 256
+"""The most calls under way over HTTP, each on a connection of its own. Other calls wait for their turn."""
+_UNREAD_BYTES_MAX = 1 << 20
+"""The most bytes of a watch that may wait to be read."""
+
+
+class AsyncConnection(asyncio.Protocol):
+    """Carries requests, or a watch.
+
+    A node answers the requests of one connection in their order. A call that is given up or cancelled keeps its place,
+    because its reply may still come.
+    """
+
+    def __init__(self, port: NodePort, wire: Wire) -> None:
+        self.wire = wire
+        self._port = port
+        self._transport: asyncio.Transport | None = None
+        self._calls: deque[asyncio.Future[Any]] = deque()
+        self._lost_reason = ""
+        self._is_draining = False
+        """Set when the connection is to get no more calls."""
+        self._is_streaming = False
+        """Set while a task reads the received data from the wire. It is then not the reply to a call."""
+        self._reader: asyncio.Future[None] | None = None
+        self._unread_bytes = 0
+
+    async def open(self, trust: Trust | None, deadline: float) -> Self:
+        """Connect, and return once the node has answered the greeting. `deadline` is a time of the loop's clock. Raises
+        the same errors as the blocking Connection.
+        """
+        node = self._port.node
+        loop = asyncio.get_running_loop()
+        try:
+            if (local_socket := in_memory.connect(node.host)) is not None:
+                self._transport, _ = await loop.create_connection(lambda: self, sock=local_socket)
+                return self
+            context = None if trust is None else trust.context()
+            async with asyncio.timeout_at(deadline):
+                self._transport, _ = await loop.create_connection(
+                    lambda: self,
+                    node.dns_name,
+                    self._port.number,
+                    ssl=context,
+                    server_hostname=None if context is None else node.host,
+                )
+        except OSError as error:  # a TimeoutError too
+            raise not_reached(node.name, error) from error
+        if self.wire.greeting:
+            await self.handshake(self.wire.greeting, self.wire.is_greeted, deadline)
+            self._is_streaming = False
+        return self
+
+    async def handshake(self, data: bytes, has_begun: Callable[[], bool], deadline: float) -> None:
+        """Send the first data of a connection or watch, and wait until `has_begun` returns true. If that fails, close
+        the connection and raise Unavailable or the node's refusal.
+        """
+        assert self._transport is not None
+        self._is_streaming = True
+        try:
+            self._transport.write(data)
+            async with asyncio.timeout_at(deadline):
+                while not has_begun():
+                    await self.wait_for_data()
+        except (TimeoutError, Unknown) as error:
+            self.close()
+            raise Unavailable(str(error) or f"{self._port.node.name} does not answer") from error
+        except BaseException:
+            self.close()
+            raise
+
+    async def wait_for_data(self) -> None:
+        """Wait until the wire has more to read. Raises Unknown if the connection is lost."""
+        assert self._transport is not None
+        if self._lost_reason:
+            raise Unknown(self._lost_reason)
+        self._unread_bytes = 0
+        self._transport.resume_reading()
+        self._reader = asyncio.get_running_loop().create_future()
+        try:
+            await self._reader
+        finally:
+            self._reader = None
+
+    async def request(self, data: bytes, deadline: float) -> Any:
+        """Send a request and return the reply. Raises Unknown."""
+        if self._lost_reason:
+            raise Unknown(self._lost_reason)
+        assert self._transport is not None
+        loop = asyncio.get_running_loop()
+        reply = loop.create_future()
+        self._calls.append(reply)
+        self._transport.write(data)
+        timer = loop.call_at(deadline, self._on_timeout, reply)
+        try:
+            return await reply
+        finally:
+            timer.cancel()
+
+    def _on_timeout(self, reply: asyncio.Future[Any]) -> None:
+        if not reply.done():
+            fail(reply, Unknown(f"{self._port.node.name} does not answer"))
+            self.drain()
+
+    def drain(self) -> None:
+        """Give the connection no more calls, and close it once the present ones have ended."""
+        self._is_draining = True
+        self._close_if_drained()
+
+    def _close_if_drained(self) -> None:
+        if self._is_draining and all(reply.done() for reply in self._calls):
+            self.close()
+
+    @property
+    def in_flight(self) -> int:
+        return len(self._calls)
+
+    @property
+    def is_usable(self) -> bool:
+        return not (self._lost_reason or self._is_draining or self._transport is None or self._transport.is_closing())
+
+    def close(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+
+    # Called by asyncio.
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            self.wire.feed(data)
+            if self._is_streaming:
+                self._wake(len(data))
+                return
+            wire, calls = self.wire, self._calls
+            while (reply := wire.reply()) is not INCOMPLETE:
+                call = calls.popleft()
+                if not call.done():
+                    call.set_result(reply)
+        except (Unknown, IndexError) as error:
+            self._fail_all(f"{self._port.node.name} answers something that was not asked: {error}")
+            self.close()
+        else:
+            if self._is_draining:
+                self._close_if_drained()
+
+    def _wake(self, received_bytes: int) -> None:
+        self._unread_bytes += received_bytes
+        if self._reader is not None and not self._reader.done():
+            self._reader.set_result(None)
+        elif self._unread_bytes > _UNREAD_BYTES_MAX and self._transport is not None:
+            self._transport.pause_reading()  # the node then waits too, and leaves out nothing
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._fail_all(f"the connection to {self._port.node.name} broke{f': {exc}' if exc else ''}")
+
+    def _fail_all(self, message: str) -> None:
+        self._lost_reason = self._lost_reason or message
+        calls, self._calls = self._calls, deque()
+        for waiter in (*calls, self._reader):
+            fail(waiter, Unknown(self._lost_reason))
+
+
+class WatchStream:
+    """A watch of one node."""
+
+    def __init__(self, connection: AsyncConnection) -> None:
+        self._connection = connection
+        self._loop = asyncio.get_running_loop()
+
+    async def take(self, timeout_s: float) -> Sequence[RawEvent]:
+        connection = self._connection
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not (events := connection.wire.events()):
+                    await connection.wait_for_data()
+                return events
+        except TimeoutError:
+            return ()
+        except Unknown as error:
+            raise Unavailable(str(error)) from error
+
+    def abort(self) -> None:
+        self._connection.close()
+
+    close = abort
+
+    def __del__(self) -> None:
+        """Close the connection of a program that left its loop over the events without closing the watch. This may run
+        in any thread.
+        """
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._connection.close)
+
+
+def pool_of(request: Request) -> str:
+    """The kind of a request. Only calls of the same kind may have to wait for each other."""
+    if isinstance(request, Get | GetMany | ScanPage):
+        return "stale" if request.level.read == "stale" else "read"
+    return "write"
+
+
+class _LoopState:
+    """The connections of one event loop."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.idle: dict[NodePort, deque[AsyncConnection]] = {}
+        """Connections that speak HTTP. Each carries one call at a time."""
+        self.http_slots = asyncio.Semaphore(HTTP_CALLS_MAX)
+        self.native: dict[tuple[NodePort, str], list[AsyncConnection]] = {}
+        """Connections to native ports. Each carries many calls at once. Writes and reads have separate connections, so
+        that no call waits for those of another kind.
+        """
+        self.connecting: dict[NodePort, asyncio.Task[None]] = {}
+        self.opening: dict[str, asyncio.Task[NodeReply]] = {}
+        """The task that is opening a session, by the session's key."""
+
+
+class AsyncConnectionPool:
+    """The AsyncTransport that real clients use."""
+
+    def __init__(self, trust: Trust | None = None, login: TokenSource = NO_TOKEN) -> None:
+        """`trust` is None if the nodes do not speak TLS."""
+        self._trust = trust
+        self._login = login
+        self._loops = LoopLocal(_LoopState)
+
+    def ask(
+        self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float
+    ) -> Coroutine[Any, Any, NodeReply]:
+        if type(request) is WatchRequest:
+            return self._watch(port, request, timeout_s)
+        if type(request) is OpenSession:
+            return self._open_session(port, request, timeout_s)
+        return self._send(port, request, name, timeout_s)
+
+    async def _open_session(self, port: NodePort, request: OpenSession, timeout_s: float) -> NodeReply:
+        """Open a session, with a single request for all calls that want the same one."""
+        state = self._loops.get()
+        opening = state.opening.get(request.key)
+        if opening is None or opening.done():
+            opening = asyncio.create_task(self._send(port, request, None, timeout_s))
+            opening.add_done_callback(lambda done: done.cancelled() or done.exception())  # also if nobody waits then
+            state.opening = {request.key: opening}
+        return await asyncio.shield(opening)
+
+    async def _send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        state = self._loops.get()
+        deadline = state.loop.time() + timeout_s
+        if not port.cluster:
+            return await self._send_over_http(state, port, request, name, deadline)
+        line = self._least_busy(state, port, request)
+        if line is None:
+            if not must_be_native(request):
+                raise NotConnected(f"no connection to {port.node.name} is free")
+            line = await self._connect(port, deadline)
+            state.native[port, pool_of(request)].append(line)
+        wire = line.wire
+        try:
+            return wire.answer_of(request, await line.request(wire.encoded(request, name), deadline))
+        except (NotNative, Unauthorized):
+            line.drain()
+            raise
+
+    async def _connect(self, port: NodePort, deadline: float) -> AsyncConnection:
+        """Raises the same errors as Connection.open."""
+        return await AsyncConnection(port, wire_of(port, self._login)).open(self._trust, deadline)
+
+    # Native ports.
+
+    def _least_busy(self, state: _LoopState, port: NodePort, request: Request) -> AsyncConnection | None:
+        """The connection with the fewest waiting calls. If none is idle, another one is made for later calls."""
+        connections = state.native.setdefault((port, pool_of(request)), [])
+        best: AsyncConnection | None = None
+        for line in connections:
+            if line.is_usable and (best is None or line.in_flight < best.in_flight):
+                best = line
+        if best is None or best.in_flight:
+            self._connect_in_background(state, port, connections)
+        return best
+
+    def _connect_in_background(self, state: _LoopState, port: NodePort, connections: list[AsyncConnection]) -> None:
+        """Make another connection for later calls, in a task of its own. Only one is made at a time."""
+        connections[:] = [line for line in connections if line.is_usable]
+        if (
+            len(connections) < NATIVE_CONNECTIONS_MAX
+            and port not in state.connecting
+            and not port.is_backing_off(clock.boot_ns)
+        ):
+            task = state.connecting[port] = asyncio.create_task(self._add_connection(state, port, connections))
+            task.add_done_callback(lambda _: state.connecting.pop(port, None))
+
+    async def _add_connection(self, state: _LoopState, port: NodePort, connections: list[AsyncConnection]) -> None:
+        try:
+            connections.append(await self._connect(port, state.loop.time() + CONNECT_TIMEOUT_S))
+            port.opened()
+        except VaultError:
+            port.failed(clock.boot_ns())
+
+    # HTTP.
+
+    async def _send_over_http(
+        self, state: _LoopState, port: NodePort, request: Request, name: WriteId | None, deadline: float
+    ) -> NodeReply:
+        try:
+            async with asyncio.timeout_at(deadline):
+                await state.http_slots.acquire()
+        except TimeoutError as error:
+            raise Unavailable(f"{HTTP_CALLS_MAX} other calls of this client are under way") from error
+        idle = state.idle.setdefault(port, deque())
+        connection = None
+        try:
+            while idle and (connection is None or not connection.is_usable):
+                connection = idle.pop()
+            if connection is None or not connection.is_usable:
+                connection = await self._connect(port, deadline)
+            wire = connection.wire
+            reply = await connection.request(wire.encoded(request, name), deadline)
+            if wire.keeps_alive:
+                idle.append(connection)
+                connection = None
+            return wire.answer_of(request, reply)
+        finally:
+            if connection is not None:  # also if cancelled: its late answer is not that of the next request
+                connection.close()
+            state.http_slots.release()
+
+    # The other methods of AsyncTransport.
+
+    async def pause(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def _watch(self, port: NodePort, watch: WatchRequest, timeout_s: float) -> NodeReply:
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        connection = await self._connect(port, deadline)
+        await connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, deadline)
+        return NodeReply(WatchStream(connection), 0)
+
+    async def take(self, stream: WatchStream, timeout_s: float) -> Sequence[RawEvent]:
+        return await stream.take(timeout_s)
+
+    async def close(self) -> None:
+        if (state := self._loops.pop()) is not None:
+            for task in state.connecting.values():
+                task.cancel()
+            for connection in (one for some in (*state.idle.values(), *state.native.values()) for one in some):
+                connection.close()
+        await asyncio.sleep(0)  # this closes the sockets

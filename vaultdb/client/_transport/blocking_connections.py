@@ -1,0 +1,291 @@
+"""Blocking connections to the nodes, for threads, in whichever format a port speaks (wires.py).
+
+A single read over HTTP takes a third of the time that it takes with httpx, and two thirds of that with http.client.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from vaultdb.client._core import forks
+from vaultdb.client._core.nodes import NodePort
+from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
+from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WatchRequest, WriteId
+from vaultdb.client._transport import in_memory
+from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
+from vaultdb.client._transport.wires import Wire, wire_of
+from vaultdb.errors import Unauthorized, Unavailable, Unknown, VaultError
+from vaultdb.net.tokens import NO_TOKEN, TokenSource
+from vaultdb.runtime import clock
+
+if TYPE_CHECKING:
+    from vaultdb.net.tls import Trust  # loaded only where it is needed
+
+RECEIVE_BYTES = 1 << 16
+_IDLE_MAX = 64
+"""The most idle connections to each port."""
+_TIMEOUT_S_MIN = 0.001
+"""With a timeout of 0, a socket would not wait at all."""
+
+
+class ReadTimeout(Unknown):
+    """No data came in time."""
+
+
+class BlockingConnection:
+    """Carries one request at a time, or a watch."""
+
+    def __init__(self, port: NodePort, wire: Wire, trust: Trust | None, timeout_s: float) -> None:
+        """Connect, and return once the node has answered the greeting. Raises Unavailable, or NotNative if another
+        cluster answers.
+        """
+        self._socket = _open_socket(port, trust, timeout_s)
+        self.wire = wire
+        self._is_readable = _readable_check(self._socket)
+        self._name = port.node.name
+        self._timeout_s = timeout_s
+        self._generation = forks.generation
+        if wire.greeting:
+            self.handshake(wire.greeting, wire.is_greeted, timeout_s)
+
+    def handshake(self, data: bytes, has_begun: Callable[[], bool], timeout_s: float) -> None:
+        """Send the first data of a connection or watch, and wait until `has_begun` returns true. If that fails, close
+        the connection and raise Unavailable or the node's refusal.
+        """
+        deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
+        try:
+            self._send(data, timeout_s)
+            while not has_begun():
+                self.receive(seconds_until(deadline_ns))
+        except Unknown as error:
+            self.close()
+            raise Unavailable(str(error)) from error
+        except BaseException:
+            self.close()
+            raise
+
+    def request(self, data: bytes, timeout_s: float) -> Any:
+        """Send a request and return the reply. Raises Unknown."""
+        self._send(data, timeout_s)
+        self.receive(None)
+        reply = self.wire.reply()
+        return self._receive_rest(timeout_s) if reply is INCOMPLETE else reply
+
+    def _receive_rest(self, timeout_s: float) -> Any:
+        """Wait for a reply that did not come at once, or not all of it. Raises Unknown."""
+        deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
+        while (reply := self.wire.reply()) is INCOMPLETE:
+            self.receive(seconds_until(deadline_ns))
+        return reply
+
+    def _send(self, data: bytes, timeout_s: float) -> None:
+        try:
+            if timeout_s != self._timeout_s:
+                self._set_timeout(timeout_s)
+            self._socket.sendall(data)
+        except OSError as error:
+            raise Unknown(f"{self._name} did not take the request: {error.strerror or error}") from error
+
+    def receive(self, timeout_s: float | None) -> None:
+        """Receive data and pass it to the wire. With None as `timeout_s`, the previous timeout stays in force. Raises
+        Unknown.
+        """
+        try:
+            if timeout_s is not None and timeout_s != self._timeout_s:
+                self._set_timeout(timeout_s)
+            data = self._socket.recv(RECEIVE_BYTES)
+        except TimeoutError as error:
+            raise ReadTimeout(f"{self._name} does not answer") from error
+        except OSError as error:
+            raise Unknown(f"the connection to {self._name} broke: {error.strerror or error}") from error
+        if not data:
+            raise Unknown(f"{self._name} closed the connection")
+        self.wire.feed(data)
+
+    def _set_timeout(self, timeout_s: float) -> None:
+        """Set the timeout of the socket. Most calls have the same one, and need no system call for it."""
+        self._socket.settimeout(max(timeout_s, _TIMEOUT_S_MIN))
+        self._timeout_s = timeout_s
+
+    def is_usable(self) -> bool:
+        """Whether the idle connection is still open."""
+        return not self._is_readable()
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def __del__(self) -> None:
+        """Close the connection, for a program that left its loop over the events of a watch without closing it."""
+        if hasattr(self, "_socket"):
+            self.close()
+
+    def abort(self) -> None:
+        """End the connection from another thread. The thread that reads from it then wakes up."""
+        if self._generation != forks.generation:  # this would end the parent's connection too
+            return
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # SSLSocket.shutdown would also end its TLS
+
+
+def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socket.socket:
+    """Connect a socket. `trust` is None if the port does not speak TLS. Raises Unavailable."""
+    node = port.node
+    try:
+        if (local_socket := in_memory.connect(node.host)) is not None:
+            local_socket.settimeout(timeout_s)
+            return local_socket
+        sock = socket.create_connection((node.dns_name, port.number), timeout_s)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return sock if trust is None else trust.context().wrap_socket(sock, server_hostname=node.host)
+    except OSError as error:
+        if trust is not None:
+            raise trust.not_reached(node.name, error) from error
+        raise Unavailable(f"{node.name} cannot be reached: {error.strerror or error}") from error
+
+
+def _readable_check(one: socket.socket) -> Callable[[], object]:
+    """A function that tells whether the socket has data to read or has been closed by the other side."""
+    if not hasattr(select, "poll"):
+        return lambda: select.select([one], [], [], 0)[0]
+    poll = select.poll()  # unlike select, it works with any number of open files
+    poll.register(one, select.POLLIN)
+    return lambda: poll.poll(0)
+
+
+def seconds_until(deadline_ns: int) -> float:
+    return clock.ms_until(deadline_ns) / 1000
+
+
+class BlockingConnectionPool:
+    """The Transport that real clients use. Each connection carries one call at a time, so threads and signal handlers
+    need no lock.
+    """
+
+    def __init__(self, trust: Trust | None = None, login: TokenSource = NO_TOKEN) -> None:
+        """`trust` is None if the nodes do not speak TLS."""
+        self._trust = trust
+        self._login = login
+        self._generation = forks.generation
+        self._idle: dict[NodePort, deque[BlockingConnection]] = {}
+        self._connecting: set[NodePort] = set()
+        self._close_count = 0
+
+    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        if type(request) is WatchRequest:
+            return NodeReply(self._watch(port, request, timeout_s), 0)
+        connection = self._acquire(port)
+        if connection is None:
+            if port.cluster and not must_be_native(request):
+                self._connect_in_background(port)
+                raise NotConnected(f"no connection to {port.node.name} is free")
+            connection = self._connect(port, timeout_s)
+        wire = connection.wire
+        try:
+            reply = connection.request(wire.encoded(request, name), timeout_s)
+        except BaseException as error:  # an interrupt too: the answer may come yet, and is not that of the next request
+            connection.close()
+            if isinstance(error, ReadTimeout):  # a firewall may have dropped all of them
+                self._close_idle(port)
+            raise
+        if wire.keeps_alive:
+            self._release(port, connection)
+        else:
+            connection.close()
+        try:
+            return wire.answer_of(request, reply)
+        except (NotNative, Unauthorized):  # the other connections to this port would get the same answer
+            self._close_idle(port)
+            raise
+
+    def _connect(self, port: NodePort, timeout_s: float) -> BlockingConnection:
+        """Raises the same errors as Connection."""
+        return BlockingConnection(port, wire_of(port, self._login), self._trust, timeout_s)
+
+    def _connect_in_background(self, port: NodePort) -> None:
+        """Make a connection for later calls, in a thread of its own. Only one is made at a time."""
+        if port not in self._connecting and not port.is_backing_off(clock.boot_ns):
+            self._connecting.add(port)
+            name = f"vaultdb connects to {port.node}"
+            thread = threading.Thread(target=self._add_connection, args=(port,), name=name, daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:  # no more threads are available, or the program is ending
+                port.failed(clock.boot_ns())
+                self._connecting.discard(port)
+
+    def _add_connection(self, port: NodePort) -> None:
+        close_count = self._close_count
+        try:
+            connection = self._connect(port, CONNECT_TIMEOUT_S)
+        except VaultError:
+            port.failed(clock.boot_ns())
+        else:
+            port.opened()
+            if close_count == self._close_count:
+                self._release(port, connection)
+            else:
+                connection.close()
+        finally:
+            self._connecting.discard(port)
+
+    def pause(self, seconds: float) -> None:
+        clock.sleep_ms(1000 * seconds)
+
+    def _watch(self, port: NodePort, watch: WatchRequest, timeout_s: float) -> BlockingConnection:
+        connection = self._connect(port, timeout_s)
+        connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, timeout_s)
+        return connection
+
+    def take(self, stream: BlockingConnection, timeout_s: float) -> Sequence[RawEvent]:
+        deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
+        try:
+            while not (events := stream.wire.events()):
+                stream.receive(seconds_until(deadline_ns))
+        except ReadTimeout:
+            return ()
+        except Unknown as error:
+            raise Unavailable(str(error)) from error
+        return events
+
+    # Idle connections.
+
+    def _acquire(self, port: NodePort) -> BlockingConnection | None:
+        if self._generation != forks.generation:
+            self.close()  # these are the child's copies; the parent keeps using its own
+            self._connecting = set()
+            self._generation = forks.generation
+        idle = self._idle.get(port)
+        while idle:
+            try:
+                connection = idle.pop()
+            except IndexError:  # another thread was quicker
+                break
+            if connection.is_usable():
+                return connection
+            connection.close()
+        return None
+
+    def _release(self, port: NodePort, connection: BlockingConnection) -> None:
+        idle = self._idle.setdefault(port, deque())
+        if len(idle) < _IDLE_MAX:
+            idle.append(connection)
+        else:
+            connection.close()
+
+    def _close_idle(self, port: NodePort) -> None:
+        idle = self._idle.get(port)
+        while idle:
+            with contextlib.suppress(IndexError):  # another thread was quicker
+                idle.pop().close()
+
+    def close(self) -> None:
+        """Close the idle connections. The others are closed when their calls end."""
+        self._close_count += 1
+        for port in list(self._idle):
+            self._close_idle(port)

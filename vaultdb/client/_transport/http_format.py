@@ -1,0 +1,375 @@
+"""The client's requests and answers in HTTP (docs/http.md). Pure."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping, Sequence
+from itertools import takewhile
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+from vaultdb import limits
+from vaultdb.client._core.requests import (
+    Batch,
+    Bounded,
+    Comparison,
+    Delete,
+    DeleteRange,
+    Get,
+    GetMany,
+    GrantLease,
+    HistoryRequest,
+    Increment,
+    KeepLease,
+    KeyRange,
+    KeyState,
+    ListMembers,
+    MemberAddress,
+    MemberList,
+    NodeReply,
+    OpenSession,
+    Operation,
+    PageRows,
+    Put,
+    PutMany,
+    RawEvent,
+    ReadLevel,
+    ReadRequest,
+    Request,
+    Result,
+    RevokeLease,
+    ScanPage,
+    Txn,
+    TxnReply,
+    WatchRequest,
+    WriteId,
+)
+from vaultdb.client._transport.error_decoder import compacted_error, decode_error, strip_batch_position
+from vaultdb.errors import HeadersTooLarge, Rejected, TooLarge, Unavailable, Unknown, Untrusted, VaultError
+
+Document = dict[str, Any]
+
+
+class RawResponse(NamedTuple):
+    status: int
+    headers: Mapping[bytes, bytes]
+    """The names are in lower case."""
+    body: bytes
+
+
+class _RequestParts(NamedTuple):
+    method: str
+    target: str
+    headers: str = ""
+    """Header lines, each with its line end."""
+    body: bytes = b""
+
+
+# Requests.
+
+
+def encode_request(request: Request, name: WriteId | None, host: str, token: str = "") -> bytes:
+    """The request as it is sent to `host`."""
+    sent = _wire_form(request)
+    method, target, headers, body = _ENCODERS[type(sent)](sent)
+    if token:
+        headers += f"Authorization: Bearer {token}\r\n"
+    if name is not None:
+        headers += f"Vaultdb-Session: {name.session}; seq={name.sequence}; lowest={name.lowest}\r\n"
+    if method != "GET":
+        headers += f"Content-Length: {len(body)}\r\n"
+    return f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n".encode("ascii") + body
+
+
+def _wire_form(request: Request) -> Request:
+    """The request in whose form this one travels. Some levels allow only one key per request, and the answer to a
+    GetMany then has the value of the first one.
+    """
+    if type(request) is GetMany and (len(request.keys) == 1 or request.level.read not in _BATCH_LEVELS):
+        request = Get(request.keys[0], request.level)
+    if type(request) is Get:
+        if _IS_PATH_SAFE(request.key):
+            return request
+        return ScanPage(KeyRange.of_key(request.key), request.level, 1)
+    if isinstance(request, GetMany):
+        return Batch([*map(Get, request.keys[: limits.BATCH_OPERATIONS_MAX])])
+    if isinstance(request, PutMany):
+        return request.txn()
+    return Batch([request]) if isinstance(request, Put | Delete | Increment) else request
+
+
+_BATCH_LEVELS = ("linearizable", "session")
+_IS_PATH_SAFE = re.compile(r"[\w-]+(?:[/.:][\w-]+)*", re.ASCII).fullmatch
+"""Matches the keys that may stand in a path. Proxies decode others, or merge slashes and dots: they would make another
+key of them.
+"""
+
+
+def _target(path: str, /, **query: Any) -> str:
+    """The path with those parameters that are set."""
+    result = {name: "true" if value is True else value for name, value in _present(query).items()}
+    return f"{path}?{urlencode(result)}" if result else path
+
+
+def _present(fields: Document) -> Document:
+    return {name: value for name, value in fields.items() if value is not None and value is not False}
+
+
+def _level(level: ReadLevel) -> Document:
+    if isinstance(level.read, Bounded):
+        return {"consistency": "bounded", "max_staleness_ms": level.read.max_staleness_ms}
+    if level.read == "session":
+        return {"consistency": "session", "min_revision": level.min_revision}
+    return {} if level.read == "linearizable" else {"consistency": level.read}
+
+
+def _range(span: KeyRange) -> Document:
+    return {"prefix": span.prefix, "start": span.start or None, "end": span.end or None}
+
+
+def _get(request: Get) -> _RequestParts:
+    target = _target(f"/key/{request.key}", **_level(request.level))
+    return _RequestParts("GET", target, "Accept: application/octet-stream\r\n")
+
+
+def _page(request: ScanPage) -> _RequestParts:
+    span, level, limit, reverse, keys_only, cursor, at = request
+    if cursor:
+        return _RequestParts("GET", _target("/keys", cursor=cursor, limit=limit))
+    flags = {"reverse": reverse, "keys_only": keys_only}
+    return _RequestParts("GET", _target("/keys", **_range(span), **_level(level), **at, **flags, limit=limit))
+
+
+def _watch(request: WatchRequest) -> _RequestParts:
+    span, from_revision, conflate = request
+    return _RequestParts("GET", _target("/watch", **_range(span), from_revision=from_revision, conflate=conflate))
+
+
+def _txn(request: Txn) -> _RequestParts:
+    document = {"compare": [_compare(one) for one in request.compare], "then": [*map(_operation, request.then)]}
+    return _post("/txn", document | {"else": [*map(_operation, request.otherwise)]})
+
+
+def _post(target: str, document: Document) -> _RequestParts:
+    return _RequestParts("POST", target, body=json.dumps(document, separators=(",", ":")).encode())
+
+
+def _compare(one: Comparison) -> Document:
+    document: Document = {"key": one.key}
+    if isinstance(one.operand, bytes):
+        document["value_base64"] = b64encode(one.operand).decode()
+    else:
+        document[one.what] = one.operand
+    return document if one.what == "exists" else document | {"relation": one.relation}
+
+
+def _operation(one: Operation) -> Document:
+    if isinstance(one, Get):
+        return {"get": one.key}
+    fields = _present(one._asdict())
+    document = {type(one).__name__.lower(): fields.pop("key")}
+    if isinstance(one, Put):
+        document["value_base64"] = b64encode(fields.pop("value")).decode()
+    return document | fields
+
+
+_ENCODERS: dict[type, Callable[[Any], _RequestParts]] = {
+    Get: _get,
+    ScanPage: _page,
+    HistoryRequest: lambda request: _RequestParts(
+        request.method, _target(request.route, **request.query, **_level(request.level))
+    ),
+    ListMembers: lambda _request: _RequestParts("GET", "/cluster/members?consistency=stale"),
+    WatchRequest: _watch,
+    DeleteRange: lambda request: _RequestParts(
+        "DELETE", _target("/keys", **_range(request.range), limit=request.limit)
+    ),
+    Txn: _txn,
+    Batch: lambda request: _post("/batch", {"operations": [*map(_operation, request.operations)]}),
+    GrantLease: lambda request: _post("/lease", {"ttl_ms": request.ttl_ms}),
+    KeepLease: lambda request: _RequestParts("POST", f"/lease/{quote(request.lease, safe='')}/keepalive"),
+    RevokeLease: lambda request: _RequestParts("DELETE", f"/lease/{quote(request.lease, safe='')}"),
+    OpenSession: lambda request: _post("/session", {"ttl_ms": request.ttl_ms})._replace(
+        headers=f"Idempotency-Key: {request.key}\r\n"
+    ),
+}
+
+
+# Answers.
+
+
+def decode_response(request: Request, response: RawResponse, host: str = "this address") -> NodeReply:
+    """The answer in a response. Raises the VaultError that the node answered with. If not a node has answered but a
+    proxy or another server, the error says so.
+    """
+    sent = _wire_form(request)
+    try:
+        answer = _decode_get(response) if type(sent) is Get else _decode_json(sent, response)
+        return answer if sent is request else NodeReply(_original_result(request, answer.result), answer.revision)
+    except VaultError as error:
+        if str(error) == _NO_ROUTE:
+            error.args = (f"the node at {host} runs an earlier release, which does not know this request",)
+        elif isinstance(request, Put | Delete | Increment):
+            strip_batch_position(error)
+        raise
+    except _MALFORMED:
+        raise _foreign_server_error(response, host, is_read=isinstance(request, ReadRequest)) from None
+
+
+_NO_ROUTE = "there is no such route"
+_MALFORMED = (LookupError, TypeError, ValueError, AttributeError, RecursionError)
+
+
+def _decode_get(response: RawResponse) -> NodeReply:
+    if response.status not in (200, 404):
+        raise error_of(response, json.loads(response.body))
+    revision = int(response.headers[b"vaultdb-revision"])
+    if response.status == 404:
+        return NodeReply(KeyState(None, 0), revision)
+    return NodeReply(KeyState(response.body, int(response.headers[b"etag"].strip(b'"'))), revision)
+
+
+def _decode_json(request: Request, response: RawResponse) -> NodeReply:
+    document: Document = json.loads(response.body)
+    if response.status >= 300:
+        raise error_of(response, document)
+    revisions = [one.get("revision", 0) for one in document.get("results", ())]
+    return NodeReply(_result_of(request, document), document.get("revision") or max(revisions, default=0))
+
+
+def _result_of(request: Request, document: Document) -> object:
+    if isinstance(request, ScanPage):
+        rows = [(row["key"], _value(row) or b"", row["revision"]) for row in document["keys"]]
+        return PageRows(rows, document["cursor"] if document["more"] else "")
+    if isinstance(request, HistoryRequest):
+        return document
+    if isinstance(request, Txn):
+        operations = request.then if document["succeeded"] else request.otherwise
+        results = [_result(*one) for one in zip(operations, document["results"], strict=True)]
+        return TxnReply(document["succeeded"], results)
+    if isinstance(request, Batch):
+        return [_batch_result(*one) for one in zip(request.operations, document["results"], strict=True)]
+    if isinstance(request, DeleteRange):
+        return document["deleted"], document["more"]
+    if isinstance(request, ListMembers):
+        members = {
+            one["id"]: MemberAddress(one["host"], one["http_port"], one["native_port"]) for one in document["members"]
+        }
+        return MemberList(document["cluster_id"], members.get(document["leader"]), [*members.values()])
+    return document.get("lease") or document.get("session")
+
+
+def _original_result(request: Request, result: Any) -> object:
+    """What was asked for, of the answer to the request in whose form it travelled."""
+    if isinstance(result, PageRows):
+        result = KeyState(*result.rows[0][1:]) if result.rows else KeyState(None, 0)
+    if type(request) is GetMany:
+        found = [result] if type(result) is KeyState else [*takewhile(lambda one: isinstance(one, KeyState), result)]
+        if not found:
+            return _first(result)
+        return found if request.with_revisions else [one.value for one in found]
+    return _first(result) if isinstance(request, Put | Delete | Increment) else result
+
+
+def _first(result: Sequence[Result | VaultError]) -> Result:
+    if isinstance(result[0], VaultError):
+        raise result[0]
+    return result[0]
+
+
+def _result(operation: Operation, document: Document) -> Result:
+    if isinstance(operation, Get):
+        return KeyState(_value(document), document["revision"])
+    if isinstance(operation, Delete):
+        return bool(document["deleted"])
+    number: int = document["revision" if isinstance(operation, Put) else "value"]
+    return number
+
+
+def _batch_result(operation: Operation, document: Document) -> Result | VaultError:
+    """The result or error of one operation in a batch."""
+    if document["status"] < 300:
+        return _result(operation, document)
+    if document["code"] == "not_found" and isinstance(operation, Get):
+        return KeyState(None, 0)
+    return error_of(RawResponse(document["status"], {}, b""), document)
+
+
+def _value(document: Document) -> bytes | None:
+    if "value_base64" in document:
+        return b64decode(document["value_base64"])
+    text = document.get("value")
+    return None if text is None else text.encode()
+
+
+def watch_error(response: RawResponse, host: str) -> VaultError:
+    """The error for a watch that did not begin."""
+    try:
+        return error_of(response, json.loads(response.body))
+    except _MALFORMED:
+        return _foreign_server_error(response, host, is_read=True)
+
+
+def error_of(response: RawResponse, document: Document) -> VaultError:
+    """The error that a node answered with. Raises one of _MALFORMED if no node has."""
+    status, headers = response.status, response.headers
+    is_retryable = status in (408, 429, 503, 507) or b"retry-after" in headers
+    message = str(document.get("detail") or f"HTTP status {status}")
+    error = decode_error(message, document, int(headers.get(b"retry-after", b"1")) if is_retryable else None)
+    error.http_status = status if isinstance(error, Rejected) else error.http_status
+    return error
+
+
+def _foreign_server_error(response: RawResponse, host: str, *, is_read: bool) -> VaultError:
+    """The error for an answer that no node gave, but a proxy in front of it or another server in its place."""
+    status = response.status
+    server = response.headers.get(b"server", b"another server").decode("latin-1")
+    text = re.sub(r"(?s)<head>.*?</head>|<[^>]*>", " ", response.body[:1000].decode(errors="replace"))
+    with contextlib.suppress(*_MALFORMED):
+        text = str(json.loads(response.body)["detail"])
+    message = (
+        f"not a node of VaultDB but {server} answers at {host}: HTTP status {status}, {' '.join(text.split())[:150]!r}"
+    )
+    if status in _TOO_LARGE:
+        return _TOO_LARGE[status](message)
+    if status in (408, 425, 429) or status >= 500 or (status < 300 and not is_read):
+        return Unavailable(message) if status == 429 else Unknown(message)
+    return Untrusted(message)
+
+
+_TOO_LARGE = {413: TooLarge, 414: HeadersTooLarge, 431: HeadersTooLarge}
+
+
+# Watches.
+
+
+class SseParser:
+    """Parses Server-Sent Events from bytes as they arrive."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+
+    def feed(self, data: bytes) -> Sequence[RawEvent]:
+        """The events that are complete now. Raises Compacted, or Unavailable if the node has ended the watch or the
+        data is not an event.
+        """
+        *whole, self._rest = (self._rest + data).split(b"\n\n")
+        try:
+            return [self._event(text) for text in whole]
+        except _MALFORMED as error:
+            raise Unavailable(f"the node's event is not understood: {error!r}") from error
+
+    def _event(self, text: bytes) -> RawEvent:
+        fields = dict(line.split(b": ", 1) for line in text.split(b"\n") if b": " in line)
+        document = json.loads(fields[b"data"])
+        kind = fields.get(b"event")
+        if kind == b"compacted":
+            raise compacted_error(document["oldest_revision"], document["reason"])
+        if kind == b"dropped":
+            raise Unavailable(f"the node has ended the watch: {document['reason']}")
+        changes = [(row["key"], None if row.get("deleted") else _value(row)) for row in document.get("changes", ())]
+        author = document.get("by"), document.get("cause")
+        return RawEvent(document["revision"], document["previous"], changes, document.get("time_ms", 0), *author)

@@ -1,0 +1,319 @@
+"""The client's requests and answers as VaultDB's own commands in Redis' protocol (docs/protocol.md). Pure.
+
+hiredis packs the commands and parses the replies, in C.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice, repeat
+from typing import Any
+
+import hiredis
+
+from vaultdb.client._core.requests import (
+    Batch,
+    Bounded,
+    Comparison,
+    Delete,
+    DeleteRange,
+    Get,
+    GetMany,
+    GrantLease,
+    Increment,
+    KeepLease,
+    KeyRange,
+    KeyState,
+    NodeReply,
+    OpenSession,
+    Operation,
+    PageRows,
+    Put,
+    PutMany,
+    RawEvent,
+    ReadLevel,
+    Request,
+    Result,
+    RevokeLease,
+    ScanPage,
+    Txn,
+    TxnReply,
+    WatchRequest,
+    WriteId,
+)
+from vaultdb.client._transport.error_decoder import compacted_error, decode_error, strip_batch_position
+from vaultdb.errors import Unavailable, Unknown, VaultError
+
+NATIVE_CURSOR = "native:"
+"""Marks cursors from a native port, since the next page must be read there too."""
+WATCH_NAME = "w"
+"""The name of the watch. A connection has only one."""
+Words = tuple[Any, ...]
+
+
+class NotNative(Unavailable):
+    """The server does not know these commands, or belongs to another cluster; use HTTP for this node."""
+
+
+# Requests.
+
+
+def encode_request(request: Request, write_id: WriteId | None) -> bytes:
+    words = _ENCODERS[type(request)](request)
+    return pack_command(words if write_id is None else ("VAULT.ONCE", *write_id, *words))
+
+
+def pack_command(words: Words) -> bytes:
+    command: bytes = hiredis.pack_command(words)
+    return command
+
+
+def _level(level: ReadLevel) -> str:
+    if isinstance(level.read, Bounded):
+        return f"bounded:{level.read.max_staleness_ms}"
+    return f"session:{level.min_revision}" if level.read == "session" else level.read
+
+
+def _range(span: KeyRange) -> Words:
+    if span.prefix is not None:
+        return "PREFIX", span.prefix
+    return (*(("START", span.start) if span.start else ()), *(("END", span.end) if span.end else ()))
+
+
+def _page(request: ScanPage) -> Words:
+    limit = () if request.limit is None else ("LIMIT", request.limit)
+    if request.cursor:
+        return "VAULT.NEXT", request.cursor.removeprefix(NATIVE_CURSOR), *limit
+    options = [word for word, is_set in (("REVERSE", request.reverse), ("KEYS", request.keys_only)) if is_set]
+    return "VAULT.SCAN", _level(request.level), *_range(request.range), *limit, *options
+
+
+def _watch(request: WatchRequest) -> Words:
+    begin = () if request.from_revision is None else ("FROM", request.from_revision)
+    conflate = ("CONFLATE",) if request.conflate else ()
+    return "VAULT.WATCH", WATCH_NAME, *_range(request.range), *begin, *conflate, "AUTHORS"
+
+
+def _operation(one: Operation) -> Words:
+    """An operation as it is written in a transaction or batch and, with the prefix `VAULT.`, as a command of
+    its own.
+    """
+    if type(one) is Put:
+        key, value, ttl_ms, lease, if_revision = one
+        if ttl_ms is None and lease is None and if_revision is None:
+            return "PUT", key, value
+        return "PUT", key, value, *_options(TTL=ttl_ms, LEASE=lease, IF=if_revision)
+    if type(one) is Increment:
+        return "INCREMENT", one.key, *_options(BY=one.by, MIN=one.min, MAX=one.max)
+    if type(one) is Delete:
+        return "DELETE", one.key, *_options(IF=one.if_revision)
+    return "GET", one.key
+
+
+def _options(**result: Any) -> Iterator[Any]:
+    return chain.from_iterable((write_id, value) for write_id, value in result.items() if value is not None)
+
+
+def _single_command(one: Operation) -> Words:
+    word, *rest = _operation(one)
+    return ("VAULT.BATCH", word, *rest) if _goes_as_batch(one) else (f"VAULT.{word}", *rest)
+
+
+def _goes_as_batch(request: Request) -> bool:
+    """Over HTTP every single write is a batch of one. For "if there is no such key", a node makes another command of a
+    batch than of a single write, and would not know the write again if it is repeated at the other port.
+    """
+    return isinstance(request, Put | Delete) and request.if_revision == 0
+
+
+def _compare(one: Comparison) -> Words:
+    if one.what == "exists":
+        return "EXISTS" if one.operand else "MISSING", one.key
+    operand = int(one.operand) if one.what == "revision" else one.operand
+    return one.what.upper(), one.key, one.relation, operand
+
+
+def _txn(request: Txn) -> Words:
+    compare = ("IF", *chain.from_iterable(map(_compare, request.compare))) if request.compare else ()
+    otherwise = ("ELSE", *chain.from_iterable(map(_operation, request.otherwise))) if request.otherwise else ()
+    return "VAULT.TXN", *compare, "THEN", *chain.from_iterable(map(_operation, request.then)), *otherwise
+
+
+def _put_many(request: PutMany) -> Words:
+    if request.ttl_ms is not None or request.lease is not None:
+        return _txn(request.txn())
+    return "VAULT.TXN", "THEN", *chain.from_iterable(zip(repeat("PUT"), request.keys, request.values, strict=False))
+
+
+def _get_many(request: GetMany) -> Words:
+    return "VAULT.GET" if request.with_revisions else "VAULT.VALUES", _level(request.level), *request.keys
+
+
+_ENCODERS: dict[type, Callable[[Any], Words]] = {
+    Get: lambda request: ("VAULT.GET", _level(request.level), request.key),
+    GetMany: _get_many,
+    ScanPage: _page,
+    WatchRequest: _watch,
+    Put: _single_command,
+    Delete: _single_command,
+    Increment: _single_command,
+    DeleteRange: lambda request: (
+        *("VAULT.DELETERANGE", *(_range(request.range) or ("PREFIX", ""))),
+        *("LIMIT", request.limit),
+    ),
+    Txn: _txn,
+    PutMany: _put_many,
+    Batch: lambda request: ("VAULT.BATCH", *chain.from_iterable(map(_operation, request.operations))),
+    GrantLease: lambda request: ("VAULT.LEASE", "GRANT", request.ttl_ms),
+    KeepLease: lambda request: ("VAULT.LEASE", "KEEP", request.lease),
+    RevokeLease: lambda request: ("VAULT.LEASE", "REVOKE", request.lease),
+    OpenSession: lambda request: ("VAULT.IDEMPOTENT", request.key, "VAULT.SESSION", "OPEN", request.ttl_ms),
+}
+
+
+# Answers.
+
+
+def decode_reply(request: Request, reply: Any) -> NodeReply:
+    """The answer in a reply. Raises the VaultError that the node answered with."""
+    try:
+        if _goes_as_batch(request):
+            return _single_result(request, reply)  # type: ignore[arg-type]
+        if isinstance(reply, VaultError):
+            raise reply
+        return _DECODERS[type(request)](request, reply)
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
+        raise Unknown(f"the node's answer is not understood: {error!r}") from error
+
+
+def _single_result(operation: Operation, reply: Any) -> NodeReply:
+    result = reply if isinstance(reply, VaultError) else reply[1]
+    if isinstance(result, VaultError):
+        strip_batch_position(result)
+        raise result
+    return NodeReply(_result(operation, result), reply[0])
+
+
+def _values_of(request: GetMany, reply: Sequence[Any]) -> NodeReply:
+    found = [*map(KeyState, reply[1::2], reply[2::2])] if request.with_revisions else reply[1:]
+    if not 0 < len(found) <= len(request.keys):
+        raise ValueError(f"{len(found)} values of {len(request.keys)} keys")
+    return NodeReply(found, reply[0])
+
+
+def _page_of(_request: ScanPage, reply: Sequence[Any]) -> NodeReply:
+    revision, cursor = reply[:2]
+    parts = islice(reply, 2, None)
+    rows = [(key.decode(errors="replace"), value or b"", its) for key, value, its in zip(*[parts] * 3, strict=True)]
+    return NodeReply(PageRows(rows, "" if cursor is None else NATIVE_CURSOR + cursor.decode()), revision)
+
+
+def _txn_result(request: Txn, reply: Sequence[Any]) -> NodeReply:
+    revision, succeeded, *results = reply
+    operations = request.then if succeeded else request.otherwise
+    result = [_result(*one) for one in zip(operations, results, strict=True)]
+    return NodeReply(TxnReply(bool(succeeded), result), revision)
+
+
+def _batch_of(request: Batch, reply: Sequence[Any]) -> NodeReply:
+    results = islice(reply, 1, None)
+    result = [
+        one if isinstance(one, VaultError) else _result(operation, one)
+        for operation, one in zip(request.operations, results, strict=True)
+    ]
+    return NodeReply(result, reply[0])
+
+
+def _result(operation: Operation, result: Any) -> Result:
+    if type(operation) is Get:
+        return KeyState(None, 0) if result is None else KeyState(result[0], result[1])
+    if type(operation) is Delete:
+        return bool(result)
+    number: int = result
+    return number
+
+
+def _id_of(_request: Request, reply: Sequence[Any]) -> NodeReply:
+    return NodeReply(reply[1].decode() if isinstance(reply[1], bytes) else reply[1], reply[0])
+
+
+_DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
+    Get: lambda _, reply: NodeReply(KeyState(reply[1], reply[2]), reply[0]),
+    GetMany: _values_of,
+    ScanPage: _page_of,
+    Put: lambda _, revision: NodeReply(revision, revision),
+    Delete: lambda _, reply: NodeReply(bool(reply[1]), reply[0]),
+    Increment: lambda _, reply: NodeReply(reply[1], reply[0]),
+    DeleteRange: lambda _, reply: NodeReply((reply[1], bool(reply[2])), reply[0]),
+    Txn: _txn_result,
+    PutMany: lambda _, reply: NodeReply(TxnReply(True, reply[2:]), reply[0]),
+    Batch: _batch_of,
+    GrantLease: _id_of,
+    KeepLease: _id_of,
+    RevokeLease: _id_of,
+    OpenSession: _id_of,
+}
+
+
+def parse_error_reply(text: str) -> VaultError:
+    """The error in an error reply, which has a sentence, a tab, and JSON for programs."""
+    message, _, rest = text.partition("\t")
+    word, _, result = message.partition(" ")
+    if not rest:
+        return NotNative(f"the node's native port refuses what this client says: {message}")
+    try:
+        return decode_error(result or word, document := json.loads(rest), document.get("retry_after_s"))
+    except (LookupError, ValueError, AttributeError):
+        return Unknown(f"the node's error is not understood: {text[:200]!r}")
+
+
+def reader() -> Any:
+    """A parser for the replies on one connection. Errors are returned as VaultError, also inside an answer."""
+    return hiredis.Reader(protocolError=Unknown, replyError=parse_error_reply, notEnoughData=INCOMPLETE)
+
+
+INCOMPLETE = object()
+"""The parser returns this if no whole reply has come yet."""
+
+
+# Watches.
+
+
+class PushParser:
+    """Turns the messages that the node pushes into the events of a watch."""
+
+    def __init__(self) -> None:
+        self._end: VaultError | None = None
+
+    def parse(self, pushes: Iterable[Any]) -> Sequence[RawEvent]:
+        """The events in these messages. Raises Compacted, or Unavailable if the node has ended the watch, but only once
+        all earlier events have been returned.
+        """
+        if self._end is not None:
+            raise self._end
+        result: list[RawEvent] = []
+        for push in pushes:
+            try:
+                result += _events_of(push)
+            except VaultError as end:
+                if not result:
+                    raise
+                self._end = end
+        return result
+
+
+def _events_of(push: Sequence[Any]) -> Iterator[RawEvent]:
+    kind = push[0]
+    if kind == b"vault.change":
+        _, _, revision, previous, time_ms, by, cause, *parts = push
+        pairs = iter(parts)
+        changes = [(key.decode(errors="replace"), value) for key, value in zip(pairs, pairs, strict=True)]
+        yield RawEvent(revision, previous, changes, time_ms, by and by.decode(), cause and cause.decode())
+    elif kind == b"vault.progress":
+        yield RawEvent(push[2], push[3], ())
+    elif kind == b"vault.end":
+        _, _, code, message, revision = push
+        if code == b"compacted":
+            raise compacted_error(revision, message.decode())
+        raise Unavailable(f"the node has ended the watch: {message.decode()}")

@@ -1,0 +1,258 @@
+"""The children of the launcher: one supervisor per node, and the monitor."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from vaultdb.cluster import logfiles, view
+from vaultdb.cluster.launcher.control import ControlRequest
+from vaultdb.config import Config, NodeConfig
+from vaultdb.errors import ExitCode, IoFailed
+from vaultdb.runtime import logs
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.supervisor_link import SupervisorLink, die_with_parent
+from vaultdb.supervisor import supervisor
+from vaultdb.supervisor.policy import GiveUp, RestartPolicy, describe
+from vaultdb.supervisor.processes import Child, ExitMessage, fork, fork_child
+from vaultdb.supervisor.signals import STOP_SIGNALS
+from vaultdb.supervisor.slot import ProcessMain
+
+MonitorMain = Callable[[Config, SupervisorLink], int]
+Notify = Callable[[str], None]
+KILL_GRACE_MS = 2_000
+"""A supervisor that has not ended this long after its own deadline is killed with its children."""
+
+
+@dataclass(frozen=True)
+class EntryPoints:
+    """The programs of the forked processes."""
+
+    mains: Mapping[str, ProcessMain]
+    monitor: MonitorMain
+
+
+class LaunchedNode:
+    """One node under this launcher, over all lives of its supervisor."""
+
+    def __init__(self, node: NodeConfig, mains: Mapping[str, ProcessMain]) -> None:
+        self.node = node
+        self.next_node = node
+        """The configuration for the next start."""
+        self._mains = mains
+        self.pid: int | None = None
+        self.exit_code: int | None = None
+        """Of the last supervisor that ended; negative: the signal."""
+        self.stopping = False
+        self.restart_request: ControlRequest | None = None
+        self.is_left_down = False
+        """It is about to be killed by a command, and is not to be started again."""
+        self.restart_at_ns: int | None = None
+        """It was killed otherwise, and is to be started again at this time."""
+        self.was_killed = False
+        """That was the last reason for which it was started."""
+        self._policy = RestartPolicy(node.name, node.config.supervisor)
+        self._started_ns = 0
+        self._kill_at_ns: int | None = None
+        self._log_offset = 0
+        self._exit_pipe: ExitMessage | None = None
+        self._reason: str | None = None
+
+    def start(self, release: Callable[[], None]) -> None:
+        """Fork a supervisor; in it, `release` closes what is the launcher's. Raises IoFailed."""
+        if self.next_node is not self.node:
+            self.node = self.next_node
+            self._policy = RestartPolicy(self.node.name, self.node.config.supervisor)
+        self._log_offset = logfiles.prepare(self.node.log_file)
+        self.node.supervisor_status_path.unlink(missing_ok=True)  # the last life's failure is not this one's
+        launcher_pid = os.getpid()
+
+        def in_child() -> int:
+            release()
+            os.setsid()  # the terminal's Ctrl-C is for the launcher, which then stops the nodes in order
+            logfiles.redirect_to(self.node.log_file)
+            logs.configure(self.node.config.logging, node=self.node.name, process="supervisor")
+            die_with_parent(signal.SIGTERM)
+            if os.getppid() != launcher_pid:
+                return ExitCode.ORPHANED
+            return supervisor.run(self.node, self._mains, words.write)
+
+        words = ExitMessage()
+        # Blocked until the supervisor can take them.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+        try:
+            bound: dict[str, str | int] = {"node": self.node.name, "process": "supervisor"}
+            self.pid = fork(in_child, words, self.node.config.logging, bound)
+        except OSError as error:
+            words.close()
+            raise IoFailed(f"{self.node.name} cannot be forked: {error.strerror}") from error
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        self.stopping, self.exit_code, self._kill_at_ns = False, None, None
+        self.is_left_down, self.restart_at_ns, self._started_ns = False, None, monotonic_ns()
+        self._exit_pipe, self._reason = words, None
+
+    def stop(self) -> None:
+        """Order a clean stop; `poll` kills what is late."""
+        if self.pid is not None and not self.stopping:
+            self.stopping = True
+            deadline_ms = self.node.config.supervisor.stop_deadline_ms + KILL_GRACE_MS
+            self._kill_at_ns = monotonic_ns() + deadline_ms * NS_PER_MS
+            os.kill(self.pid, signal.SIGTERM)
+
+    def kill(self) -> None:
+        """SIGKILL for the supervisor and its children: they are one process group, and the unreaped pid keeps it
+        ours.
+        """
+        if self.pid is not None:
+            os.kill(self.pid, signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+
+    def poll(self, now_ns: int) -> bool:
+        """Reap, and kill a late one. True when the supervisor has just ended."""
+        if self.pid is None:
+            return False
+        if self._kill_at_ns is not None and now_ns >= self._kill_at_ns:
+            self._kill_at_ns = None
+            self.kill()
+        pid, wait_status = os.waitpid(self.pid, os.WNOHANG)
+        if pid == 0:
+            return False
+        self.pid = None
+        self.exit_code = os.waitstatus_to_exitcode(wait_status)
+        self._record_failure_reason()
+        return True
+
+    def schedule_restart(self, now_ns: int) -> bool:
+        """Whether the node, which has just ended, is to be started again at `restart_at_ns`: it was killed, and neither
+        by a command nor again and again. One that ended by itself had a reason that a restart does not cure, unless
+        processes of its last life still had the data.
+        """
+        if self.is_left_down or self.exit_code is None:
+            return False
+        if self.exit_code >= 0 and not (self.was_killed and self.exit_code == ExitCode.ALREADY_OWNED):
+            return False
+        decision = self._policy.ended(self.exit_code, self._started_ns, now_ns)
+        if isinstance(decision, GiveUp):
+            return False
+        self.restart_at_ns, self.was_killed = now_ns + decision.delay_ms * NS_PER_MS, True
+        return True
+
+    def _record_failure_reason(self) -> None:
+        """Why the supervisor failed: what it told, or else what its log says; for the operator and for `status`."""
+        words, self._exit_pipe = self._exit_pipe, None
+        if self.exit_code is not None and self.exit_code > 0:
+            reported = words.read() if words is not None else None
+            self._reason = reported or logfiles.last_error(self.node.log_file, self._log_offset)
+            if view.read_node_files(self.node).failure is None:
+                view.record_failure(self.node, self._reason or describe(self.exit_code))
+        if words is not None:
+            words.close()
+
+    @property
+    def has_ended(self) -> bool:
+        """By itself, and for good: a command may start one again that was killed."""
+        return self.pid is None and self.restart_at_ns is None and (self.exit_code or 0) >= 0
+
+    @property
+    def failed(self) -> bool:
+        """It ended by itself, and not well."""
+        return self.pid is None and self.exit_code is not None and self.exit_code > 0
+
+    def describe_exit(self) -> str:
+        assert self.exit_code is not None
+        words = f"{self.node.name} {describe(self.exit_code)}"
+        return f"{words}: {self._reason}" if self._reason else words
+
+
+class LaunchedMonitor:
+    """Keeps the monitor running; gives up on it, and only on it, when the policy does."""
+
+    def __init__(self, config: Config, main: MonitorMain, notify: Notify) -> None:
+        self._config = config
+        self._main = main
+        self._notify = notify
+        self._policy = RestartPolicy("monitor", config.supervisor)
+        self._log_path = config.data_path / "monitor.log"
+        self._child: Child | None = None
+        self.restart_at_ns: int | None = 0
+        self._kill_at_ns = 0
+
+    @property
+    def running(self) -> bool:
+        return self._child is not None
+
+    def poll(self, now_ns: int, release: Callable[[], None]) -> None:
+        """Reap, kill when silent, start when due."""
+        child = self._child
+        if child is not None:
+            child.read_heartbeats(now_ns)
+            if now_ns - child.last_heartbeat_ns > self._config.supervisor.silence_timeout_ms * NS_PER_MS:
+                child.last_heartbeat_ns = now_ns
+                child.signal(signal.SIGKILL)
+            exit_code = child.reap()
+            if exit_code is not None:
+                self._child = None
+                self._on_exit(exit_code, child.started_ns, now_ns)
+        if self.restart_at_ns is not None and now_ns >= self.restart_at_ns:
+            self.restart_at_ns = None
+            self._start(now_ns, release)
+
+    def _on_exit(self, exit_code: int, started_ns: int, now_ns: int) -> None:
+        decision = self._policy.ended(exit_code, started_ns, now_ns)
+        if isinstance(decision, GiveUp):
+            self._notify(f"{decision.reason}; it stays down. See {self._log_path}")
+            return
+        self.restart_at_ns = now_ns + decision.delay_ms * NS_PER_MS
+        self._notify(f"monitor {describe(exit_code)}; restarting it")
+
+    def _start(self, now_ns: int, release: Callable[[], None]) -> None:
+        try:
+            logfiles.prepare(self._log_path)
+            self._child = fork_child(
+                "monitor",
+                "vaultdb monitor",
+                self._run,
+                release=partial(self._release, release),
+                logging=self._config.logging,
+                process="monitor",
+            )
+        except (OSError, IoFailed):
+            self._on_exit(ExitCode.IO_FAILED, now_ns, now_ns)
+
+    def _release(self, release: Callable[[], None]) -> None:
+        release()
+        os.setsid()
+
+    def _run(self, supervision: SupervisorLink) -> int:
+        logfiles.redirect_to(self._log_path)
+        logs.configure(self._config.logging, process="monitor")
+        return self._main(self._config, supervision)
+
+    def close_in_child(self) -> None:
+        if self._child is not None:
+            os.close(self._child.heartbeat_fd)
+
+    def stop(self) -> None:
+        """Order it to stop, and do not restart it."""
+        self.restart_at_ns = None
+        self._kill_at_ns = monotonic_ns() + self._config.supervisor.stop_deadline_ms * NS_PER_MS
+        if self._child is not None:
+            self._child.signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self._kill_at_ns = 0
+
+    def poll_stopping(self, now_ns: int) -> None:
+        """After `stop`: reap, and kill a late one."""
+        if self._child is None:
+            return
+        if now_ns >= self._kill_at_ns:
+            self._child.signal(signal.SIGKILL)
+        if self._child.reap() is not None:
+            self._child = None

@@ -1,0 +1,82 @@
+"""Reads the configuration again for a node that `restart` starts under a running launcher."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from vaultdb import config as configuration
+from vaultdb.cluster import preflight
+from vaultdb.config import Config, NodeConfig
+from vaultdb.errors import ConfigInvalid
+from vaultdb.net import tokens
+from vaultdb.supervisor import memory
+
+_PER_NODE_SECURITY = ("audit_writes", "cut_off_ms", "token_file")
+"""The node has to agree with the launcher, the monitor and the other nodes on all other fields of [security]."""
+
+
+def settings_of_command(path: str | None, overrides: Sequence[str]) -> dict[str, Any]:
+    """Return the options and variables of this command, for `ConfigSource.reload` in the launcher."""
+    variables = {
+        name: value
+        for name, value in os.environ.items()
+        if name.startswith(configuration.ENVIRONMENT_PREFIX) and name != tokens.VARIABLE
+    }
+    return {"path": path and str(Path(path).absolute()), "overrides": list(overrides), "environment": variables}
+
+
+@dataclass(frozen=True)
+class ConfigSource:
+    """The file and the options that a launcher was started with."""
+
+    path: Path
+    overrides: tuple[str, ...] = ()
+    nodes_max: int | None = None
+
+    def reload(self, running: Config, name: str, settings: Mapping[str, Any]) -> NodeConfig:
+        """Return the current configuration of the node `name`. `settings` take precedence over the launcher's.
+
+        Raises ConfigInvalid if it is invalid, or has changes that need a restart of the whole cluster.
+        """
+        path = settings["path"] or self.path
+        loaded = configuration.load(
+            path,
+            environment={**os.environ, **settings["environment"]},
+            overrides=(*self.overrides, *settings["overrides"]),
+            nodes_max=self.nodes_max,
+            data_dir=running.data_dir,
+        )
+        address = next((address for address in loaded.nodes if address.name == name), None)
+        if address is None:
+            raise ConfigInvalid(str(path), [f"no longer has the node {name}"])
+        if changed := _cluster_wide_changes(running, loaded):
+            advice = "that cannot be applied to one node, so stop the cluster and start it again"
+            raise ConfigInvalid(str(path), [f"has changed in {', '.join(changed)}; {advice}"])
+        node = memory.fit_to_memory(loaded, nodes=len(running.nodes)).node(address.id)
+        preflight.check_keys(node)
+        return node
+
+
+def _cluster_wide_changes(old: Config, new: Config) -> list[str]:
+    before = asdict(old.security)
+    changed = [
+        f"security.{field}"
+        for field, value in asdict(new.security).items()
+        if value != before[field] and field not in _PER_NODE_SECURITY
+    ]
+    if new.cluster.name != old.cluster.name:
+        changed.append("cluster.name")
+    old_addresses = {address.name: address for address in old.nodes}
+    return changed + [f"the address of {one.name}" for one in new.nodes if old_addresses.get(one.name, one) != one]
+
+
+def deferred_changes(running: Config, loaded: Config) -> list[str]:
+    """Return the changes that do not concern the restarted node, and wait for the next `start`."""
+    changes = ["[monitor]"] if loaded.monitor != running.monitor else []
+    if loaded.security.token_file != running.security.token_file:
+        changes.append("security.token_file for the monitor")
+    return changes + [f"the new node {address.name}" for address in loaded.nodes if address not in running.nodes]

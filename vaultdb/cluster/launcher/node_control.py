@@ -1,0 +1,70 @@
+"""Failures for trying: nodes and processes of a running cluster are killed, and nodes started again."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import Callable
+from typing import Any
+
+from vaultdb.cluster import processes, view
+from vaultdb.cluster.launcher import control
+from vaultdb.cluster.launcher.runner import START_DEADLINE_MS
+from vaultdb.config import Config, NodeConfig
+from vaultdb.errors import Unavailable
+from vaultdb.runtime import clock
+from vaultdb.supervisor.identity import ProcessIdentity
+
+KILL_DEADLINE_MS = 5_000
+CONTROL_TIMEOUT_MS = 2_000
+STOP_GRACE_MS = 10_000
+"""An order to the launcher may take this long beyond the configured stop deadline."""
+_POLL_MS = 50
+
+
+def kill(node: NodeConfig, process: str | None = None) -> list[ProcessIdentity]:
+    """SIGKILL a node, or one of its processes, and wait until all of it is gone. Returns what ran. Raises Unavailable
+    when nothing did.
+    """
+    killed = [identity for identity in processes.of_node(node, process) if identity.is_alive()]
+    if killed and process in (None, "supervisor"):
+        leave_down(node)
+    for identity in killed:
+        identity.signal(signal.SIGKILL)  # a child may be dead by now, of its supervisor's death
+    what = f"{process} of {node.name}" if process else node.name
+    if not killed:
+        raise Unavailable(f"{what} is not running")
+    left = processes.wait_until_gone(killed, KILL_DEADLINE_MS)
+    if left:
+        raise Unavailable(f"pid {', '.join(str(one.pid) for one in left)} of {what} did not die")
+    return killed
+
+
+def leave_down(node: NodeConfig) -> None:
+    """Tell the launcher not to start the node again when it is killed."""
+    with contextlib.suppress(Unavailable):  # there may be no launcher, or one that leaves every killed node down
+        control.send_command(node.config, "leave_down", node=node.name, timeout_ms=CONTROL_TIMEOUT_MS)
+
+
+def restart(
+    configuration: Config, node: NodeConfig, settings: dict[str, Any] | None = None, warn: Callable[[str], None] = print
+) -> str:
+    """Have the launcher start a node again, and wait until it serves; returns its role. Raises Unavailable.
+
+    With `settings`, the launcher reads the configuration again, and `warn` gets the changes that it does not apply.
+    """
+    timeout_ms = configuration.supervisor.stop_deadline_ms + STOP_GRACE_MS
+    answer = control.send_command(configuration, "restart", node=node.name, settings=settings, timeout_ms=timeout_ms)
+    for warning in answer.splitlines()[1:]:
+        warn(warning)
+    deadline_ns = clock.deadline_after_ms(START_DEADLINE_MS)
+    while clock.ms_until(deadline_ns) > 0:
+        observed = view.probe_node(node)
+        if observed.serves:
+            return observed.role
+        if observed.notice:
+            raise Unavailable(f"{node.name} is running, but the other nodes ignore it: {observed.notice}")
+        if observed.failure:
+            raise Unavailable(f"{node.name} failed: {observed.failure}; see `logs {node.name}`")
+        clock.sleep_ms(_POLL_MS)
+    raise Unavailable(f"{node.name} still does not serve after {START_DEADLINE_MS // 1000} s; see `logs {node.name}`")

@@ -1,0 +1,127 @@
+"""Makes the files that the [security] section of a configuration names: certificates, and the nodes' keys."""
+
+from __future__ import annotations
+
+import base64
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from vaultdb.cluster.provisioning.authority import CertificateAuthority, write_public, write_secret
+from vaultdb.config import Config
+from vaultdb.consensus.peers.keys import encode_key, read_keys
+from vaultdb.errors import ConfigInvalid
+from vaultdb.net.tls import CALLER, MONITOR
+
+_KEYS_MAX = 8
+"""Of each node. It may run with any of them: nobody here knows with which it was started last. What the membership has
+retired does not count for standing here, and it remembers the last ones of all nodes (peers/roster.py, RETIRED_MAX).
+"""
+
+
+def generate(config: Config, names: Sequence[str] = (), host: str | None = None) -> None:
+    """New certificates and keys for `names`, by default for every node, the monitor and the clients. An authority is
+    made where there is none. `host`: that of a node which the configuration does not list. Raises ConfigInvalid.
+    """
+    security = config.security
+    if not security.has_tls or not security.ca_file or not security.peers_file:
+        advice = "`vaultdb config init --secure` writes a complete one"
+        raise ConfigInvalid(
+            "security", [f"the configuration does not name all the files that encryption needs; {advice}"]
+        )
+    nodes = {node.name: node.host for node in config.nodes}
+    if host is not None:
+        nodes |= dict.fromkeys(names, host)
+    hosts = nodes | {MONITOR: config.monitor.host, CALLER: "localhost"}
+    if unknown := [name for name in names if name not in hosts]:
+        faults = [f"the configuration has no node {name!r}; name its host with --host" for name in unknown]
+        raise ConfigInvalid("security", faults)
+    ca_file = Path(security.ca_file)
+    authority = (
+        CertificateAuthority.read(ca_file)
+        if ca_file.exists()
+        else CertificateAuthority.create(ca_file, config.cluster.name)
+    )
+    chosen = names or [*hosts]
+    for name in chosen:
+        cert_file, key_file = map(Path, security.cert_of(name))
+        authority.issue(cert_file, key_file, name, [hosts[name]])
+    _generate_peer_keys(config, [name for name in chosen if name in nodes])
+
+
+def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[str, Any]]) -> str:
+    """The public key of the node `name`, which is to join. Its secret key is made where it has none, and the public
+    keys of all are put into its own file as far as they lack there. `members`: the rows of the members document.
+    Raises ConfigInvalid.
+    """
+    path, secret_path = Path(config.security.peers_file), Path(config.security.peer_key_of(name))
+    if not secret_path.exists():
+        write_secret(secret_path, _base64_line(X25519PrivateKey.generate().private_bytes_raw()))
+    key = public_key_of(config, name)
+    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else [_HEADER]
+    member_lines = [f"{row['name']} {known}" for row in members for known in row.get("public_keys", ())]
+    if len(lines) == 1 and not member_lines:
+        advice = "copy the file from another node, or run `vaultdb cluster upgrade` there, which shares the keys"
+        raise ConfigInvalid(str(path), [f"does not have the keys of the other nodes; {advice}"])
+    wanted = [*member_lines, f"{name} {key}"]
+    if missing := [line for line in dict.fromkeys(wanted) if line not in lines]:
+        write_public(path, "\n".join([*lines, *missing, ""]).encode())
+    return key
+
+
+def public_key_of(config: Config, name: str) -> str:
+    """That of the node's secret key. Raises ConfigInvalid."""
+    path = Path(config.security.peer_key_of(name))
+    try:
+        secret = X25519PrivateKey.from_private_bytes(base64.b64decode(path.read_bytes()))
+    except OSError as error:
+        raise ConfigInvalid(str(path), [f"cannot be read: {error.strerror}"]) from error
+    except ValueError as error:
+        raise ConfigInvalid(str(path), ["must hold a key: 32 bytes in base64"]) from error
+    return _base64_line(secret.public_key().public_bytes_raw()).decode().strip()
+
+
+def find_public_key(config: Config, name: str) -> str:
+    """Like `public_key_of`, but on a machine without the secret key, return the newest one in the file of public keys.
+
+    Raises ConfigInvalid.
+    """
+    if os.access(config.security.peer_key_of(name), os.R_OK):
+        return public_key_of(config, name)
+    path = Path(config.security.peers_file)
+    if listed := read_keys(path).get(name):
+        return encode_key(listed[-1])
+    raise ConfigInvalid(str(path), [f"has no key of {name}; run this command on the host of {name}"])
+
+
+def add_authority(config: Config) -> Path:
+    """Another authority, for the certificates that are made from now on. The former ones are still believed."""
+    if not config.security.ca_file:
+        raise ConfigInvalid("security", ["the configuration has no ca_file"])
+    path = Path(config.security.ca_file)
+    CertificateAuthority.create(path, config.cluster.name)
+    return path
+
+
+def _generate_peer_keys(config: Config, names: Sequence[str]) -> None:
+    """In the file of public keys the new one stands behind the earlier ones of the same node, which count as well."""
+    path = Path(config.security.peers_file)
+    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else [_HEADER]
+    for name in names:
+        key = X25519PrivateKey.generate()
+        write_secret(Path(config.security.peer_key_of(name)), _base64_line(key.private_bytes_raw()))
+        lines.append(f"{name} {_base64_line(key.public_key().public_bytes_raw()).decode().strip()}")
+        known = [line for line in lines if line.split()[:1] == [name]]
+        for old in known[:-_KEYS_MAX]:
+            lines.remove(old)
+    write_public(path, "\n".join([*lines, ""]).encode())
+
+
+_HEADER = "# The public keys of all nodes, by which they know each other. The same file on every node."
+
+
+def _base64_line(key: bytes) -> bytes:
+    return base64.b64encode(key) + b"\n"

@@ -1,0 +1,78 @@
+"""If nodes have keys, only lets peers with a known public key connect to this node's listener.
+
+libzmq asks once for each connection (ZAP, RFC 27), on a socket that the loop waits for beside the others: messages on
+existing connections have no extra cost, and no thread is needed. Refusals are logged.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from vaultdb.consensus.peers.keys import PeerKeys, encode_key
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.logs import logger
+from vaultdb.wire import sockets
+from vaultdb.wire.sockets import Context, Socket, SocketPoller
+
+_LOG_INTERVAL_NS = 60 * NS_PER_S
+"""After a refusal is logged, others from the same address are not logged for this long."""
+_ADDRESSES_MAX = 64
+_RECONNECT_GRACE_NS = 5 * NS_PER_S
+"""A peer that breaks off and connects within this time has only been restarted, or has tried an older key first."""
+_NO_CURVE = "it does not speak CURVE, or not with the key of this node"
+
+
+class PeerAuthenticator:
+    """Owns the socket on which libzmq asks, and the monitor of the listener."""
+
+    def __init__(self, context: Context, waiter: SocketPoller, keys: PeerKeys) -> None:
+        self._keys = keys
+        self._waiter = waiter
+        self._zap_socket = sockets.bind_admission(context)
+        self._log = logger("consensus")
+        self._logged_ns: OrderedDict[str, int] = OrderedDict()
+        """The addresses for which a refusal was logged, and when."""
+        self._aborted_ns: dict[str, int] = {}
+        """The addresses of connections that ended before libzmq asked about them, and when that was."""
+        self._watch: sockets.HandshakeMonitor | None = None
+        self.refused_total = 0
+        waiter.add(self._zap_socket)
+
+    def watch_listener(self, listener: Socket) -> None:
+        """Also report peers that fail before libzmq asks about them."""
+        self._watch = sockets.HandshakeMonitor(listener)
+        self._waiter.add(self._watch.monitor)
+
+    def handle_requests(self, ready: set[Socket | int]) -> None:
+        """Answer the questions of libzmq."""
+        if self._zap_socket in ready:
+            for request in sockets.admission_requests(self._zap_socket):
+                now_ns = monotonic_ns()
+                self._keys.reload()
+                name = self._keys.owner(request.key)
+                sockets.answer_admission(self._zap_socket, request, name)
+                if name is None:
+                    self._refuse(request.address, "its key is not known here", now_ns, key=encode_key(request.key))
+                for address in (request.address, sockets.UNKNOWN_ADDRESS):
+                    self._aborted_ns.pop(address, None)
+            self._waiter.note_send(self._zap_socket)
+        if self._watch is not None and self._watch.monitor in ready:
+            for address in self._watch.failures():
+                if len(self._aborted_ns) < _ADDRESSES_MAX:
+                    self._aborted_ns.setdefault(address, monotonic_ns())
+        if self._aborted_ns:
+            now_ns = monotonic_ns()
+            for address, since_ns in list(self._aborted_ns.items()):
+                if now_ns - since_ns > _RECONNECT_GRACE_NS:
+                    del self._aborted_ns[address]
+                    self._refuse(address, _NO_CURVE, now_ns)
+
+    def _refuse(self, address: str, why: str, now_ns: int, **fields: str) -> None:
+        self.refused_total += 1
+        if now_ns - self._logged_ns.get(address, -_LOG_INTERVAL_NS) < _LOG_INTERVAL_NS:
+            return
+        self._logged_ns.pop(address, None)
+        self._logged_ns[address] = now_ns
+        if len(self._logged_ns) > _ADDRESSES_MAX:
+            self._logged_ns.popitem(last=False)
+        self._log.warning("somebody was turned away at the port for peers", address=address, why=why, **fields)

@@ -1,0 +1,205 @@
+"""The demo: 33 years of prices of 20 companies are loaded while the leader dies, and all of them are there
+afterwards.
+
+Each trading day is one atomic command: the day's 20 prices (`price/AAPL/2022-12-28`) and the 20 latest prices
+(`price/AAPL`). Several threads write at a time; the last day is written when all others are acknowledged, so that the
+latest prices are its. That a leader dies meanwhile is nothing that they have to know.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple, TypeVar
+
+from rich.console import Console
+from rich.progress import track
+from rich.table import Table
+
+from vaultdb.client import TEXT, Client
+from vaultdb.client.admin import ClusterAdmin
+from vaultdb.config import Config, NodeAddress
+from vaultdb.demo.prices import LATEST_KEY, PREFIX, TradingDay, trading_days
+from vaultdb.errors import Unavailable
+from vaultdb.net import tokens
+from vaultdb.net.tls import CALLER, trust_of
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+
+T = TypeVar("T")
+
+WRITERS = 8
+PAUSE_MS = 100
+"""Between two looks at what takes a while."""
+GIVE_UP_MS = 30_000
+CATCH_UP_MS = 60_000
+
+
+class TimedWrite(NamedTuple):
+    begun_ns: int
+    acknowledged_ns: int
+
+
+class WriteGap(NamedTuple):
+    killed: str
+    gap_ms: float
+    """From the kill to the first acknowledgement of a write that was sent after it."""
+    longest_ms: float
+    """The longest time without any acknowledgement from the kill on."""
+
+
+def run(
+    config: Config, console: Console, *, kill: Callable[[str], Any], restart: Callable[[str], Any], days: int | None
+) -> bool:
+    """Run the demo against the running cluster. `kill` and `restart` take a node's name. False: something was not as
+    promised.
+    """
+    return Demo(config, console, trading_days()[: days or None]).run(kill, restart)
+
+
+class Demo:
+    def __init__(self, config: Config, console: Console, days: list[TradingDay]) -> None:
+        self._nodes = config.nodes
+        self._config = config
+        self._console = console
+        self._days = days
+        self._client = self._client_of(self._nodes)
+
+    def run(self, kill: Callable[[str], Any], restart: Callable[[str], Any]) -> bool:
+        leader = self._leader()
+        self._console.print(f"{len(self._nodes)} nodes, leader {leader}; {len(self._days):,} trading days to load.")
+        gap = self._load(kill)
+        self._show_prices(gap)
+        restart(gap.killed)
+        self._console.print(f"{gap.killed} is started again and catches up.")
+        equal = self._wait_for_equal_digests()
+        wrong = self._verify()
+        return equal and not wrong
+
+    # Writing.
+
+    def _load(self, kill: Callable[[str], Any]) -> WriteGap:
+        """Write every day; kill the leader when half of them are acknowledged."""
+        *days, last = self._days
+        half = len(days) // 2
+        writes: list[TimedWrite] = []
+        begun_ns = monotonic_ns()
+        pool = ThreadPoolExecutor(WRITERS)
+        try:
+            writing = self._with_progress("loading", pool.map(self._write, days), len(days))
+            writes += itertools.islice(writing, half)
+            killed = self._leader()
+            self._console.print(f"{half:,} days are acknowledged; the leader, {killed}, is killed (-9).")
+            killed_ns = monotonic_ns()
+            kill(killed)
+            writes += writing
+        finally:
+            pool.shutdown(cancel_futures=True)
+        writes.append(self._write(last))  # after the kill, also where the others were quicker than that
+        seconds = (monotonic_ns() - begun_ns) / NS_PER_S
+        values = 2 * sum(len(day.prices) for day in self._days)
+        self._console.print(
+            f"{len(self._days):,} atomic commands with {values:,} values in {seconds:.1f} s:"
+            f" {len(self._days) / seconds:,.0f} commands/s, {values / seconds:,.0f} values/s."
+        )
+        first = min(write.acknowledged_ns for write in writes if write.begun_ns > killed_ns)
+        after = [killed_ns, *sorted(write.acknowledged_ns for write in writes if write.acknowledged_ns > killed_ns)]
+        longest = max(later - earlier for earlier, later in itertools.pairwise(after))
+        return WriteGap(killed, (first - killed_ns) / NS_PER_MS, longest / NS_PER_MS)
+
+    def _write(self, day: TradingDay) -> TimedWrite:
+        begun_ns = monotonic_ns()
+        self._client.put_many(day.pairs())
+        return TimedWrite(begun_ns, monotonic_ns())
+
+    # Reading.
+
+    def _show_prices(self, gap: WriteGap) -> None:
+        leader = self._leader()
+        self._console.print(
+            f"New leader {leader}. A write succeeded {gap.gap_ms:.0f} ms after the kill;"
+            f" the longest time without an acknowledgement was {gap.longest_ms:.0f} ms."
+        )
+        table = Table(title="Latest prices, each read from another follower (linearizable)")
+        for column in ("symbol", "price", "read from", "revision"):
+            table.add_column(column)
+        followers = [node for node in self._nodes if node.name not in (leader, gap.killed)]
+        for node, symbol in zip(followers * 2, self._days[-1].prices, strict=False):
+            with self._client_of([node]) as client:
+                latest = client.entry(LATEST_KEY.format(symbol=symbol))
+            table.add_row(symbol, latest.value, node.name, str(latest.revision))
+        self._console.print(table)
+
+    def _wait_for_equal_digests(self) -> bool:
+        """Until every node reports the same digest at the same applied index, or CATCH_UP_MS have passed."""
+        deadline_ns = deadline_after_ms(CATCH_UP_MS)
+        digests: list[dict[str, Any]] = []
+        while ms_until(deadline_ns) > 0:
+            try:
+                digests = [self._admin_of([node]).digest() for node in self._nodes]
+            except Unavailable:
+                digests = []
+            if digests and len({(d["applied_index"], d["digest"]) for d in digests}) == 1:
+                same = digests[0]
+                self._console.print(
+                    f"All {len(self._nodes)} nodes hold the same {same['keys']:,} keys: digest {same['digest'][:16]}…"
+                    f" at index {same['applied_index']:,}, revision {same['revision']:,}."
+                )
+                return True
+            sleep_ms(PAUSE_MS)
+        self._console.print(f"[red]The nodes do not hold the same data: {digests}")
+        return False
+
+    def _verify(self) -> set[str]:
+        """Read every price on every node, and compare with the file. Returns the keys that differ."""
+        expected: dict[str, str] = {}
+        for day in self._days:
+            expected |= day.pairs()
+        wrong: set[str] = set()
+        for node in self._nodes:
+            with self._client_of([node]) as client:
+                prices = self._with_progress(f"verifying {node.name}", client.scan(PREFIX, read="stale"), len(expected))
+                found = {entry.key: entry.value for entry in prices}
+            wrong |= {key for key, price in expected.items() if found.get(key) != price}
+        if wrong:
+            some = sorted(wrong)[:5]
+            self._console.print(f"[red]{len(wrong):,} of {len(expected):,} prices are missing or wrong, such as {some}")
+        else:
+            days = len(expected) - len(self._days[-1].prices)
+            self._console.print(
+                f"All {days:,} prices are there on every node, and the latest ones are those of {self._days[-1].date}."
+            )
+        return wrong
+
+    def _leader(self) -> str:
+        """Its name. Raises Unavailable after GIVE_UP_MS."""
+        deadline_ns = deadline_after_ms(GIVE_UP_MS)
+        while True:
+            try:
+                leader = self._admin_of(self._nodes).members()["leader"]
+                return next(node.name for node in self._nodes if node.id == leader)
+            except Unavailable:
+                if ms_until(deadline_ns) < 0:
+                    raise
+            sleep_ms(PAUSE_MS)
+
+    def _with_progress(self, title: str, work: Iterable[T], total: int) -> Iterator[T]:
+        """With a bar that tells how far it is."""
+        return iter(track(work, title, total, console=self._console))
+
+    def _client_of(self, nodes: Sequence[NodeAddress]) -> Client[str]:
+        security = self._config.security
+        return Client(
+            [self._config.url_of(node) for node in nodes],
+            codec=TEXT,
+            timeout_s=GIVE_UP_MS / 1000,
+            token=tokens.find(security.token_file),
+            cacert=security.ca_file or None,
+            cert=None if security.client_certs == "none" else security.cert_of(CALLER),
+        )
+
+    def _admin_of(self, nodes: Sequence[NodeAddress]) -> ClusterAdmin:
+        security = self._config.security
+        addresses = [(node.host, node.http_port) for node in nodes]
+        token = tokens.find(security.token_file)
+        return ClusterAdmin(addresses, timeout_s=GIVE_UP_MS / 1000, trust=trust_of(security), token=token)

@@ -1,0 +1,123 @@
+"""CSV: rows become records."""
+
+from __future__ import annotations
+
+import csv
+from collections import deque
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from pathlib import Path
+
+from vaultdb.files import dialect, encoding, formulas, jsonlines
+from vaultdb.files.encoding import ProgressCallback
+from vaultdb.files.layout import TableLayout
+from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record, pluralize
+from vaultdb.files.workbook import InvalidCell, WorkbookSheet
+
+csv.field_size_limit(encoding.LINE_CHARACTERS_MAX)  # a value may be longer than the 128 KiB of the library
+
+
+def read(
+    path: Path, layout: TableLayout, prefix: str = "", advance: ProgressCallback | None = None
+) -> Iterator[ImportRecord | RecordError]:
+    """Every row but empty ones, with the number of its first line. Raises Unreadable if the columns change places."""
+    is_header = layout.has_header
+    header: list[str] = []
+    for place, row in _rows_of_sheet(layout, layout.sheet, advance) if layout.sheet else _rows(path, layout, advance):
+        if isinstance(row, csv.Error):
+            yield RecordError(place, _reason(row))
+            is_header = False  # it was this one
+        elif dialect.is_empty(row):
+            continue
+        elif is_header:
+            is_header = False
+            header = dialect.column_names(row)
+        elif dialect.is_repeated_header(row, header):
+            if dialect.column_names(row) != header:
+                raise UnreadableFile(
+                    f"line {place} is another header, with the columns in another order; split the file"
+                )
+            yield RecordError(place, "the header is repeated, as in files that were joined")
+        else:
+            yield _record(place, row, layout, prefix)
+
+
+def _rows_of_sheet(
+    layout: TableLayout, sheet: WorkbookSheet, advance: ProgressCallback | None
+) -> Iterator[tuple[int, list[str]]]:
+    """Raises Unreadable at the end, if cells of the table are merged: only the first of them has a value."""
+    width = len(layout.columns)
+    for place, row in sheet.rows(advance):
+        if place > layout.skip:
+            yield place, row + [""] * (width - len(row))
+    used = (*layout.keys, *layout.values)
+    for name, (left, _, right, bottom) in sheet.merged:
+        if bottom > layout.skip and any(left <= number + 1 <= right for number in used):
+            raise UnreadableFile(
+                f"{name} are merged cells, of which only the first has a value; unmerge them, or choose other columns"
+                " with --value"
+            )
+
+
+def _rows(
+    path: Path, layout: TableLayout, advance: ProgressCallback | None
+) -> Iterator[tuple[int, list[str] | csv.Error]]:
+    """Behind an error reading goes on with the next line, so a quotation mark that nothing closes costs one row."""
+    lines = islice(encoding.lines(path, layout.coding.name, advance), layout.skip, None)
+    place = layout.skip + 1
+    taken: list[str] = []
+    again: deque[str] = deque()
+
+    def feed() -> Iterator[str]:
+        while (line := again.popleft() if again else next(lines, None)) is not None:
+            taken.append(line)
+            yield line if layout.has_header else line.removeprefix("\ufeff")  # it begins the next of joined files
+
+    while True:
+        rows = csv.reader(feed(), delimiter=layout.delimiter, skipinitialspace=layout.has_spaces, strict=True)
+        try:
+            for row in rows:
+                yield place, row
+                place += len(taken)
+                taken.clear()
+            return
+        except csv.Error as error:
+            yield place, error
+            place += 1
+            again.extendleft(reversed(taken[1:]))
+            taken.clear()
+
+
+def _reason(error: csv.Error) -> str:
+    if "unexpected end" in str(error) or "field larger" in str(error):
+        return "a quotation mark is opened here, but never closed"
+    return f"{error} (write a quotation mark within a cell twice)"
+
+
+def _record(place: int, row: list[str], layout: TableLayout, prefix: str) -> ImportRecord | RecordError:
+    width = len(layout.columns)
+    if len(row) != width:
+        row = dialect.trimmed(row, width)
+        if len(row) != width:
+            return RecordError(place, f"{pluralize(len(row), 'column')} instead of {width}")
+    if flaw := next(
+        (row[number] for number in (*layout.keys, *layout.values) if isinstance(row[number], InvalidCell)), None
+    ):
+        return RecordError(place, str(flaw))
+    if message := encoding.decoding_error("".join(row), layout.coding.name):
+        return RecordError(place, message)
+    if layout.is_escaped:
+        row = [formulas.unescape(cell) for cell in row]
+    try:
+        key = join_key([row[number] for number in layout.keys], layout.separator)
+        return make_record(place, prefix, key, _value(row, layout))
+    except ValueError as error:
+        return RecordError(place, str(error))
+
+
+def _value(row: Sequence[str], layout: TableLayout) -> str | bytes:
+    """Raises ValueError."""
+    cells = [row[number] for number in layout.values]
+    if layout.is_object:
+        return jsonlines.object_of([layout.columns[number] for number in layout.values], cells)
+    return jsonlines.from_base64(cells[0]) if layout.is_base64 else cells[0]

@@ -1,0 +1,153 @@
+"""Export: everything is written beside its place, and takes it when it is whole."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from vaultdb.errors import shown
+from vaultdb.files import directory, disk_space, jsonlines
+from vaultdb.files.csv_writer import CsvWriter
+from vaultdb.files.records import UnreadableFile
+from vaultdb.runtime import disks
+
+Rows = Iterable[tuple[str, bytes]]
+
+
+@contextlib.contextmanager
+def atomic_file(target: Path) -> Iterator[Path]:
+    """An empty file for the block to write to, which takes the place of `target` afterwards, with the rights that the
+    old one had. An error leaves nothing. Raises Unreadable when a new `target` has come into being meanwhile.
+    """
+    is_new = not target.exists()
+    partial = target.with_name(f".{target.name}.{os.getpid()}.partial")
+    try:
+        with disk_space.report_if_full(target.parent):
+            partial.unlink(missing_ok=True)
+            partial.touch(0o666 if is_new else 0o600, exist_ok=False)
+            yield partial
+            with partial.open("rb") as written:
+                os.fsync(written.fileno())
+        if target.exists():
+            if is_new:
+                raise UnreadableFile("another file was created there in the meantime; use --force to replace it")
+            _copy_permissions(partial, target.stat())
+        partial.replace(target)
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+def _copy_permissions(partial: Path, old: os.stat_result) -> None:
+    """Nobody may read the new file who could not read the old one."""
+    mode = old.st_mode & 0o777
+    try:
+        os.chown(partial, old.st_uid if os.geteuid() == 0 else -1, old.st_gid)
+    except OSError:
+        mode &= ~stat.S_IRWXG  # it has another group
+    partial.chmod(mode)
+
+
+@contextlib.contextmanager
+def atomic_directory(target: Path) -> Iterator[Path]:
+    """A directory for the block to write to, whose files are in `target` afterwards. An error leaves nothing.
+
+    One that exists stays the same directory: a shell may stand in it, or a disk be mounted there.
+    """
+    is_new = not target.exists()
+    partial = (
+        target.with_name(f".{target.name}.{os.getpid()}.partial")
+        if is_new
+        else target / directory.PARTIAL_NAME.format(os.getpid())
+    )
+    try:
+        with disk_space.report_if_full(target.parent if is_new else target):
+            partial.mkdir()
+            yield partial
+        if is_new:
+            partial.replace(target)
+        else:
+            _move_up(partial, target)
+    finally:
+        shutil.rmtree(partial, ignore_errors=True)
+
+
+def _move_up(partial: Path, target: Path) -> None:
+    """All or nothing, unless the machine fails. Raises Unreadable."""
+    if disks.names_in(target) != {partial.name}:
+        raise UnreadableFile("something else was created there in the meantime; export to another directory")
+    if (partial / disks.LOST_AND_FOUND).exists() and (target / disks.LOST_AND_FOUND).exists():
+        raise UnreadableFile(f"a key has the same name as its {disks.LOST_AND_FOUND}; export to a new directory")
+    disks.move_up(partial)
+
+
+def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
+    """Raises Unreadable where something would be lost."""
+    if not target.parent.is_dir():
+        raise UnreadableFile(f"there is no directory {target.parent}")
+    if is_directory and not disks.is_empty_or_missing(target):
+        if target.is_dir():
+            directory.check_complete(target)
+        raise UnreadableFile("already exists; export to a new or an empty directory")
+    if not is_directory and target.is_dir():
+        raise UnreadableFile("is a directory")
+    if not is_directory and target.exists() and not is_forced:
+        raise UnreadableFile("already exists; use --force to replace it")
+
+
+def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:
+    """With keys that lack the `prefix` that all of them have."""
+    for key, value in rows:
+        if key == prefix:
+            raise UnreadableFile(f"the key {shown(key)} would be empty without the prefix; leave out --strip-prefix")
+        yield key[len(prefix) :], value
+
+
+def write_directory(rows: Rows, top: Path, advance: Callable[[int], None]) -> int:
+    """How many keys there were; so do the others."""
+    count = 0
+    for key, value in rows:
+        directory.write(top, key, value)
+        count += 1
+        advance(1)
+    return count
+
+
+def write_json_lines(rows: Rows, stream: BinaryIO, advance: Callable[[int], None]) -> int:
+    count = 0
+    for key, value in rows:
+        stream.write(jsonlines.line_of(key, value).encode())
+        count += 1
+        advance(1)
+    return count
+
+
+def write_csv(
+    rows: Rows, stream: BinaryIO, writer: CsvWriter, encoding: str, place: Path | None, advance: Callable[[int], None]
+) -> int:
+    """The header depends on what follows it, so the rows wait in a temporary file in the directory `place`."""
+    encode = codecs.getincrementalencoder(encoding)().encode
+    mark = encode("")
+    count = 0
+    with disk_space.report_if_full(place), tempfile.TemporaryFile(dir=place) as body:
+        for key, value in rows:
+            line = writer.line(key, value)
+            try:
+                body.write(encode(line))
+            except UnicodeEncodeError as error:
+                character = error.object[error.start]
+                raise UnreadableFile(
+                    f"{shown(key)} contains {character!r}, which {encoding} does not have; use utf-8"
+                ) from None
+            count += 1
+            advance(1)
+        stream.write(mark + encode(writer.header))
+        body.seek(0)
+        shutil.copyfileobj(body, stream)
+    return count

@@ -1,0 +1,136 @@
+"""Import: the whole source is checked first, then read again and written in groups."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Protocol
+
+from vaultdb import limits
+from vaultdb.errors import shown
+from vaultdb.files.encoding import ProgressCallback
+from vaultdb.files.journal import ImportJournal
+from vaultdb.files.records import (
+    DuplicateFinder,
+    Fingerprint,
+    ImportRecord,
+    Location,
+    RecordError,
+    UnreadableFile,
+    format_location,
+    groups,
+)
+
+GROUP_RECORDS = 1_000
+GROUP_BYTES = limits.MIB
+FAULTS_SHOWN = 20
+_SUMS = re.compile(r"(^|[/:])((grand|sub)[ -]?)?(totals?|sum|summe|gesamt|somme|totale|suma)$", re.IGNORECASE)
+_ODD_KEYS = {
+    "begin or end with a space": re.compile(r"(^|[/:])\s|\s$"),
+    "look like numbers that a spreadsheet has shortened": re.compile(r"(?<![\w.])\d(\.\d+)?E\+\d\d$"),
+}
+
+
+class RecordSource(Protocol):
+    def records(self, advance: ProgressCallback | None = None) -> Iterator[ImportRecord | RecordError]: ...
+
+
+class RecordSink(Protocol):
+    def put(self, group: Sequence[ImportRecord], name: str) -> int: ...
+
+
+@dataclass(frozen=True)
+class CheckResult:
+    """The contents of a source."""
+
+    records: int
+    fingerprint: str
+    faults: tuple[RecordError, ...]
+    """The first of them."""
+    faults_all: int
+    repeated: int
+    """Of these faults, those of keys that were there before: their rows can be read."""
+    notes: tuple[str, ...] = ()
+    """Sentences about keys that can be written, but are hardly meant."""
+
+
+def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCallback | None = None) -> CheckResult:
+    """Read everything. A key that comes twice is a fault, unless `last_wins`."""
+    fingerprint, repeated = Fingerprint(), DuplicateFinder()
+    faults: list[RecordError] = []
+    odd: dict[str, str] = {}
+    last: ImportRecord | None = None
+    count = faults_all = 0
+    for found in source.records(advance):
+        if isinstance(found, RecordError):
+            faults_all += 1
+            if len(faults) < FAULTS_SHOWN:
+                faults.append(found)
+            continue
+        count += 1
+        last = found
+        fingerprint.add(found)
+        for what, pattern in _ODD_KEYS.items():
+            if what not in odd and pattern.search(found.key):
+                odd[what] = f"some keys {what}, such as {shown(found.key)}"
+        if not last_wins:
+            repeated.add(found.key)
+    if last is not None and _SUMS.search(last.key):
+        odd["last"] = f"{format_location(last.place)}, the last one, looks like a row of sums: {shown(last.key)}"
+    pairs = repeated.pairs()
+    faults += _repetitions(source, pairs[: FAULTS_SHOWN - len(faults)])
+    return CheckResult(
+        count, fingerprint.text(), tuple(faults), faults_all + len(pairs), len(pairs), tuple(odd.values())
+    )
+
+
+def _repetitions(source: RecordSource, pairs: list[tuple[int, int]]) -> Iterator[RecordError]:
+    """Where they are is looked up in the source again, for next to no source has any."""
+    if not pairs:
+        return
+    wanted = {ordinal for pair in pairs for ordinal in pair}
+    places: dict[int, tuple[Location, str]] = {}
+    for ordinal, found in enumerate(_valid_records(source)):
+        if ordinal in wanted:
+            places[ordinal] = found.place, found.key
+            if len(places) == len(wanted):
+                break
+    for later, earlier in pairs:
+        place, key = places[later]
+        yield RecordError(place, f"the key {shown(key)} is already in {format_location(places[earlier][0])}")
+
+
+def _valid_records(source: RecordSource) -> Iterator[ImportRecord]:
+    return (found for found in source.records() if isinstance(found, ImportRecord))
+
+
+def write(
+    source: RecordSource,
+    checked: CheckResult,
+    store: RecordSink,
+    journal: ImportJournal,
+    advance: Callable[[int], None],
+) -> int | None:
+    """Write what the journal does not have yet; the last revision, or None if nothing was left to write.
+
+    The journal is right whatever breaks this off. `advance` is told the number of records written. Raises Unreadable
+    when the source is not what was checked.
+    """
+    fingerprint = Fingerprint()
+
+    def records() -> Iterator[ImportRecord]:
+        for found in _valid_records(source):
+            fingerprint.add(found)
+            yield found
+
+    revision = None
+    for group in groups(islice(records(), journal.written, None), GROUP_RECORDS, GROUP_BYTES):
+        revision = store.put(group, f"import-{journal.name}-{journal.written}")
+        journal.save(journal.written + len(group))
+        advance(len(group))
+    if fingerprint.text() != checked.fingerprint:
+        raise UnreadableFile("the file changed during the import, so parts of the old and the new version were written")
+    journal.save(journal.written, is_done=True)
+    return revision

@@ -1,0 +1,66 @@
+"""Applies all rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from vaultdb.health.findings import SEVERITIES, Finding, Severity
+from vaultdb.health.node_status import NodeStatus
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.health.rules import availability, machines, members
+
+_CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = (
+    *availability.RULES,
+    machines.tokens,
+    machines.backups,
+)
+_NODE_RULES: tuple[Callable[[ClusterObservation, NodeObservation], Iterator[Finding]], ...] = (
+    *members.RULES,
+    *machines.RULES,
+)
+
+FAULT_CODES = frozenset(
+    {
+        availability.NO_TOKEN,
+        availability.SPLIT,
+        availability.NO_QUORUM,
+        availability.NO_LEADER,
+        members.DOWN,
+        members.SILENT,
+        members.UNREACHED,
+        members.NO_REPORT,
+        members.NOT_A_MEMBER,
+        members.NOT_ADMITTED,
+        members.RECEIVING,
+        members.NOT_SERVING,
+        members.REBUILD,
+        machines.DISK_FULL,
+    }
+)
+"""Codes that mean that a node is not up, admitted and caught up, with free disk space. While there are any, no other
+node should be taken down on purpose.
+"""
+
+
+def is_fault(finding: Finding) -> bool:
+    """Also of a node that cannot be asked, since its certificate is not accepted."""
+    return finding.code in FAULT_CODES or (finding.code, finding.severity) == (machines.CERTIFICATE, Severity.CRITICAL)
+
+
+def evaluate(cluster: ClusterObservation) -> list[Finding]:
+    """Everything that is wrong, the worst first, and what concerns the whole cluster before what concerns a node."""
+    found = [finding for rule in _CLUSTER_RULES for finding in rule(cluster)]
+    found += [finding for node in cluster.nodes for rule in _NODE_RULES for finding in rule(cluster, node)]
+    return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))
+
+
+def evaluate_node(status: NodeStatus, now_ms: int) -> list[Finding]:
+    """The findings of a node that asks no others; none before it knows the members."""
+    members = () if status.membership is None else status.membership.members
+    nodes = [
+        NodeObservation(address=one.address, status=status)
+        if one.address.id == status.id
+        else NodeObservation(address=one.address, is_pending=True)
+        for one in members
+    ]
+    return evaluate(ClusterObservation(tuple(nodes), now_ms)) if any(one.status is not None for one in nodes) else []

@@ -1,0 +1,179 @@
+"""The commands that findings advise, and the machine on which to run each.
+
+A command depends on how the node is run (vaultdb/runtime/service.py). If no command is known to work there, none is
+advised.
+"""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import replace
+
+from vaultdb.health.findings import NO_REMEDY, Remedy
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.runtime.service import DOCKER, KUBERNETES, PACKAGED, PODMAN, Container, Service, SystemdUnit
+
+_LOG_LINES = "50"
+
+
+def service_of(cluster: ClusterObservation, node: NodeObservation) -> Service | None:
+    """Return how the node is run: as it has reported, or else like the other nodes. Return None if that is unknown."""
+    observer = cluster.observer
+    local = Service(program=tuple(shlex.split(observer.program)), options=observer.options)
+    service = _reported_service(node)
+    is_reported = service is not None
+    service = service or _infer_service(cluster, node)
+    if service is None:
+        if any(map(_reported_service, cluster.nodes)):
+            return None
+        # Either no node answers, or their release does not report how they are run.
+        if node.host:
+            return PACKAGED if cluster.statuses or observer.is_packaged else None
+        is_packaged = observer.is_packaged and observer.options[:2] == PACKAGED.options
+        return PACKAGED if is_packaged else replace(local, is_launched=True)
+    if not node.host and observer.is_command and (service.is_launched or not is_reported):
+        return replace(service, program=local.program, options=local.options, container=None)
+    return service
+
+
+def _reported_service(node: NodeObservation) -> Service | None:
+    return node.service if node.status is None else node.status.service
+
+
+def _infer_service(cluster: ClusterObservation, node: NodeObservation) -> Service | None:
+    others = [(other, service) for other in cluster.nodes if (service := _reported_service(other)) is not None]
+    if not others:
+        return None
+    other, service = max(others, key=lambda one: (one[0].host == node.host, one[1].is_launched, bool(one[1].node_ids)))
+    if service.is_launched:  # a node that has joined is not run by the launcher
+        return replace(service, is_launched=not service.node_ids or node.address.id in service.node_ids)
+    if service.unit is not None and (other.host == node.host or "@" in service.unit.name):
+        return None  # each node has a unit with another name
+    if service.container is not None:
+        is_named_after_host = service.container.engine == KUBERNETES and service.container.name == _pod_name(other)
+        return replace(
+            service, container=service.container._replace(name=_pod_name(node) if is_named_after_host else "")
+        )
+    return service
+
+
+def _pod_name(node: NodeObservation) -> str:
+    """Return the name of the pod in a StatefulSet, which is the first label of its host name."""
+    return node.address.host.partition(".")[0]
+
+
+def is_configured(cluster: ClusterObservation, node: NodeObservation) -> bool:
+    """Return whether the configuration file has the node. It does not have those that joined later."""
+    lists = [service.node_ids for service in map(_reported_service, cluster.nodes) if service and service.node_ids]
+    return all(node.address.id in node_ids for node_ids in lists)
+
+
+def restart(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
+    """Start a node that is down, or stop it first if it may be running."""
+    service = service_of(cluster, node)
+    if service is None:
+        return NO_REMEDY
+    # A launcher ends with its last node.
+    running = [_reported_service(one) or service for one in cluster.nodes if one.host == node.host and not one.is_down]
+    if service.is_launched and any(one.is_launched for one in running):
+        return vaultdb_command(cluster, node, "restart", node.name)
+    if service.container is not None:
+        return _container_command(
+            service.container, "delete pod" if service.container.engine == KUBERNETES else "restart"
+        )
+    if service.unit is not None:
+        return Remedy(_sudo(service) + _quoted_unit(service.unit).systemctl("restart"), node.host)
+    if service.is_launched:
+        return vaultdb_command(cluster, node, "start", "--detach")
+    if is_configured(cluster, node):
+        start = vaultdb_command(cluster, node, "node", "--id", str(node.address.id))
+    else:
+        seed = next((one for one in cluster.nodes if one.serves), node).address.http_address
+        start = vaultdb_command(cluster, node, "node", "--join", seed, "--name", node.name)
+    kill = vaultdb_command(cluster, node, "kill", node.name)
+    return start if node.is_down else Remedy(f"{kill.command}; {start.command}", node.host)
+
+
+def reinstall(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
+    """Make a node run the installed release. A launcher forks its nodes, so it has to be restarted itself."""
+    service = service_of(cluster, node)
+    if service is None or not service.is_launched:
+        return restart(cluster, node)
+    stop, start = vaultdb_command(cluster, node, "stop"), vaultdb_command(cluster, node, "start", "--detach")
+    return Remedy(f"{stop.command} && {start.command}", node.host)
+
+
+def rebuild(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
+    """Replace the data of a node. Where `rebuild` cannot work, show the log instead.
+
+    It needs a quorum of the other voters. It also stops the node, which would end a container that it runs in.
+    """
+    if len(cluster.reachable_voters - {node.address.id}) < cluster.quorum or is_container(cluster, node):
+        return logs(cluster, node)
+    leads = cluster.leader is not None and cluster.leader.node_id == node.address.id
+    return vaultdb_command(cluster, node, "rebuild", node.name, *(["--force"] if leads else []))
+
+
+def is_container(cluster: ClusterObservation, node: NodeObservation) -> bool:
+    """Return whether the node is the main process of a container."""
+    service = service_of(cluster, node)
+    return service is not None and service.container is not None and not service.is_launched
+
+
+def logs(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
+    """Show the log of a node. There is no command for one in the foreground, which logs to its standard error."""
+    service = service_of(cluster, node)
+    if service is None:
+        return NO_REMEDY
+    if service.is_launched:
+        return vaultdb_command(cluster, node, "logs", node.name)
+    if service.container is not None:
+        return _container_command(service.container, f"logs --tail {_LOG_LINES}")
+    if service.unit is not None:
+        return Remedy(f"{_sudo(service)}{_quoted_unit(service.unit).journalctl} -n {_LOG_LINES}", node.host)
+    return NO_REMEDY
+
+
+def vaultdb_command(cluster: ClusterObservation, node: NodeObservation, *words: str) -> Remedy:
+    """Run a command of VaultDB on the node's machine, with the node's configuration and access to its files."""
+    service = service_of(cluster, node)
+    if service is None:
+        return NO_REMEDY
+    return in_node_environment(cluster, node, _sudo(service) + shlex.join([*service.program, *words, *service.options]))
+
+
+def version(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
+    """Show the release that is installed for the node."""
+    return in_node_environment(
+        cluster, node, shlex.join([*(service_of(cluster, node) or PACKAGED).program, "--version"])
+    )
+
+
+def in_node_environment(cluster: ClusterObservation, node: NodeObservation, command: str) -> Remedy:
+    """Run a command that has to see the same files as the node."""
+    container = (service_of(cluster, node) or PACKAGED).container
+    if container is None:
+        return Remedy(command, node.host)
+    return _container_command(container, "exec", f" -- {command}" if container.engine == KUBERNETES else f" {command}")
+
+
+def on_machine(cluster: ClusterObservation, node: NodeObservation, command: str) -> Remedy:
+    """Run a tool of the operating system. The image has none of them, and the machine of a container is unknown."""
+    return Remedy(command, node.host) if (service_of(cluster, node) or PACKAGED).container is None else NO_REMEDY
+
+
+def _container_command(container: Container, verb: str, rest: str = "") -> Remedy:
+    """The order has no host, because the node's host name is that of the container."""
+    if not container.name or container.engine not in (DOCKER, PODMAN, KUBERNETES):
+        return NO_REMEDY
+    program = "kubectl" if container.engine == KUBERNETES else container.engine
+    namespace = f" -n {shlex.quote(container.namespace)}" if container.namespace else ""
+    return Remedy(f"{program} {verb} {shlex.quote(container.name)}{namespace}{rest}")
+
+
+def _sudo(service: Service) -> str:
+    return "sudo " if service.unit is not None and not service.unit.is_users else ""
+
+
+def _quoted_unit(unit: SystemdUnit) -> SystemdUnit:
+    return unit._replace(name=shlex.quote(unit.name.removesuffix(".service")))

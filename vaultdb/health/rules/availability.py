@@ -1,0 +1,180 @@
+"""Rules about the whole cluster: whether it serves, and how far it is from not serving."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from vaultdb.health import remedies
+from vaultdb.health.findings import NO_REMEDY, Finding, Remedy, Severity, capitalize, minute_stamp
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.health.rules import members
+
+NO_TOKEN = "no_token"
+SPLIT = "split"
+STATES_DIFFER = "states_differ"
+NO_QUORUM = "no_quorum"
+NO_LEADER = "no_leader"
+QUORUM_AT_RISK = "quorum_at_risk"
+RELEASES_DIFFER = "releases_differ"
+
+_NO_SERVICE = "writes and linearizable reads are refused, stale reads continue"
+RELEASES_DIFFER_S = 24 * 3600
+"""An upgrade takes less."""
+
+
+def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
+    if cluster.rejects_token:
+        observer = cluster.observer
+        place = observer.token_file or "its place"
+        # A command would need the missing token to create one, and a token with the old name may still exist.
+        create = observer.command("token", "create", f"monitor-{minute_stamp(cluster.now_ms)}", "--may", "metrics")
+        yield Finding(
+            code=NO_TOKEN,
+            severity=Severity.WARNING,
+            what=f"{capitalize(observer.name)} has no valid token",
+            why=next(node.error for node in cluster.nodes if node.rejects_token),
+            effect=f"it cannot tell how the cluster is until you put one with the right `metrics` into {place}",
+            order=NO_REMEDY if observer.is_command else Remedy(create),
+        )
+
+
+def split(cluster: ClusterObservation) -> Iterator[Finding]:
+    if len(cluster.clusters) > 1:
+        reported = "; ".join(f"{', '.join(names)} (id {one})" for one, names in cluster.clusters.items())
+        smallest = min(cluster.clusters.values(), key=len)
+        yield Finding(
+            code=SPLIT,
+            severity=Severity.CRITICAL,
+            what=f"There are {len(cluster.clusters)} clusters with the same name but different data",
+            why=reported,
+            effect=(
+                "to keep one of them, stop all nodes, move the data directories of the other clusters' nodes away, and"
+                " start again: those nodes then join it"
+            ),
+            witnesses=tuple(smallest),
+        )
+
+
+def states_differ(cluster: ClusterObservation) -> Iterator[Finding]:
+    """At the newest log index for which several nodes have a hash."""
+    reported: dict[int, dict[str, list[str]]] = {}
+    for node_id, status in cluster.statuses.items():
+        for index, digest in status.state_hashes:
+            reported.setdefault(index, {}).setdefault(digest, []).append(cluster.name_of(node_id))
+    compared = [index for index, states in reported.items() if sum(map(len, states.values())) > 1]
+    if not compared or len(states := reported[max(compared)]) < 2:
+        return
+    groups = sorted((sorted(names) for names in states.values()), key=len, reverse=True)
+    outlier = groups[-1][0] if len(groups[0]) > len(groups[1]) else ""
+    remedy = next((remedies.rebuild(cluster, node) for node in cluster.nodes if node.name == outlier), NO_REMEDY)
+    yield Finding(
+        code=STATES_DIFFER,
+        severity=Severity.CRITICAL,
+        what=f"Nodes have different data at log index {max(compared)}",
+        why="; ".join(" and ".join(names) for names in groups),
+        effect="clients may read wrong values",
+        node=outlier,
+        order=remedy,
+        witnesses=tuple(groups[-1] if outlier else [name for names in groups for name in names]),
+    )
+
+
+def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
+    if cluster.rejects_token or cluster.is_starting or len(cluster.reachable_voters) >= cluster.quorum:
+        return
+    missing = _missing_voters(cluster)
+    remedy = members.recovery_remedy(cluster, missing[0]) if missing else NO_REMEDY
+    if not cluster.statuses:
+        is_refusing = any(node.refuses_status for node in cluster.nodes)
+        yield Finding(
+            code=NO_QUORUM,
+            severity=Severity.CRITICAL,
+            what="No node says how it is" if is_refusing else "No node answers",
+            why=", ".join(sorted({node.error for node in cluster.nodes if node.error})),
+            effect=(
+                "clients are refused too"
+                if is_refusing
+                else "clients get no answer either, unless only this machine is cut off"
+            ),
+            order=remedy,
+        )
+        return
+    yield Finding(
+        code=NO_QUORUM,
+        severity=Severity.CRITICAL,
+        what="There is no quorum",
+        why=f"only {len(cluster.reachable_voters)} of {len(cluster.voters)} voters are up, and {cluster.quorum} are needed",
+        effect=_NO_SERVICE,
+        since_ms=_unavailable_since_ms(cluster),
+        order=remedy,
+    )
+
+
+def no_leader(cluster: ClusterObservation) -> Iterator[Finding]:
+    if cluster.statuses and cluster.leader is None and len(cluster.reachable_voters) >= cluster.quorum:
+        first = next(node for node in cluster.nodes if node.status is not None)
+        yield Finding(
+            code=NO_LEADER,
+            severity=Severity.CRITICAL,
+            what="There is no leader",
+            effect=_NO_SERVICE,
+            since_ms=_unavailable_since_ms(cluster),
+            order=remedies.logs(cluster, first),
+        )
+
+
+def quorum_at_risk(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Clusters of one or two voters can never lose any, and are not blamed for that."""
+    up, voters = len(cluster.reachable_voters), len(cluster.voters)
+    if cluster.leader is not None and up == cluster.quorum < voters:
+        missing = _missing_voters(cluster)
+        remedy = members.recovery_remedy(cluster, missing[0]) if missing else NO_REMEDY
+        yield Finding(
+            code=QUORUM_AT_RISK,
+            severity=Severity.WARNING,
+            what=f"Only {up} of {voters} voters are up",
+            effect="if one more is lost, writes are refused",
+            since_ms=max(
+                (ms for one in missing if (ms := cluster.disconnected_since_ms(one.address.id))), default=None
+            ),
+            order=remedy,
+        )
+
+
+def releases_differ(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Since the last node was started; before that, the releases were others."""
+    releases: dict[str, list[NodeObservation]] = {}
+    uptimes_s: list[float] = []
+    for node in cluster.nodes:
+        if node.status is not None and node.status.version is not None:
+            releases.setdefault(node.status.version, []).append(node)
+            uptimes_s.append(max((process.uptime_s or 0 for process in node.status.processes), default=0))
+    if len(releases) < 2 or min(uptimes_s) < RELEASES_DIFFER_S:
+        return
+    rarest = min(releases.values(), key=len)
+    yield Finding(
+        code=RELEASES_DIFFER,
+        severity=Severity.WARNING,
+        what="The nodes run different releases",
+        why=", ".join(f"{version} on {' and '.join(node.name for node in on)}" for version, on in releases.items()),
+        effect="what only the newer release can do fails or is switched off",
+        since_ms=cluster.now_ms - int(1000 * min(uptimes_s)),
+        order=remedies.version(cluster, rarest[0]),
+        witnesses=tuple(node.name for node in rarest),
+    )
+
+
+RULES = (no_token, split, states_differ, no_quorum, no_leader, quorum_at_risk, releases_differ)
+
+
+def _missing_voters(cluster: ClusterObservation) -> list[NodeObservation]:
+    """Voters that are not up. Those that do not answer either come first."""
+    absent = [node for node in cluster.nodes if node.address.id in cluster.voters - cluster.reachable_voters]
+    return sorted(absent, key=lambda node: node.status is not None)
+
+
+def _unavailable_since_ms(cluster: ClusterObservation) -> int | None:
+    """All nodes stop to serve then: the last of them, since one may have had a reason of its own before."""
+    reported = [status.not_ready_ms for status in cluster.statuses.values() if status.not_ready_reason is not None]
+    unready_ms = min(reported, default=0)
+    return cluster.now_ms - unready_ms if unready_ms else None

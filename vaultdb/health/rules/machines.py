@@ -1,0 +1,241 @@
+"""Rules about what a node needs: its disk, its links to the others, its clock, and what is valid until a time."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from statistics import median
+
+from vaultdb.health import remedies
+from vaultdb.health.findings import Finding, Remedy, Severity, capitalize, duration, minute_stamp
+from vaultdb.health.node_status import NodeStatus, PeerLink
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.runtime.disks import slow_disk_message
+
+SLOW_DISK = "slow_disk"
+SLOW_WRITES = "slow_writes"
+DISK_FULL = "disk_full"
+DISK_FILLS = "disk_fills"
+BAD_LINK = "bad_link"
+CLOCK_OFF = "clock_off"
+CERTIFICATE = "certificate"
+TOKEN_ENDS = "token_ends"
+NO_BACKUP = "no_backup"
+
+CLOCK_DIFFERENCE_MS = 5_000
+"""Less is normal while clocks are being set."""
+LOST_PERCENT_MIN = 1
+"""A link that loses less is not slow because of that."""
+SLOW_WRITES_MS = 70_000
+"""For how long they must have been slow."""
+DAYS_LEFT_MIN = 30
+_DAY_MS = 24 * 3600 * 1000
+_ENDED = "has ended"
+_EXPIRED = "certificate has expired"
+"""As OpenSSL says it."""
+
+
+def slow_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    sync = None if node.status is None else node.status.sync
+    if sync is not None and sync.since_ms is not None:
+        leads = cluster.leader is not None and cluster.leader.node_id == node.address.id
+        yield Finding(
+            code=SLOW_DISK,
+            severity=Severity.WARNING,
+            what=capitalize(slow_disk_message(node.name, sync.typical_ms)),
+            effect="every write waits for it" if leads else "clients notice nothing while enough other disks are fast",
+            node=node.name,
+            since_ms=_to_observer_ms(node, sync.since_ms),
+            order=remedies.on_machine(cluster, node, "sudo dmesg --ctime | tail -n 30"),
+        )
+
+
+def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Not those of an election, which are over after a minute."""
+    reported = None if node.status is None else node.status.machine.slow_writes
+    if reported is not None and cluster.now_ms - _to_observer_ms(node, reported[1]) >= SLOW_WRITES_MS:
+        yield Finding(
+            code=SLOW_WRITES,
+            severity=Severity.WARNING,
+            what=f"One write in a hundred at {node.name} takes {reported[0]:,.0f} ms or longer",
+            effect="its clients wait",
+            node=node.name,
+            since_ms=_to_observer_ms(node, reported[1]),
+            order=remedies.logs(cluster, node),
+        )
+
+
+def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    status = node.status
+    if status is None:
+        return
+    remedy = remedies.in_node_environment(cluster, node, "df -h")
+    left = "" if status.disk_free_bytes is None else f"{status.disk_free_bytes >> 20} MiB left"
+    if status.disk_full:
+        yield Finding(
+            code=DISK_FULL,
+            severity=Severity.CRITICAL,
+            what=f"The disk of {node.name} is full",
+            why=left,
+            effect="it refuses writes until there is room",
+            node=node.name,
+            order=remedy,
+        )
+    elif status.machine.full_in_s is not None:
+        yield Finding(
+            code=DISK_FILLS,
+            severity=Severity.WARNING,
+            what=f"The disk of {node.name} will be full in about {_approximate_duration(status.machine.full_in_s)}",
+            why=left,
+            effect="it will refuse writes then",
+            has_duration=False,
+            node=node.name,
+            order=remedy,
+        )
+
+
+def bad_links(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Links between nodes of one machine cross no network, so they do not count."""
+    for link in () if node.status is None or not node.host else node.status.peers:
+        if link.bad_ms is not None:
+            peer = next((one for one in cluster.nodes if one.address.id == link.id), None)
+            yield Finding(
+                code=BAD_LINK,
+                severity=Severity.WARNING,
+                what=f"The link from {node.name} to {cluster.name_of(link.id)} {_describe_link_fault(link)}",
+                effect="writes wait for it if one of the two leads",
+                node=node.name,
+                part=cluster.name_of(link.id),
+                since_ms=cluster.now_ms - link.bad_ms,
+                order=remedies.on_machine(cluster, node, f"ping -c 100 -i 0.2 {peer.address.host}" if peer else ""),
+                witnesses=(cluster.name_of(link.id),),
+            )
+
+
+def _describe_link_fault(link: PeerLink) -> str:
+    lost_percent = link.lost_percent or 0
+    if lost_percent >= LOST_PERCENT_MIN:
+        return f"loses about {lost_percent:.0f} % of the packets"
+    return f"takes {link.round_trip_ms or 0:.0f} ms there and back"
+
+
+def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Compared with most of the nodes, or, where only two answer, with the observer."""
+    if node.status is None:
+        return
+    answered = [one.clock_ahead_ms for one in cluster.nodes if one.status is not None]
+    usual_ms = median(answered) if len(answered) > 2 else 0
+    ahead_ms = node.clock_ahead_ms - usual_ms
+    if abs(ahead_ms) <= CLOCK_DIFFERENCE_MS:
+        return
+    reference = "those of the other nodes" if len(answered) > 2 else "the clock of this machine"
+    direction = "ahead of" if ahead_ms > 0 else "behind"
+    yield Finding(
+        code=CLOCK_OFF,
+        severity=Severity.WARNING,
+        what=f"The clock of {node.name} is {duration(abs(ahead_ms) / 1000)} {direction} {reference}",
+        effect="the times in its log are wrong, and it may refuse valid certificates",
+        node=node.name,
+        order=remedies.on_machine(cluster, node, "sudo timedatectl set-ntp true"),
+    )
+
+
+def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """A node may not know yet what callers do: it judges its certificate itself, and they do so at every connection."""
+    machine = None if node.status is None else node.status.machine
+    fault = node.certificate_error or (None if machine is None else machine.certificate_fault)
+    ends_ms = None if machine is None else machine.certificate_ends_ms
+    left = "" if node.status is None or ends_ms is None else _describe_expiry(node.status, ends_ms)
+    if fault == _EXPIRED:
+        fault, left = None, _ENDED
+    if fault is None and not left:
+        return
+    is_refused = fault is not None or left == _ENDED
+    host = () if remedies.is_configured(cluster, node) else ("--host", node.address.host)
+    yield Finding(
+        code=CERTIFICATE,
+        severity=Severity.CRITICAL if is_refused else Severity.WARNING,
+        what=f"The certificate of {node.name} {left if fault is None else 'is not accepted'}",
+        why=fault or "",
+        effect=f"clients and browsers refuse to connect to it{'' if is_refused else ' from then on'}",
+        has_duration=is_refused,
+        node=node.name,
+        order=Remedy(cluster.observer.command("config", "keys", node.name, *host)),
+    )
+
+
+def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Every node knows all tokens, so each is one finding of the cluster."""
+    ending = {
+        token.name: left
+        for status in cluster.statuses.values()
+        for token in status.machine.tokens
+        if (left := _describe_expiry(status, token.ends_ms))
+    }
+    for name, left in sorted(ending.items()):
+        yield Finding(
+            code=TOKEN_ENDS,
+            severity=Severity.WARNING,
+            what=f"The token {name} {left}",
+            effect="programs that use it are refused from then on",
+            has_duration=False,
+            part=name,
+            witnesses=(cluster.name_of(min(cluster.statuses)),),
+            order=Remedy(cluster.observer.command("token", "list")),
+        )
+
+
+def backups(cluster: ClusterObservation) -> Iterator[Finding]:
+    """A backup is one of the whole cluster, so the newest that any node sees counts."""
+    reported = [
+        (info.created_ms, info, node.status.time_ms or 0, node)
+        for node in cluster.nodes
+        if node.status is not None and (info := node.status.machine.backups) is not None
+    ]
+    if not reported:
+        return
+    created_ms, info, now_ms, node = max(reported, key=lambda one: (one[0], one[1].fault))
+    if now_ms - created_ms <= info.age_max_ms:
+        return
+    remedy = remedies.vaultdb_command(cluster, node, "backup", f"{info.directory}/{minute_stamp(now_ms)}")
+    if created_ms:
+        what = f"The newest verified backup is {_approximate_duration((now_ms - created_ms) / 1000)} old"
+    elif info.fault:
+        what = f"The directory of backups {info.directory} cannot be read"
+        remedy = remedies.in_node_environment(cluster, node, shlex.join(["namei", "-l", info.directory]))
+    else:
+        what = f"There is no verified backup in {info.directory}"
+    yield Finding(
+        code=NO_BACKUP,
+        severity=Severity.WARNING,
+        what=what,
+        why=info.fault,
+        effect="later writes are lost if a majority of the disks is",
+        has_duration=False,
+        order=remedy,
+        witnesses=(node.name,),
+    )
+
+
+def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
+    """By the clock of the node that says so."""
+    left_ms = ends_ms - (status.time_ms or 0)
+    if status.time_ms is None or left_ms > DAYS_LEFT_MIN * _DAY_MS:
+        return ""
+    return f"ends in {_approximate_duration(left_ms / 1000)}" if left_ms > 0 else _ENDED
+
+
+def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:
+    """A time of the node's clock, by the observer's."""
+    return node_ms - node.clock_ahead_ms
+
+
+def _approximate_duration(seconds: float) -> str:
+    """In the largest unit of which there are two or more."""
+    for unit_s, unit in ((24 * 3600, "days"), (3600, "hours"), (60, "minutes")):
+        if seconds >= 2 * unit_s:
+            return f"{seconds / unit_s:.0f} {unit}"
+    return f"{max(1, seconds):.0f} seconds"
+
+
+RULES = (slow_disk, slow_writes, full_disk, bad_links, clock_off, certificate)

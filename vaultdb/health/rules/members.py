@@ -1,0 +1,278 @@
+"""Rules about single nodes: whether each runs, serves and keeps up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from vaultdb.health import remedies
+from vaultdb.health.findings import Finding, Remedy, Severity, duration
+from vaultdb.health.node_status import NodeStatus, ProcessInfo
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+
+DOWN = "node_down"
+SILENT = "node_silent"
+UNREACHED = "node_unreached"
+NO_REPORT = "no_report"
+NOT_A_MEMBER = "not_a_member"
+NOT_ADMITTED = "not_admitted"
+RECEIVING = "receiving_snapshot"
+NOT_SERVING = "not_serving"
+REBUILD = "rebuild"
+BEHIND = "behind"
+FLAPPING = "flapping"
+PROCESS = "process"
+WRONG_ADDRESS = "wrong_address"
+_ABSENCE = "absence"
+
+BEHIND_ENTRIES = 5_000
+"""A follower that keeps up lacks what was committed since the leader was asked."""
+STARTS_MAX = 2
+"""In an hour: a restart on purpose and the one that takes it back."""
+RECENTLY_S = 600
+"""For so long a process that runs again is spoken of."""
+_DELIBERATE_STOP = "stopped"
+"""As supervisor/starts.py calls that end."""
+_USE_ANOTHER_NODE = "its clients have to use another node"
+_REBUILD_PROCESS = "rebuild"
+"""It runs only while the node is rebuilt without an operator (vaultdb/supervisor/rebuild.py)."""
+_WITHOUT_PROCESS = "requests to this node may fail until it runs again"
+
+
+def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """A node that did not answer. What the others know of it tells a dead node from one that only this observer does
+    not reach.
+    """
+    if node.status is not None or node.is_pending or node.certificate_error:  # machines.certificate speaks of the last
+        return
+    if _rebuild_process(node) is not None:
+        return
+    if node.refuses_status or node.rejects_token:
+        if node.has_lost_data:
+            yield _lost_data(cluster, node, "its data is lost")
+        elif node.awaits_cluster:
+            yield _not_a_member(cluster, node)
+        elif cluster.statuses:  # else none does, and that is one finding
+            yield Finding(
+                code=NO_REPORT,
+                severity=Severity.WARNING,
+                what=f"{node.name} does not report its state",
+                why=node.error,
+                effect="it may serve its clients all the same",
+                node=node.name,
+                order=remedies.logs(cluster, node),
+            )
+        return
+    name, is_reachable = node.name, cluster.is_reachable(node.address.id)
+    if node.is_down and not is_reachable:
+        code, what = DOWN, f"{name} is down"
+    elif is_reachable:
+        code, what = UNREACHED, f"{name} does not answer, although the other nodes reach it"
+    else:
+        code, what = SILENT, f"{name} does not answer"
+    yield Finding(
+        code=code,
+        topic=_ABSENCE,
+        severity=Severity.WARNING,
+        what=what,
+        why=node.error,
+        effect=_USE_ANOTHER_NODE,
+        node=name,
+        since_ms=cluster.disconnected_since_ms(node.address.id),
+        order=recovery_remedy(cluster, node),
+    )
+
+
+def recovery_remedy(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
+    """Return the command for a node that does not take part in the cluster."""
+    if node.has_lost_data or (node.status is not None and node.status.has_lost_data):
+        return remedies.rebuild(cluster, node)
+    if node.certificate_error or node.refuses_status or (node.status is not None and node.status.consensus_serves):
+        return remedies.logs(cluster, node)  # it runs, so a restart would change nothing
+    return remedies.restart(cluster, node)
+
+
+def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """A node that replaces its damaged data, or would if it could."""
+    if (process := _rebuild_process(node)) is None:
+        return
+    if process.exit_reason is None:
+        received = None if node.status is None else node.status.received_percent
+        yield Finding(
+            code=REBUILD,
+            severity=Severity.WARNING,
+            what=f"{node.name} has lost data and is being rebuilt from the other nodes"
+            + ("" if received is None else f", and has {received} %"),
+            effect=_USE_ANOTHER_NODE,
+            node=node.name,
+            order=remedies.logs(cluster, node),
+        )
+    else:
+        yield Finding(
+            code=REBUILD,
+            severity=Severity.WARNING,
+            what=f"{node.name} has lost data and is not rebuilt by itself",
+            why=process.exit_reason,
+            effect=_USE_ANOTHER_NODE,
+            node=node.name,
+            order=remedies.rebuild(cluster, node),
+        )
+
+
+def _rebuild_process(node: NodeObservation) -> ProcessInfo | None:
+    return next((process for process in _processes_of(node) if process.name == _REBUILD_PROCESS), None)
+
+
+def _processes_of(node: NodeObservation) -> tuple[ProcessInfo, ...]:
+    return node.processes or (() if node.status is None else node.status.processes)
+
+
+def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """A node that answers, and is no member, or does not serve, or is far behind."""
+    status = node.status
+    if status is None or _rebuild_process(node) is not None:
+        return
+    logs = remedies.logs(cluster, node)
+    since_ms = cluster.now_ms - status.not_ready_ms if status.not_ready_ms else None
+    if status.has_lost_data:
+        yield _lost_data(cluster, node, status.notice or "its data is lost", since_ms)
+    elif status.awaits_cluster:
+        yield _not_a_member(cluster, node)
+    elif not status.admitted:
+        yield Finding(
+            code=NOT_ADMITTED,
+            severity=Severity.WARNING,
+            what=f"{node.name} is not admitted",
+            why=status.notice or "the other nodes ignore it",
+            effect=_USE_ANOTHER_NODE,
+            node=node.name,
+            since_ms=since_ms,
+            order=logs,
+        )
+    elif status.received_percent is not None:
+        yield Finding(
+            code=RECEIVING,
+            severity=Severity.INFO,
+            what=f"{node.name} is receiving a snapshot, and has {status.received_percent} %",
+            effect="it serves once it has all",
+            node=node.name,
+            since_ms=since_ms,
+        )
+    elif status.not_ready_reason is not None:
+        if cluster.leader is None:
+            return  # none of them can, and that is one finding
+        missing = _lag(cluster, status)
+        yield Finding(
+            code=NOT_SERVING,
+            severity=Severity.WARNING,
+            what=f"{node.name} does not serve" + (f" and is {missing:,} entries behind" if missing > 0 else ""),
+            why=status.not_ready_reason.replace("this node", node.name),
+            effect=_USE_ANOTHER_NODE,
+            node=node.name,
+            since_ms=since_ms,
+            order=logs,
+        )
+    elif (missing := _lag(cluster, status)) >= BEHIND_ENTRIES:
+        yield Finding(
+            code=BEHIND,
+            severity=Severity.WARNING,
+            what=f"{node.name} is {missing:,} entries behind",
+            effect="its reads wait until it has caught up",
+            node=node.name,
+            order=logs,
+        )
+
+
+def _lost_data(cluster: ClusterObservation, node: NodeObservation, why: str, since_ms: int | None = None) -> Finding:
+    in_container = "; to rebuild it in its container, set cluster.auto_rebuild = true and restart it"
+    return Finding(
+        code=NOT_ADMITTED,
+        severity=Severity.WARNING,
+        what=f"{node.name} is not admitted",
+        why=why,
+        effect=_USE_ANOTHER_NODE + (in_container if remedies.is_container(cluster, node) else ""),
+        node=node.name,
+        since_ms=since_ms,
+        order=remedies.rebuild(cluster, node),
+    )
+
+
+def _not_a_member(cluster: ClusterObservation, node: NodeObservation) -> Finding:
+    return Finding(
+        code=NOT_A_MEMBER,
+        severity=Severity.INFO,
+        what=f"{node.name} has no data and is not a member yet",
+        effect=_USE_ANOTHER_NODE,
+        node=node.name,
+        order=Remedy(cluster.observer.command("add", node.name)),
+    )
+
+
+def _lag(cluster: ClusterObservation, status: NodeStatus) -> int:
+    """Entries that the leader has committed and this node has not applied."""
+    newest = None if cluster.leader_status is None else cluster.leader_status.commit_index
+    return 0 if newest is None or status.applied_index is None else newest - status.applied_index
+
+
+def flapping(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Not a node that was last stopped on purpose."""
+    starts = None if node.status is None else node.status.starts
+    if starts is not None and starts.last_hour > STARTS_MAX and starts.last_end != _DELIBERATE_STOP:
+        yield Finding(
+            code=FLAPPING,
+            severity=Severity.WARNING,
+            what=f"{node.name} was started {starts.last_hour} times in the last hour"
+            + (f"; last end: {starts.last_end}" if starts.last_end else ""),
+            effect="each time, its clients lose their connections",
+            has_duration=False,
+            node=node.name,
+            order=remedies.logs(cluster, node),
+        )
+
+
+def processes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Processes that hang, or that ended and are not running again, or have not been for long."""
+    for process in _processes_of(node):
+        if process.name != _REBUILD_PROCESS and (description := _describe_exit(process)) is not None:
+            severity, what, effect = description
+            yield Finding(
+                code=PROCESS,
+                severity=severity,
+                what=f"The {process.name} process of {node.name} {what}",
+                why=process.exit_reason or "it did not say why",
+                effect=effect,
+                has_duration=False,
+                node=node.name,
+                part=process.name,
+                order=remedies.logs(cluster, node),
+            )
+
+
+def _describe_exit(process: ProcessInfo) -> tuple[Severity, str, str] | None:
+    """The severity, what happened, and what clients notice."""
+    if process.state == "waiting":
+        return Severity.WARNING, "exited and will be restarted", _WITHOUT_PROCESS
+    if process.state == "hangs":
+        return (
+            Severity.WARNING,
+            "hangs and has been killed, but cannot exit until its device responds",
+            _WITHOUT_PROCESS,
+        )
+    uptime_s = process.uptime_s or 0
+    if not process.exit_reason or process.state == "stopped" or uptime_s >= RECENTLY_S:
+        return None
+    return Severity.INFO, f"was restarted {duration(uptime_s)} ago", "requests to this node may have failed until then"
+
+
+def wrong_addresses(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:  # noqa: ARG001
+    if node.status is not None and node.status.address_faults:
+        yield Finding(
+            code=WRONG_ADDRESS,
+            severity=Severity.WARNING,
+            what=f"{node.name} has found wrong addresses",
+            why="; ".join(node.status.address_faults),
+            effect="nodes that start with them may not find the others",
+            node=node.name,
+        )
+
+
+RULES = (unresponsive, rebuilding, not_ready, flapping, processes, wrong_addresses)

@@ -1,0 +1,157 @@
+"""Exactly once: the answer of a command is stored with its effect, and a retry gets it instead of an effect.
+
+    once = [0, idempotency key, fingerprint]
+         | [1, session, sequence, lowest unacknowledged, fingerprint]
+
+The fingerprint tells another command under the same name. Of a failure the code is kept, not the sentence: that may
+differ between the versions of the program that two nodes run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.kv import rows
+from vaultdb.kv.budget import EntryBudget
+from vaultdb.kv.commands import INTEGER_MAX
+from vaultdb.kv.deadlines import DeadlineEntry, DeadlineIndex
+from vaultdb.kv.failures import (
+    IDEMPOTENCY_MISMATCH,
+    MESSAGES,
+    SEQUENCE_NOT_OPEN,
+    TOO_MANY,
+    TOO_MUCH_AT_ONCE,
+    CommandFailed,
+)
+from vaultdb.kv.put_runs import BY_SESSION, PutRun
+from vaultdb.kv.sessions import SessionTable
+from vaultdb.kv.state import ReplicatedState
+from vaultdb.kv.store import FAILED
+
+BY_KEY = 0
+
+_EVICTED_FRACTION = 1_000
+WEIGHT_BYTES = limits.KIB
+"""An answer counts as one idempotency key more for each, so that a million of them are a GiB at most."""
+_NOT_STORED = (TOO_MUCH_AT_ONCE, TOO_MANY)
+"""The client is told to send the same again."""
+
+
+class DedupKey(NamedTuple):
+    """`session` is empty for an idempotency key."""
+
+    key: bytes
+    session: bytes
+    sequence: int
+    lowest: int
+    fingerprint: bytes
+
+
+class Deduplicator:
+    """The answers to commands that may come again. Methods raise Failed before they change anything."""
+
+    def __init__(
+        self, state: ReplicatedState, deadlines: DeadlineIndex, sessions: SessionTable, budget: EntryBudget
+    ) -> None:
+        self._state = state
+        self._budget = budget
+        self._deadlines = deadlines
+        self._sessions = sessions
+
+    def find(self, dedup_key: DedupKey) -> list[Any] | None:
+        """[outcome, revision, count, body] as it was kept; None: the command is new. Counts as a use of the session."""
+        self._budget.charge_read()
+        if not dedup_key.session:
+            row = self._state.row(rows.idempotency_key(dedup_key.key))
+            self._budget.charge_read(len(row or b""))
+            return _stored_result(row, dedup_key, has_deadline=True)
+        session, row = self._sessions.look_up(dedup_key.session, dedup_key.sequence)
+        lowest = max(session.lowest, dedup_key.lowest)
+        if not lowest <= dedup_key.sequence < lowest + limits.SESSION_WINDOW:
+            raise CommandFailed(SEQUENCE_NOT_OPEN)
+        self._budget.charge_read(len(row or b""))
+        answer = _stored_result(row, dedup_key, has_deadline=False)
+        self._sessions.touch(dedup_key.session, session, lowest)
+        return answer
+
+    def reserve_rows(self, run: PutRun) -> Iterator[bytes] | None:
+        """The rows for the answers to commands that their session sees for the first time, for certain, and that are
+        carried out now; None: `find` has to look.
+        """
+        if not self._budget.may_read:
+            return None
+        end = run.sequence + len(run.requests)
+        prefix = self._sessions.reserve(run.session, run.sequence, end, run.lowest)
+        return None if prefix is None else rows.numbered_keys(prefix, range(run.sequence, end))
+
+    def store(self, dedup_key: DedupKey, result: list[Any]) -> None:
+        """`result` as `find` will give it. The command itself may have ended the session: then there is no retry."""
+        outcome, revision, count, body = result
+        if outcome == FAILED:
+            code = body[0]
+            if code in _NOT_STORED:
+                return
+            result = [outcome, revision, count, code]
+        if dedup_key.session:
+            self._sessions.store_answer(
+                dedup_key.session, dedup_key.sequence, rows.pack_answer(dedup_key.fingerprint, result)
+            )
+            return
+        if self._state.count(rows.IDEMPOTENCY_KEYS) >= limits.IDEMPOTENCY_KEYS_MAX:
+            # Some at a time, because looking for them passes over all that is not yet written.
+            evicted = max(1, limits.IDEMPOTENCY_KEYS_MAX // _EVICTED_FRACTION)
+            for due in self._deadlines.oldest(rows.IDEMPOTENCY_KEYS, evicted):
+                self.evict(due)
+        deadline_ms = self._state.clock_ms + limits.IDEMPOTENCY_TTL_MS
+        answer = rows.pack_answer(dedup_key.fingerprint, result, deadline_ms)
+        weight = 1 + len(answer) // WEIGHT_BYTES
+        self._state.set_row(rows.idempotency_key(dedup_key.key), answer)
+        self._state.add_to_count(rows.IDEMPOTENCY_KEYS, weight)
+        note = rows.number(weight) if weight > 1 else b""
+        self._deadlines.add(rows.IDEMPOTENCY_KEYS, deadline_ms, dedup_key.key, note)
+
+    def evict(self, due: DeadlineEntry) -> None:
+        self._state.set_row(rows.idempotency_key(due.name), None)
+        self._state.add_to_count(rows.IDEMPOTENCY_KEYS, -(rows.parse_number(due.note) or 1))
+        self._deadlines.remove(rows.IDEMPOTENCY_KEYS, due.deadline_ms, due.name)
+
+
+def parse_dedup_key(dedup_key: object) -> DedupKey | None:
+    """None for what is malformed."""
+    if type(dedup_key) is not list:
+        return None
+    if len(dedup_key) == 3:
+        kind, key, fingerprint = dedup_key
+        parsed = DedupKey(key, b"", 1, 1, fingerprint)
+        name_is_valid = kind == BY_KEY and _is_bytes(key, limits.IDEMPOTENCY_KEY_BYTES_MAX)
+    elif len(dedup_key) == 5:
+        kind, session, sequence, lowest, fingerprint = dedup_key
+        parsed = DedupKey(b"", session, sequence, lowest, fingerprint)
+        name_is_valid = kind == BY_SESSION and _is_bytes(session, limits.SESSION_BYTES_MAX)
+        name_is_valid = name_is_valid and _is_positive(sequence) and _is_positive(lowest)
+    else:
+        return None
+    fingerprint_is_valid = type(fingerprint) is bytes and len(fingerprint) == limits.FINGERPRINT_BYTES
+    return parsed if type(kind) is int and name_is_valid and fingerprint_is_valid else None
+
+
+def _is_bytes(name: object, bytes_max: int) -> bool:
+    return type(name) is bytes and 1 <= len(name) <= bytes_max
+
+
+def _is_positive(number: object) -> bool:
+    return type(number) is int and 1 <= number <= INTEGER_MAX
+
+
+def _stored_result(row: bytes | None, dedup_key: DedupKey, *, has_deadline: bool) -> list[Any] | None:
+    if row is None:
+        return None
+    fingerprint, _, result = rows.parse_answer(row, has_deadline=has_deadline)
+    if fingerprint != dedup_key.fingerprint:
+        raise CommandFailed(IDEMPOTENCY_MISMATCH)
+    if result[0] == FAILED:
+        code = result[3]
+        result[3] = [code, MESSAGES.get(code, code), {}]
+    return result

@@ -1,0 +1,81 @@
+"""Runs of puts that a session numbers one after another, as a busy client sends them: they are done together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from vaultdb.kv.commands import PUT
+from vaultdb.limits import FINGERPRINT_BYTES
+
+BY_SESSION = 1
+
+
+class PutRun(NamedTuple):
+    """Plain puts of a key each. All have the same lowest unacknowledged number."""
+
+    session: bytes
+    sequence: int
+    """Of the first."""
+    lowest: int
+    requests: list[int]
+    pairs: list[list[bytes]]
+    fingerprints: list[bytes]
+
+    def as_requests(self) -> Iterator[tuple[int, list[Any], list[Any]]]:
+        """One by one: request, command and once, as they came."""
+        for offset, (request, pair, fingerprint) in enumerate(
+            zip(self.requests, self.pairs, self.fingerprints, strict=True)
+        ):
+            yield request, [PUT, pair], [BY_SESSION, self.session, self.sequence + offset, self.lowest, fingerprint]
+
+
+def group_put_runs(requests: list[Any]) -> Iterator[Any]:
+    """The same requests in their order, in runs where there are any; whatever else there is comes as it is."""
+    run: PutRun | None = None
+    session, next_sequence, run_lowest = b"", 0, 0
+    for item in requests:
+        if type(item) is list and len(item) == 3:
+            request, command, dedup_key = item
+            if (
+                type(request) is int
+                and type(command) is list
+                and len(command) == 2
+                and type(dedup_key) is list
+                and len(dedup_key) == 5
+            ):
+                kind, pair = command
+                dedup_kind, name, sequence, lowest, fingerprint = dedup_key
+                if (
+                    kind == PUT
+                    and type(kind) is int
+                    and type(pair) is list
+                    and len(pair) == 2
+                    and pair[0]
+                    and type(pair[0]) is bytes
+                    and type(pair[1]) is bytes
+                    and dedup_kind == BY_SESSION
+                    and type(dedup_kind) is int
+                    and type(name) is bytes
+                    and type(sequence) is int
+                    and type(lowest) is int
+                    and type(fingerprint) is bytes
+                    and len(fingerprint) == FINGERPRINT_BYTES
+                ):
+                    if run is None or sequence != next_sequence or lowest != run_lowest or name != session:
+                        if run is not None:
+                            yield run
+                        session, next_sequence, run_lowest = name, sequence, lowest
+                        run = PutRun(session, sequence, lowest, [], [], [])
+                        requests_, pairs, fingerprints = run[3:]
+                    next_sequence += 1
+                    requests_.append(request)
+                    pairs.append(pair)
+                    fingerprints.append(fingerprint)
+                    continue
+        if run is not None:
+            yield run
+            run = None
+        yield item
+    if run is not None:
+        yield run

@@ -1,0 +1,93 @@
+"""Changes that were applied and not written yet lie over the stored state: the machine reads the sum of both."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
+from typing import Generic, TypeVar
+
+Value = TypeVar("Value")
+
+_PAGE_MIN = 1_000
+"""Stored pairs asked for at least, once some of those asked for before are not there any more."""
+_INSORT_MAX = 64
+"""New keys up to here are put in their places one by one; above it, sorting all is faster."""
+
+
+class WriteBuffer(Generic[Value]):
+    """Changes by key, of which ranges can be asked. Owners of the hot path may update `changes` itself."""
+
+    def __init__(self) -> None:
+        self.changes: dict[bytes, Value | None] = {}
+        """None is a removal. Keys are only added until `take`."""
+        self._sorted: list[bytes] = []
+        """The first keys of `changes`, which a dict keeps in the order of their arrival."""
+        self._covered = (b"", b"")
+        """From the first to before the second, every stored key is in `changes`. It stays so until `take`."""
+
+    def take(self) -> dict[bytes, Value | None]:
+        """Everything; nothing is left."""
+        taken, self.changes, self._sorted, self._covered = self.changes, {}, [], (b"", b"")
+        return taken
+
+    def merged_range(
+        self,
+        stored: Callable[[bytes, bytes, int], Sequence[tuple[bytes, Value]]],
+        start: bytes,
+        end: bytes,
+        limit: int,
+    ) -> list[tuple[bytes, Value]]:
+        """The first `limit` pairs from `start` to before `end` (b"": no end), in key order. `stored` answers the same
+        question for what is written.
+        """
+        found: list[tuple[bytes, Value]] = []
+        wanted = limit
+        while len(found) < limit:
+            page = stored(self._skip_covered(start, end), end, wanted)
+            is_last = len(page) < wanted
+            page_end = end if is_last else page[-1][0] + b"\x00"
+            if not is_last and all(key in self.changes for key, _ in page):
+                self._cover(start, page_end)
+            found += self._merge_page(page, start, page_end)
+            if is_last:
+                break
+            start, wanted = page_end, max(limit - len(found), _PAGE_MIN)
+        return found[:limit]
+
+    def _skip_covered(self, start: bytes, end: bytes) -> bytes:
+        low, high = self._covered
+        if not low <= start < high:
+            return start
+        return min(high, end) if end else high
+
+    def _cover(self, start: bytes, end: bytes) -> None:
+        low, high = self._covered
+        self._covered = (low, max(high, end)) if low <= start <= high else (start, end)
+
+    def _merge_page(self, page: Sequence[tuple[bytes, Value]], start: bytes, end: bytes) -> list[tuple[bytes, Value]]:
+        keys = self._keys_within(start, end)
+        if not keys:
+            return list(page)
+        changes: Mapping[bytes, Value | None] = self.changes
+        merged = {key: value for key, value in page if key not in changes}
+        for key in keys:
+            value = changes[key]
+            if value is not None:
+                merged[key] = value
+        return sorted(merged.items(), key=_key_of)
+
+    def _keys_within(self, start: bytes, end: bytes) -> list[bytes]:
+        ordered = self._sorted
+        new = list(islice(reversed(self.changes), len(self.changes) - len(ordered)))
+        if len(new) <= _INSORT_MAX:
+            for key in new:
+                insort(ordered, key)
+        else:
+            ordered += new
+            ordered.sort()
+        return ordered[bisect_left(ordered, start) : bisect_left(ordered, end) if end else None]
+
+
+def _key_of(pair: tuple[bytes, object]) -> bytes:
+    return pair[0]

@@ -1,0 +1,175 @@
+"""Hosts and their ports: as text, and as sockets of this machine.
+
+A host is a name, an IPv4 address or an IPv6 address. It is kept without brackets and in one spelling, so that equal
+hosts are equal strings; `with_port` puts the brackets where a port follows.
+"""
+
+from __future__ import annotations
+
+import errno
+import re
+import socket
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv6Address, ip_address
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
+"""A host name or an IPv4 address."""
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine reaches it. Of a name nobody knows, but for localhost."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def canonical(host: str) -> str:
+    """The one spelling of `host`: an IPv6 address in that of RFC 5952, everything else as it is. Raises ValueError with
+    a sentence that goes on after the name of a field.
+    """
+    if _NAME.fullmatch(host):
+        return host
+    try:
+        address = IPv6Address(host[1:-1] if host[:1] + host[-1:] == "[]" else host)
+    except ValueError as error:
+        raise ValueError("must be a host name or an IP address, without a port") from error
+    if address.is_link_local or address.scope_id:
+        raise ValueError("must be the same on every machine; link-local addresses (fe80::…) and zones (%) are not")
+    return str(address.ipv4_mapped or address)
+
+
+def checked_url(text: str) -> str:
+    """`text` if it is a complete URL of HTTP. Raises ValueError like `canonical`, without the URL."""
+    fault = "must be a URL like https://example.com/path, in ASCII and without spaces"
+    try:
+        parts = urlsplit(text)
+        is_complete = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError as error:
+        raise ValueError(fault) from error
+    if not is_complete or not re.fullmatch("[!-~]+", text):
+        raise ValueError(fault)
+    if "@" in parts.netloc:
+        raise ValueError("must have no user name or password in it")
+    return text
+
+
+def is_canonical(host: str) -> bool:
+    try:
+        return canonical(host) == host
+    except ValueError:
+        return False
+
+
+def with_port(host: str, port: int) -> str:
+    """`host:port`, with an IPv6 address in brackets: as in URLs, in the Host header and in ZeroMQ's endpoints."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_origin_of(origin: bytes, host: bytes) -> bool:
+    """Whether the headers Origin and Host have the same host and port. An Origin without a host, such as null, never
+    matches.
+    """
+    scheme, _, authority = origin.strip().lower().partition(b"://")
+    default_port = b":443" if scheme == b"https" else b":80"
+    return authority != b"" and authority.removesuffix(default_port) == host.strip().lower().removesuffix(default_port)
+
+
+_ABSENT = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+"""This machine has no such address."""
+
+SocketOption = tuple[int, int, int]
+"""Level, name and value, as setsockopt takes them."""
+
+
+class SocketAddress(NamedTuple):
+    family: socket.AddressFamily
+    address: Any
+    """As the socket module has it for the family."""
+
+
+def addresses_of(host: str, port: int) -> list[SocketAddress]:
+    """Every address of `host`, those of IPv4 first. Raises OSError when it has none."""
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except UnicodeError as error:  # two dots in a row, or more than 63 letters between dots
+        raise socket.gaierror(socket.EAI_NONAME, "not a host name") from error
+    distinct = dict.fromkeys(SocketAddress(family, address) for family, _, _, _, address in found)
+    return sorted(distinct, key=lambda one: one.family is not socket.AF_INET)
+
+
+def resolve(host: str) -> list[str]:
+    """Every address of `host` in numbers, those of IPv4 first. Raises OSError when it has none."""
+    return list(dict.fromkeys(str(found.address[0]) for found in addresses_of(host, 0)))
+
+
+def is_address(host: str) -> bool:
+    """Whether `host` is an address rather than a name."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def is_local_address(address: str) -> bool:
+    """Whether this machine can listen at a numeric `address`. Raises OSError when it cannot tell."""
+    family, socket_address = addresses_of(address, 0)[0]
+    try:
+        with socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.bind(socket_address)
+    except OSError as error:
+        if error.errno in _ABSENT:
+            return False
+        raise
+    return True
+
+
+def listen(host: str, port: int, backlog: int, options: Sequence[SocketOption] = ()) -> list[socket.socket]:
+    """A socket that listens for each address of `host` that this machine has. Every connection inherits `options`.
+
+    Raises OSError, and then listens nowhere.
+    """
+    return listen_at_all(addresses_of(host, port), backlog, options)
+
+
+def listen_at_all(
+    addresses: Iterable[SocketAddress], backlog: int | None, options: Sequence[SocketOption] = ()
+) -> list[socket.socket]:
+    """The same for addresses that are known. Without a backlog they are taken, and connections refused until somebody
+    calls `listen` of the sockets, which raises OSError where another socket was quicker.
+    """
+    listeners: list[socket.socket] = []
+    absent: OSError | None = None
+    for address in addresses:
+        try:
+            listeners.append(listen_at(address, backlog, options))
+        except OSError as error:
+            if error.errno not in _ABSENT:
+                for listener in listeners:
+                    listener.close()
+                raise
+            absent = error
+    if absent is not None and not listeners:
+        raise absent
+    return listeners
+
+
+def listen_at(address: SocketAddress, backlog: int | None, options: Sequence[SocketOption] = ()) -> socket.socket:
+    """One that a restart can take over at once. Raises OSError."""
+    listener = socket.socket(address.family, socket.SOCK_STREAM)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if address.family is socket.AF_INET6:  # "::" takes connections over IPv4 as well
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        for option in options:
+            listener.setsockopt(*option)
+        listener.bind(address.address)
+        if backlog is not None:
+            listener.listen(backlog)
+    except OSError:
+        listener.close()
+        raise
+    return listener

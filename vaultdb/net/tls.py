@@ -1,0 +1,141 @@
+"""The client side of TLS: which authorities to trust, and which certificate to present. The server side is in
+vaultdb/net/certificates.py.
+"""
+
+from __future__ import annotations
+
+import http.client
+import ssl
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from vaultdb.errors import ConfigInvalid, Unavailable, Untrusted
+from vaultdb.runtime.disks import FileStamps, file_stamps
+
+if TYPE_CHECKING:
+    from vaultdb.config import SecuritySettings
+
+CALLER = "client"
+"""The name that replaces `{name}` in the configuration for the certificate of the commands and the monitor."""
+MONITOR = "monitor"
+"""The name that replaces it for the certificate of the monitor's page."""
+_PLAIN = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
+"""The reasons that OpenSSL gives if the other side answers without TLS."""
+
+
+def load_key(context: ssl.SSLContext, cert_file: str, key_file: str | None = None) -> None:
+    """Raises ConfigInvalid, naming the file."""
+
+    def no_password() -> str:
+        raise ValueError("the key is encrypted, and nobody could be asked for its password")
+
+    try:
+        context.load_cert_chain(cert_file, key_file, no_password)
+    except (OSError, ValueError) as error:
+        names = cert_file if key_file is None else f"{cert_file}, {key_file}"
+        raise ConfigInvalid(names, [_describe_load_error(error, "a certificate with its key, in PEM")]) from error
+
+
+def load_authorities(context: ssl.SSLContext, ca_file: str) -> None:
+    """Raises ConfigInvalid, naming the file."""
+    try:
+        context.load_verify_locations(ca_file)
+    except OSError as error:
+        raise ConfigInvalid(ca_file, [_describe_load_error(error, "certificates in PEM")]) from error
+
+
+def _describe_load_error(error: Exception, wanted: str) -> str:
+    if isinstance(error, ssl.SSLError):
+        if error.reason == "KEY_VALUES_MISMATCH":
+            return "the key is not that of the certificate"
+        return f"must hold {wanted}"
+    return f"cannot be read: {error.strerror}" if isinstance(error, OSError) else str(error)
+
+
+def reason(error: OSError) -> str:
+    """The reason why no connection was made, in words."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not accepted: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        if error.reason in _PLAIN:
+            return "it does not speak TLS"
+        return f"TLS failed: {(error.reason or str(error)).replace('_', ' ').lower()}"
+    return error.strerror or str(error)
+
+
+def verification_error(error: object) -> str:
+    """Why the certificate of the other side was not accepted, in words; empty: that is not what happened."""
+    return error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else ""
+
+
+def not_reached(name: str, error: OSError) -> Unavailable:
+    """The error to raise if no connection to `name` could be made."""
+    is_final = isinstance(error, ssl.SSLCertVerificationError) or getattr(error, "reason", None) in _PLAIN
+    message = f"{name} cannot be reached: {reason(error) or 'no answer'}"
+    return Untrusted(message) if is_final else Unavailable(message)
+
+
+class Trust:
+    """The authorities that a caller trusts, and the certificate that it presents. The files are read again when they
+    have changed.
+    """
+
+    def __init__(self, ca_file: str | None = None, cert_file: str | None = None, key_file: str | None = None) -> None:
+        """`ca_file` is None for the authorities that this machine trusts. `cert_file` may also have the key. Raises
+        ConfigInvalid.
+        """
+        self._ca_file = ca_file or ""
+        self._cert_file, self._key_file = cert_file or "", key_file or ""
+        self._stamp = self._file_stamps()
+        self._context = self._create_context()
+
+    def __reduce__(self) -> tuple[type[Trust], tuple[str, ...]]:
+        """Lets another process read the files by itself."""
+        return Trust, (self._ca_file, self._cert_file, self._key_file)
+
+    def context(self) -> ssl.SSLContext:
+        """The context for the next connection."""
+        stamp = self._file_stamps()
+        if stamp != self._stamp:
+            try:
+                self._context = self._create_context()
+            except ConfigInvalid:  # the files are just being written
+                return self._context
+            self._stamp = stamp
+        return self._context
+
+    not_reached = staticmethod(not_reached)
+    """For modules that load this one only when they need it."""
+
+    def _file_stamps(self) -> FileStamps:
+        return file_stamps(*filter(None, (self._ca_file, self._cert_file, self._key_file)))
+
+    def _create_context(self) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        if self._ca_file:
+            load_authorities(context, self._ca_file)
+        else:
+            context.load_default_certs()
+        if self._cert_file:
+            load_key(context, self._cert_file, self._key_file or None)
+        return context
+
+
+@lru_cache(8)  # programs that watch a cluster call this again and again
+def trust_of(security: SecuritySettings) -> Trust | None:
+    """The Trust for callers of this configuration's nodes, or None if these do not speak TLS. Raises ConfigInvalid."""
+    if not security.has_tls:
+        return None
+    if security.client_certs == "none":
+        return Trust(security.ca_file)
+    cert_file, key_file = security.cert_of(CALLER)
+    return Trust(security.ca_file, cert_file, key_file)
+
+
+def connection(host: str, port: int, trust: Trust | None, timeout_s: float) -> http.client.HTTPConnection:
+    """An HTTP or HTTPS connection that is not open yet."""
+    if trust is None:
+        return http.client.HTTPConnection(host, port, timeout=timeout_s)
+    name = host.removesuffix(".")  # certificates do not have the dot that may end a complete name
+    return http.client.HTTPSConnection(name, port, timeout=timeout_s, context=trust.context())

@@ -1,0 +1,161 @@
+"""Accepts connections on a TLS port, and checks by the first byte whether the client speaks TLS.
+
+A client that does not, usually because https:// was forgotten, gets an answer in its own protocol instead of silence.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections import OrderedDict
+from collections.abc import Callable
+
+from vaultdb.net.certificates import ServerCertificates
+
+_HANDSHAKE = b"\x16"
+"""The first byte of TLS."""
+_HANDSHAKE_TIMEOUT_S = 10
+"""A client must send its first byte within this time, and then complete the handshake within the same time."""
+_WAITING_MAX = 1024
+"""The most connections that have sent nothing yet or were turned away, and the most handshakes under way. Beyond that,
+the oldest one is closed.
+"""
+_LINGER_S = 1
+"""A client that was turned away may go on sending for this long. If the connection were closed at once, the answer
+would be lost.
+"""
+_PAUSE_S = 1
+_SHUTDOWN_GRACE_S = 0.2
+"""At the end, clients that have connected may take this long to finish their handshake."""
+_ACCEPTED_MAX = 1024
+"""The most connections accepted in one turn of the loop."""
+
+ProtocolFactory = Callable[[], asyncio.BaseProtocol]
+
+
+class TlsListener:
+    """Accepts connections at `listener` for as long as it is open. It can take the place of an asyncio.Server."""
+
+    def __init__(
+        self,
+        listener: socket.socket,
+        certificates: ServerCertificates,
+        protocol_factory: ProtocolFactory,
+        plaintext_reply: Callable[[], bytes],
+    ) -> None:
+        """`protocol_factory` creates the protocol of a connection. `plaintext_reply` returns the answer to a client
+        without TLS.
+        """
+        self._listener = listener
+        self._certificates = certificates
+        self._protocol_factory = protocol_factory
+        self._plaintext_reply = plaintext_reply
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._tasks: OrderedDict[asyncio.Task[None], None] = OrderedDict()
+        """Handshakes under way."""
+        listener.setblocking(False)
+        self._is_open = True
+        self._resume()
+
+    def close(self) -> None:
+        """Accept no new connections. Those that have been accepted are still served. Idempotent."""
+        if self._is_open:
+            self._is_open = False
+            self._loop.remove_reader(self._listener)
+
+    async def shutdown(self) -> None:
+        """Stop accepting connections, and drop those that do not finish their handshake in a moment. A client sends its
+        first request with the end of the handshake, and could not tell whether that was carried out.
+        """
+        self.close()
+        end_s = self._loop.time() + _SHUTDOWN_GRACE_S
+        while (self._waiting or self._tasks) and self._loop.time() < end_s:
+            await asyncio.sleep(0.01)
+        for client in list(self._waiting):
+            self._drop(client)
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def add_client(self, client: socket.socket) -> None:
+        """Wait for the first byte of a client that has connected."""
+        client.setblocking(False)
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if len(self._waiting) >= _WAITING_MAX:
+            self._drop(next(iter(self._waiting)))
+        self._wait(client, _HANDSHAKE_TIMEOUT_S, self._on_first_byte)
+
+    def _wait(self, client: socket.socket, seconds: float, callback: Callable[[socket.socket], None]) -> None:
+        self._waiting[client] = self._loop.call_later(seconds, self._drop, client)
+        self._loop.add_reader(client, callback, client)
+
+    def _accept(self) -> None:
+        for _ in range(_ACCEPTED_MAX):
+            try:
+                client, _ = self._listener.accept()
+            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+                return
+            except OSError:  # no file descriptor is left, and trying again at once would fail too
+                self._loop.remove_reader(self._listener)
+                self._loop.call_later(_PAUSE_S, self._resume)
+                return
+            self.add_client(client)
+
+    def _resume(self) -> None:
+        if self._is_open:
+            self._loop.add_reader(self._listener, self._accept)
+
+    def _on_first_byte(self, client: socket.socket) -> None:
+        try:
+            first = client.recv(1, socket.MSG_PEEK)
+        except (BlockingIOError, InterruptedError):
+            return
+        except OSError:
+            first = b""
+        if not first:
+            self._drop(client)
+            return
+        self._stop_waiting(client)
+        if first == _HANDSHAKE:
+            if len(self._tasks) >= _WAITING_MAX:
+                self._tasks.popitem(last=False)[0].cancel()
+            task = self._loop.create_task(self._handshake(client))
+            self._tasks[task] = None
+            task.add_done_callback(lambda done: self._tasks.pop(done, None))
+        else:
+            self._refuse(client)
+
+    async def _handshake(self, client: socket.socket) -> None:
+        with contextlib.suppress(OSError, ConnectionError):  # it broke off, or did not show what it must
+            await self._loop.connect_accepted_socket(
+                self._protocol_factory,
+                client,
+                ssl=self._certificates.context,
+                ssl_handshake_timeout=_HANDSHAKE_TIMEOUT_S,
+            )
+
+    def _refuse(self, client: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            client.send(self._plaintext_reply())
+            client.shutdown(socket.SHUT_WR)
+        self._wait(client, _LINGER_S, self._discard)
+
+    def _discard(self, client: socket.socket) -> None:
+        try:
+            is_closed = not client.recv(1 << 16)
+        except (BlockingIOError, InterruptedError):
+            return
+        except OSError:
+            is_closed = True
+        if is_closed:
+            self._drop(client)
+
+    def _stop_waiting(self, client: socket.socket) -> None:
+        self._waiting.pop(client).cancel()
+        self._loop.remove_reader(client)
+
+    def _drop(self, client: socket.socket) -> None:
+        self._stop_waiting(client)
+        client.close()

@@ -1,0 +1,206 @@
+"""A state on disk: a directory of plain files, and `manifest.json` that says what they are.
+
+    {"format": 1, "cluster": "local", "node": 3, "index": 4711, "revision": 4000, "clock_ms": 1790000000000,
+     "files": [{"name": "000012.sst", "bytes": 1048576, "sha256": "<64 hex digits>"}, ...],
+     "cluster_id": "<32 hex digits>", "created": "2026-01-02T03:04:05Z",
+     "version": "0.2.0"}
+
+The last three are there in backups only. `index`, `revision` and `clock_ms` are the position of the state; the files
+are all that the directory holds besides the manifest itself. A directory with a manifest is complete: it is written
+last.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import json
+import os
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.errors import CorruptData
+from vaultdb.runtime.disks import names_in
+from vaultdb.runtime.disks import sync_directory as sync_directory
+from vaultdb.runtime.failpoints import reach
+
+FORMAT_VERSION = 1
+MANIFEST_NAME = "manifest.json"
+FILES_MAX = 50_000
+_MANIFEST_BYTES_MAX = limits.MESSAGE_BYTES_MAX // 2
+_CHUNK_BYTES = limits.MIB
+_PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*(\.[A-Za-z0-9_-]+)*")
+_NAME_BYTES_MAX = 128
+_SHA256 = re.compile(r"[0-9a-f]{64}")
+
+
+class ManifestFile(NamedTuple):
+    name: str
+    bytes: int
+    sha256: str
+    """In hexadecimal."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Manifest:
+    """The contents of a directory, and where they come from: `node` of `cluster`, at this position."""
+
+    cluster: str
+    node: int
+    index: int
+    revision: int
+    clock_ms: int
+    files: tuple[ManifestFile, ...] = ()
+    cluster_id: str = ""
+    created: str = ""
+    version: str = ""
+    """Of the server."""
+
+    @property
+    def total_bytes(self) -> int:
+        return sum(file.bytes for file in self.files)
+
+    def document(self) -> dict[str, Any]:
+        """As it is written, and as it may be sent; `parse` reads it."""
+        document = {"format": FORMAT_VERSION} | dataclasses.asdict(self)
+        document["files"] = [file._asdict() for file in self.files]
+        return {field: value for field, value in document.items() if value != "" or field not in _OPTIONAL}
+
+
+_OPTIONAL = ("cluster_id", "created", "version")
+_TYPES: dict[str, type] = {
+    "cluster": str, "node": int, "index": int, "revision": int, "clock_ms": int, "files": list, "cluster_id": str,
+    "created": str, "version": str,
+}  # fmt: skip
+
+
+def is_plain_name(name: str) -> bool:
+    """Whether it may name a file or a checkpoint: no separator, no dot at either end, nothing that a shell expands."""
+    return len(name) <= _NAME_BYTES_MAX and _PLAIN_NAME.fullmatch(name) is not None
+
+
+def seal(directory: Path, manifest: Manifest, *, on_bytes: Callable[[int], None] | None = None) -> Manifest:
+    """Describe every file of `directory` in a copy of `manifest`, and write that. Then all of it is durable.
+
+    Takes as long as reading the files does; mostly without the interpreter's lock. `on_bytes` is told what has been
+    read, piece by piece. Raises OSError.
+    """
+    files = []
+    for path in sorted(directory.iterdir()):
+        if path.name != MANIFEST_NAME:
+            size_bytes, sha256 = _hash_file(path, on_bytes, is_synced=True)
+            files.append(ManifestFile(path.name, size_bytes, sha256))
+    reach("checkpoint.hashed")
+    sealed = dataclasses.replace(manifest, files=tuple(files))
+    write(directory, sealed)
+    return sealed
+
+
+def write(directory: Path, manifest: Manifest) -> None:
+    """Put the manifest into `directory`, or replace the one there, durably. Raises OSError."""
+    write_durably(directory / MANIFEST_NAME, json.dumps(manifest.document(), indent=1))
+    reach("checkpoint.sealed")
+
+
+def load(directory: Path) -> Manifest:
+    """The manifest of `directory`. Raises CorruptData when it is missing or cannot be understood, OSError."""
+    path = directory / MANIFEST_NAME
+    try:
+        with path.open("rb") as file:
+            text = file.read(_MANIFEST_BYTES_MAX + 1)
+    except FileNotFoundError as error:
+        raise CorruptData(f"{directory} has no {MANIFEST_NAME}: it is not a complete state") from error
+    if len(text) > _MANIFEST_BYTES_MAX:
+        raise CorruptData(f"{path} is larger than {_MANIFEST_BYTES_MAX} bytes")
+    try:
+        return parse(json.loads(text))
+    except (ValueError, RecursionError, CorruptData) as error:
+        raise CorruptData(f"{path} cannot be understood: {error}") from error
+
+
+def parse(document: object) -> Manifest:
+    """The manifest of this document, which may come from anybody. Raises CorruptData, naming what is wrong."""
+    if not isinstance(document, dict):
+        raise CorruptData("a manifest is an object")
+    fields = dict(document)
+    version = fields.pop("format", None)
+    if version != FORMAT_VERSION:
+        raise CorruptData(f"the manifest has format {version!r}; this program knows {FORMAT_VERSION}")
+    missing = _TYPES.keys() - fields.keys() - set(_OPTIONAL)
+    unknown = fields.keys() - _TYPES.keys()
+    if missing or unknown:
+        raise CorruptData(f"the manifest lacks {sorted(missing)} and has unknown fields {sorted(map(str, unknown))}")
+    for field, value in fields.items():
+        if type(value) is not _TYPES[field] or (isinstance(value, int) and not 0 <= value < 1 << 63):
+            raise CorruptData(f"the manifest's {field} is no {_TYPES[field].__name__} that it could be")
+    files = tuple(_parse_file(entry) for entry in fields.pop("files"))
+    if len(files) > FILES_MAX:
+        raise CorruptData(f"the manifest names {len(files)} files; the limit is {FILES_MAX}")
+    if len({file.name for file in files}) < len(files):
+        raise CorruptData("the manifest names a file twice")
+    return Manifest(files=files, **fields)
+
+
+def verify(directory: Path, manifest: Manifest, on_bytes: Callable[[int], None] | None = None) -> None:
+    """Read every file and compare. Raises CorruptData that names each file damaged, missing or extra; OSError.
+
+    `on_bytes` is told what has been read, piece by piece.
+    """
+    present = names_in(directory) - {MANIFEST_NAME}
+    faults = []
+    for file in manifest.files:
+        if file.name not in present:
+            faults.append(f"{file.name} is missing")
+            continue
+        size_bytes, sha256 = _hash_file(directory / file.name, on_bytes)
+        if size_bytes != file.bytes:
+            faults.append(f"{file.name} has {size_bytes} bytes instead of {file.bytes}")
+        elif sha256 != file.sha256:
+            faults.append(f"{file.name} is damaged: its checksum is another")
+    faults += [f"{name} is not in the manifest" for name in sorted(present - {file.name for file in manifest.files})]
+    if faults:
+        raise CorruptData(f"{directory}: " + "; ".join(faults))
+
+
+def write_durably(path: Path, text: str) -> None:
+    """Make `text` the file's content, so that a crash at any instant leaves the old one or the new. Raises OSError."""
+    temporary = path.with_name(path.name + ".new")
+    with temporary.open("w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.rename(path)
+    sync_directory(path.parent)
+
+
+def _parse_file(entry: object) -> ManifestFile:
+    match entry:
+        case {"name": str(name), "bytes": int(size_bytes), "sha256": str(sha256), **others} if not others:
+            if (
+                is_plain_name(name)
+                and name != MANIFEST_NAME
+                and 0 <= size_bytes < 1 << 63
+                and _SHA256.fullmatch(sha256)
+            ):
+                return ManifestFile(name, size_bytes, sha256)
+    raise CorruptData(f"the manifest's entry {str(entry)[:200]} describes no file")
+
+
+def _hash_file(path: Path, on_bytes: Callable[[int], None] | None, *, is_synced: bool = False) -> tuple[int, str]:
+    """Size and SHA-256 of the file, which is made durable too if `is_synced`."""
+    digest = hashlib.sha256()
+    size_bytes = 0
+    buffer = memoryview(bytearray(_CHUNK_BYTES))
+    with path.open("rb", buffering=0) as file:
+        if is_synced:
+            os.fsync(file.fileno())
+        while read_bytes := file.readinto(buffer):
+            digest.update(buffer[:read_bytes])
+            size_bytes += read_bytes
+            if on_bytes is not None:
+                on_bytes(read_bytes)
+    return size_bytes, digest.hexdigest()

@@ -1,0 +1,83 @@
+"""Calls to the file system that more than one part needs. All of them raise OSError."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+LOST_AND_FOUND = "lost+found"
+"""The directory that ext4 and other file systems keep at the top of every volume."""
+
+
+def names_in(directory: Path) -> set[str]:
+    """The names in `directory`, without LOST_AND_FOUND. A newly formatted volume has none."""
+    return set(os.listdir(directory)) - {LOST_AND_FOUND}
+
+
+def is_empty_or_missing(path: Path) -> bool:
+    """Whether `path` is an empty directory, a link to one, or nothing at all. A dangling link is not free."""
+    return not names_in(path) if path.is_dir() else not os.path.lexists(path)
+
+
+def move_up(inner: Path) -> None:
+    """Move everything in `inner` to its parent, and remove `inner`. After an error, everything is moved back."""
+    names = os.listdir(inner)
+    try:
+        for name in names:
+            (inner / name).rename(inner.parent / name)
+        inner.rmdir()
+    except BaseException:
+        inner.mkdir(exist_ok=True)
+        for name in names:
+            if not (inner / name).exists():
+                (inner.parent / name).rename(inner / name)
+        raise
+
+
+def open_private(path: str, flags: int) -> int:
+    """An `opener` for `open` that creates files which only their owner can read."""
+    return os.open(path, flags, 0o600)
+
+
+def free_bytes(directory: Path) -> int:
+    """How much may still be written to the file system of `directory`, which exists."""
+    found = os.statvfs(directory)
+    return found.f_bavail * found.f_frsize
+
+
+def slow_disk_message(node: str, sync_ms: float) -> str:
+    """The words in which every part of VaultDB names a slow disk."""
+    return f"the disk of {node} takes {round(sync_ms, -1):.0f} ms a sync"
+
+
+def sync_directory(directory: Path) -> None:
+    """Make the names in `directory` durable."""
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def write_all(fd: int, data: bytes, offset: int) -> None:
+    """pwrite(2) until all is written."""
+    view = memoryview(data)
+    while view:
+        written = os.pwrite(fd, view, offset)
+        view, offset = view[written:], offset + written
+
+
+FileStamps = tuple[tuple[int, int, int] | None, ...]
+
+
+def file_stamps(*paths: str) -> FileStamps:
+    """Another one once a file was written or replaced; None for one that is not there."""
+
+    def one(path: str) -> tuple[int, int, int] | None:
+        try:
+            found = os.stat(path)
+        except OSError:
+            return None
+        return found.st_mtime_ns, found.st_size, found.st_ino
+
+    return tuple(map(one, paths))

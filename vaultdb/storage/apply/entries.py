@@ -1,0 +1,70 @@
+"""Opens what consensus streams: an ENTRY and the PROPOSALs in it, or IN_USE (formats in wire/ipc.py)."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from vaultdb import versions
+from vaultdb.errors import BadRequest, CorruptData
+from vaultdb.versions import Versions
+from vaultdb.wire.codec import unpack
+
+_ARRAY_OF_ONE = b"\x91"
+
+
+class DecodedProposal(NamedTuple):
+    """Commands that one api sent in one turn. `requests` is decoded and unchecked: the machine checks it."""
+
+    origin: int
+    instance_id: int
+    requests: Any
+
+
+def decode_in_use(index: int, payload: bytes) -> Versions | None:
+    """The formats that are in use from the entry at `index` on; None: it is another one. Raises CorruptData."""
+    if payload[:1] != _ARRAY_OF_ONE:
+        return None
+    try:
+        return versions.in_use(unpack(payload)[0])
+    except (BadRequest, ValueError) as error:
+        raise CorruptData(f"the log entry at index {index} names no formats: {error}") from error
+
+
+class DecodedEntry(NamedTuple):
+    stamp_ms: int
+    proposals: list[DecodedProposal]
+    behind_ms: int | None = None
+    """How far log time is behind the wall clock; None: the entry does not say."""
+
+
+def decode_entry(index: int, payload: bytes) -> DecodedEntry:
+    """The entry at `index`; an empty payload is a no-op without stamp and proposals.
+
+    Raises CorruptData if the entry itself cannot be read: a leader wrote it, so either it is damaged or this version
+    is too old for it, and passing it over would make this replica differ. A proposal that cannot be read is a
+    client's fault, and the same on every replica: it yields no requests.
+    """
+    if not payload:
+        return DecodedEntry(0, [])
+    try:
+        entry = unpack(payload)
+    except BadRequest as error:
+        raise CorruptData(f"the log entry at index {index} cannot be read: {error}") from error
+    # Patterns like int(stamp_ms) would take 4 us each.
+    if type(entry) is list and 2 <= len(entry) <= 3:
+        stamp_ms, proposals, *rest = entry
+        is_time = not rest or (type(rest[0]) is int and abs(rest[0]) < 1 << 62)
+        if isinstance(stamp_ms, int) and 0 <= stamp_ms < 1 << 63 and type(proposals) is list and is_time:
+            return DecodedEntry(stamp_ms, [_decode_proposal(index, proposal) for proposal in proposals], *rest)
+    raise CorruptData(f"the log entry at index {index} is not a stamp and a list of proposals")
+
+
+def _decode_proposal(index: int, proposal: object) -> DecodedProposal:
+    if type(proposal) is list and len(proposal) == 4:
+        origin, instance_id, _, packed = proposal
+        if isinstance(origin, int) and isinstance(instance_id, int) and type(packed) is bytes:
+            try:
+                return DecodedProposal(origin, instance_id, unpack(packed))
+            except BadRequest:
+                return DecodedProposal(origin, instance_id, None)
+    raise CorruptData(f"a proposal in the log entry at index {index} does not name its origin")

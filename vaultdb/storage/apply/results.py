@@ -1,0 +1,88 @@
+"""Sends the results of commands to the api process, in messages that are small enough."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from vaultdb import limits
+from vaultdb.kv.store import Result
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import pack
+
+BUFFER_MS = 2_000
+"""The time that the api has to connect. It needs up to 200 ms after a restart of storage."""
+BUFFER_BYTES_MAX = limits.API_OUTBOX_BYTES_MAX
+
+RESULTS_BYTES_MAX = limits.MESSAGE_BYTES_MAX // 2
+_FRAMING_BYTES = 9
+"""Of an integer, the longest of what has no length of its own."""
+_PLAIN_BYTES = 1 + 4 * _FRAMING_BYTES
+
+
+class ResultSender:
+    """Keeps results while the api is not connected. A storage process that was restarted applies what its predecessor
+    had applied and not answered, usually before the api has connected to it.
+    """
+
+    def __init__(self, send: Callable[[bytes], bool], counters: StorageCounters) -> None:
+        """`send` returns False if the api is not connected, or takes no more."""
+        self._send = send
+        self._counters = counters
+        self._buffer: deque[tuple[int, int, bytes]] = deque()
+        """(when they were made, in ns, how many they are, their message)"""
+        self._buffer_bytes = 0
+
+    @property
+    def is_waiting(self) -> bool:
+        return bool(self._buffer)
+
+    def send(self, instance_id: int, results: list[Result], now_ns: int, arrived_ns: int) -> None:
+        """Send the results of commands that this instance of the api has proposed, and that came at `arrived_ns`."""
+        for part in split_into_messages(results):
+            message = pack([ipc.RESULTS, instance_id, part, arrived_ns])
+            if self._buffer or not self._send(message):
+                self._buffer.append((now_ns, len(part), message))
+                self._buffer_bytes += len(message)
+
+    def advance(self, now_ns: int) -> None:
+        """Send what was kept, or drop the oldest of it if it is too old or too much."""
+        while self._buffer and self._send(self._buffer[0][2]):
+            self._pop_oldest()
+        while self._buffer and (
+            now_ns - self._buffer[0][0] >= BUFFER_MS * NS_PER_MS or self._buffer_bytes > BUFFER_BYTES_MAX
+        ):
+            self._counters.results_dropped_total += self._pop_oldest()
+
+    def _pop_oldest(self) -> int:
+        _, count, message = self._buffer.popleft()
+        self._buffer_bytes -= len(message)
+        return count
+
+
+def split_into_messages(results: list[Result]) -> Iterator[list[Result]]:
+    """Runs that fit in a message each; nearly always there is one. A single result always fits."""
+    start, size_bytes = 0, 0
+    for end, result in enumerate(results):
+        result_bytes = _PLAIN_BYTES if len(result) == 4 else _size_bytes(result)
+        if size_bytes + result_bytes > RESULTS_BYTES_MAX and end > start:
+            yield results[start:end]
+            start, size_bytes = end, 0
+        size_bytes += result_bytes
+    yield results[start:]
+
+
+def _size_bytes(item: Any) -> int:
+    """Its size when packed, or a little more."""
+    if type(item) is bytes:
+        return _FRAMING_BYTES + len(item)
+    if type(item) is list:
+        return _FRAMING_BYTES + sum(map(_size_bytes, item))
+    if type(item) is dict:
+        return _FRAMING_BYTES + sum(_size_bytes(name) + _size_bytes(value) for name, value in item.items())
+    if type(item) is str:
+        return _FRAMING_BYTES + 4 * len(item)
+    return _FRAMING_BYTES

@@ -1,0 +1,64 @@
+"""Whether RocksDB can take writes now, and how many; whether it may compact; and when it is time to open it anew."""
+
+from __future__ import annotations
+
+from vaultdb import limits
+from vaultdb.errors import IoFailed
+from vaultdb.runtime.logs import logger
+from vaultdb.storage.db.compaction import CompactionGate
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+
+ITERATION_BYTES_MAX = limits.ENTRY_BATCH_BYTES
+"""Entries applied before the loop looks at reads again: some tens of milliseconds."""
+_SLEEPS_PER_S = 125
+"""While RocksDB slows writes down, a turn writes what makes it sleep for 8 ms: 128 KiB at the rate it begins with."""
+_BYTES_PER_S_MIN = 1 * limits.MIB
+"""Slower than this a single message of entries would freeze the process for too long."""
+
+
+class WriteThrottle:
+    def __init__(self, engine: Engine, disk_space: DiskSpace) -> None:
+        self._engine = engine
+        self._disk_space = disk_space
+        self._compaction = CompactionGate(engine, disk_space)
+        self._log = logger("storage")
+        self._has_warned = False
+        self.accepts_writes = True
+        """False: entries had better wait. A write would freeze the process until RocksDB has caught up with its flushes
+        and compactions, or fail, while reads can still be served.
+        """
+        self.iteration_bytes_max = ITERATION_BYTES_MAX
+        """So many bytes of entries, and the rest of the message that reaches it, may be written in a turn."""
+
+    @property
+    def compaction_paused(self) -> bool:
+        return self._compaction.paused
+
+    def update(self, now_ns: int) -> None:
+        """Call it before anything is written. When RocksDB has failed in the background and there is room, opening it
+        anew recovers, unless its files are damaged: raises IoFailed or CorruptData.
+        """
+        if self._engine.has_failed_in_background:
+            self.accepts_writes = False
+            self._handle_background_failure()
+            return
+        self._compaction.advance(now_ns)
+        bytes_per_s = self._engine.write_bytes_per_s
+        self.accepts_writes = not self._engine.would_stall_writes and (
+            bytes_per_s is None or bytes_per_s >= _BYTES_PER_S_MIN
+        )
+        self.iteration_bytes_max = (
+            ITERATION_BYTES_MAX if bytes_per_s is None else min(ITERATION_BYTES_MAX, bytes_per_s // _SLEEPS_PER_S)
+        )
+
+    def _handle_background_failure(self) -> None:
+        if self._disk_space.has_free_space():
+            self._engine.flush()  # raises the cause
+            raise IoFailed("RocksDB could not write in the background; there is room for it now, so it is opened anew")
+        if not self._has_warned:
+            self._has_warned = True
+            self._log.error(
+                "RocksDB failed in the background, and the disk is full: entries wait until there is room",
+                free_bytes=self._disk_space.free_bytes(),
+            )

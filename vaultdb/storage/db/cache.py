@@ -1,0 +1,88 @@
+"""The values that were read last, in memory, within a fixed number of bytes."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import KeysView, Sequence
+from typing import TypeGuard
+
+from vaultdb.kv.machine import Changes, Versioned
+
+ENTRY_OVERHEAD_BYTES = 256
+"""Object headers, tuple, revision and table slot of one entry, as measured on CPython 3.11 (230 to 270)."""
+LARGEST_VALUE_FRACTION = 16
+"""A value larger than this part of the capacity would push out too many others and is not kept."""
+
+
+class ValueCache:
+    """Key → what the store holds too, least recently used out first."""
+
+    def __init__(self, capacity_bytes: int) -> None:
+        self.capacity_bytes = capacity_bytes
+        self._value_bytes_max = capacity_bytes // LARGEST_VALUE_FRACTION
+        self.size_bytes = 0
+        self.hits = 0
+        self.misses = 0
+        self.evictions = 0
+        self._entries: OrderedDict[bytes, Versioned] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __contains__(self, key: bytes) -> bool:
+        """Neither counts as a use nor in the statistics."""
+        return key in self._entries
+
+    def lookup(self, keys: Sequence[bytes]) -> tuple[list[Versioned | None], list[int]]:
+        """The cached value of each key, and the places in `keys` of those that are not."""
+        entries = self._entries
+        found = [entries.get(key) for key in keys]
+        missing = []
+        use = entries.move_to_end
+        for position, key in enumerate(keys):
+            if found[position] is None:
+                missing.append(position)
+            else:
+                use(key)
+        self.misses += len(missing)
+        self.hits += len(keys) - len(missing)
+        return found, missing
+
+    def invalidate(self, keys: KeysView[bytes]) -> None:
+        """Drop what a write to the store has changed. Of that little is read here again before the next write, and
+        holding the new values would cost as much as RocksDB's own write.
+        """
+        for key in keys & self._entries.keys():
+            self._drop(key)
+
+    def put_all(self, read: Changes) -> None:
+        """Hold what the store has just given for these keys."""
+        entries = self._entries
+        for key, versioned in read.items():
+            if key in entries:
+                self._drop(key)
+            if self._fits(versioned):
+                entries[key] = versioned
+                self.size_bytes += len(key) + len(versioned[0]) + ENTRY_OVERHEAD_BYTES
+        self._evict()
+
+    def _fits(self, versioned: Versioned | None) -> TypeGuard[Versioned]:
+        return versioned is not None and len(versioned[0]) <= self._value_bytes_max
+
+    def _drop(self, key: bytes) -> None:
+        self.size_bytes -= len(key) + len(self._entries.pop(key)[0]) + ENTRY_OVERHEAD_BYTES
+
+    def _evict(self) -> None:
+        while self.size_bytes > self.capacity_bytes:
+            self._drop(next(iter(self._entries)))
+            self.evictions += 1
+
+    def statistics(self) -> dict[str, int]:
+        return {
+            "bytes": self.size_bytes,
+            "capacity": self.capacity_bytes,
+            "entries": len(self._entries),
+            "hits": self.hits,
+            "misses": self.misses,
+            "evictions": self.evictions,
+        }

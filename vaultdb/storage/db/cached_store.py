@@ -1,0 +1,125 @@
+"""The engine behind its cache: the machine's Store, and what reads are answered from."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeVar
+
+from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
+from vaultdb.kv.store import NO_ROWS
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.engine import Engine
+from vaultdb.wire.applied_table import AppliedTable
+
+T = TypeVar("T")
+
+KEYS_AT_ONCE = 100
+"""With values of a MiB, and a slow disk, RocksDB takes a second for them."""
+_FIRST_KEYS = 16
+"""Where there may not be room for all, so many are read first: large values mostly come together."""
+_FRAMING_BYTES = 16
+"""Of a value in a message."""
+
+
+class CachedStore:
+    """Cache and engine always agree: every write goes through both, the engine first.
+
+    One command may need 10,000 keys. RocksDB is asked for KEYS_AT_ONCE, and `heartbeat` is called in between, so that
+    the process is not taken for one that hangs.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        cache: ValueCache,
+        heartbeat: Callable[[], None] = lambda: None,
+        applied: AppliedTable | None = None,
+        api_caches: bool = False,
+    ) -> None:
+        """`applied`: by which the api knows what has changed. `api_caches`: it keeps what it has read, so a second copy
+        here would seldom be asked for.
+        """
+        self._api_caches = api_caches
+        self._engine = engine
+        self._cache = cache
+        self._heartbeat = heartbeat
+        self._applied = applied
+        if applied is not None:
+            position = engine.position()
+            applied.begin(position.applied_index, position.revision)
+
+    def position(self) -> AppliedPosition:
+        return self._engine.position()
+
+    def read(self, keys: Sequence[bytes], fill_cache: bool = True) -> list[Versioned | None]:
+        """Values in the order asked. What is cached costs RocksDB nothing. `fill_cache`: the others are cached too."""
+        found, missing = self._cache.lookup(keys)
+        if missing:
+            missing_keys = keys if len(missing) == len(keys) else [keys[position] for position in missing]
+            stored = self._fetch_in_chunks(self._engine.read, missing_keys)
+            if fill_cache:
+                self._cache.put_all(dict(zip(missing_keys, stored, strict=True)))
+            if missing_keys is keys:
+                return stored
+            for position, versioned in zip(missing, stored, strict=True):
+                found[position] = versioned
+        return found
+
+    def read_within(self, bytes_max: int, keys: Sequence[bytes]) -> list[Versioned | None]:
+        """Read for the api: as many of the first keys as have room in a message of this size, and always one."""
+        found: list[Versioned | None] = []
+        count = _FIRST_KEYS
+        while len(found) < len(keys):
+            for versioned in self.read(keys[len(found) : len(found) + count], not self._api_caches):
+                bytes_max -= _FRAMING_BYTES if versioned is None else _FRAMING_BYTES + len(versioned[0])
+                if bytes_max < 0 and found:
+                    return found
+                found.append(versioned)
+            count = min(2 * count, KEYS_AT_ONCE)
+        return found
+
+    def existing(self, keys: Sequence[bytes]) -> list[bytes]:
+        uncached = [key for key in keys if key not in self._cache]
+        if not uncached:
+            return list(keys)
+        present = self._fetch_in_chunks(self._engine.existing, uncached)
+        absent = set(uncached).difference(present)
+        return [key for key in keys if key not in absent]
+
+    def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
+        found: list[bytes] = []
+        while (wanted := min(KEYS_AT_ONCE, limit - len(found))) > 0:
+            self._heartbeat()
+            page = self._engine.keys_in(start, end, wanted)
+            found += page
+            if len(page) < wanted:
+                break
+            start = page[-1] + b"\x00"
+        return found
+
+    def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        return self._fetch_in_chunks(self._engine.rows, keys)
+
+    def rows_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        self._heartbeat()
+        return self._engine.rows_in(start, end, limit)
+
+    def write(
+        self,
+        changes: Changes,
+        position: AppliedPosition,
+        rows: Mapping[bytes, bytes | None] = NO_ROWS,
+        events: Sequence[Event] = (),
+    ) -> None:
+        self._engine.write(changes, position, rows, events)
+        self._cache.invalidate(changes.keys())
+        if self._applied is not None:
+            self._applied.record_write(changes, position.applied_index, position.revision)
+
+    def _fetch_in_chunks(self, fetch: Callable[[Sequence[bytes]], list[T]], keys: Sequence[bytes]) -> list[T]:
+        """The engine's answers to all `keys`, in their order."""
+        found: list[T] = []
+        for at in range(0, len(keys), KEYS_AT_ONCE):
+            self._heartbeat()
+            found += fetch(keys[at : at + KEYS_AT_ONCE])
+        return found

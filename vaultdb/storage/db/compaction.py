@@ -1,0 +1,50 @@
+"""Lets RocksDB compact only while the disk has room for it: what a compaction writes is on the disk beside what it
+reads until it ends. One that fills the disk fails, leaves no trace, and would be begun again and again.
+"""
+
+from __future__ import annotations
+
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.logs import logger
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+
+_INTERVAL_NS = 100 * NS_PER_MS
+
+
+class CompactionGate:
+    """Switches the compactions of one `engine`, which was best opened without them."""
+
+    def __init__(self, engine: Engine, disk_space: DiskSpace) -> None:
+        self._engine = engine
+        self._disk_space = disk_space
+        self._log = logger("storage")
+        self._has_warned = False
+        self._next_ns = 0
+
+    @property
+    def paused(self) -> bool:
+        """No further compaction begins."""
+        return not self._engine.auto_compaction
+
+    def advance(self, now_ns: int) -> None:
+        """Look at the room now and then. Raises IoFailed."""
+        if now_ns < self._next_ns:
+            return
+        self._next_ns = now_ns + _INTERVAL_NS
+        needed_bytes = self._disk_space.reserve_bytes + self._engine.compaction_bytes
+        free_bytes = self._disk_space.free_bytes()
+        fits = free_bytes >= needed_bytes
+        if fits == self.paused:
+            self._engine.set_auto_compaction(fits)
+        if fits and self._has_warned:
+            self._has_warned = False
+            self._log.info("the database is compacted again", free_bytes=free_bytes)
+        # While a compaction runs, it is what takes the room.
+        elif not fits and not self._has_warned and not self._engine.is_compacting:
+            self._has_warned = True
+            self._log.warning(
+                "the disk has no room to compact the database, so it only grows",
+                free_bytes=free_bytes,
+                needed_bytes=needed_bytes,
+            )

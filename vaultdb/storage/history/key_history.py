@@ -1,0 +1,204 @@
+"""Reads the changes that are kept by key, under the rules of retention (storage/db/retention.py).
+
+They are complete from some revision on, for each rule. What a key was before that is not known here, but the history
+may still have it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.kv import commands
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.db.layout import (
+    COMPLETE_KEY,
+    GAPS_KEY,
+    KEYSPACE_END,
+    TIME_SAMPLES,
+    parse_retained_key,
+    retained_key,
+    retained_range,
+    retained_start,
+    time_sample_key,
+)
+from vaultdb.storage.db.retention import UNKNOWN
+from vaultdb.wire.codec import pack, unpack
+
+_REVISION_BYTES = 8
+"""At the end of a kept row's key. Comparing them is faster than parsing the key."""
+_TAKE_ROWS_MAX = 500
+_TAKE_BYTES = 64 * limits.KIB
+
+State = list[Any] | int | None
+"""Of a key at some revision: [value, revision], or None if there was no such key. An int: it is not known, but it is
+from that revision on.
+"""
+
+
+class RetainedChange(NamedTuple):
+    revision: int
+    clock_ms: int
+    """0: it is not known."""
+    value: bytes | None
+    """None: the key was deleted."""
+    author: Any = None
+
+
+class RestoreGap(NamedTuple):
+    """A backup was restored. What happened after it is lost."""
+
+    backup_revision: int
+    """The revision of the backup."""
+    restored_revision: int
+    """The one that the same state has in the restored cluster."""
+    restored_ms: int
+    """By the wall clock."""
+
+
+class KeyHistory:
+    """What a view has of it. Made anew for each view, of `Engine.view_with_history`."""
+
+    def __init__(self, view: DatabaseView) -> None:
+        self._view = view
+        rows, _ = view.take(COMPLETE_KEY, COMPLETE_KEY + b"\x00", 1, limits.MIB)
+        self._complete: dict[bytes, int | None] = unpack(rows[0][1]) if rows else {}
+        gaps, _ = view.take(GAPS_KEY, GAPS_KEY + b"\x00", 1, limits.MIB)
+        self._gaps = [RestoreGap(*gap) for gap in unpack(gaps[0][1])] if gaps else []
+
+    def complete_since(self, start: bytes, end: bytes) -> int | None:
+        """The revision from which on all changes of the keys from `start` to before `end` are here; None if no rule
+        keeps them, or does so only since a moment ago. b"" is no end.
+        """
+        covering = [prefix for prefix in self._complete if _is_within(start, end, prefix)]
+        if not covering or _is_within(start, end, limits.MESSAGE_PREFIX):
+            return None
+        outer = max(covering, key=len)
+        found = [
+            since
+            for prefix, since in self._complete.items()
+            if prefix.startswith(outer) and (start.startswith(prefix) or (start < prefix and (not end or prefix < end)))
+        ]
+        return None if None in found else max(since for since in found if since is not None)
+
+    def gap(self, revision: int) -> RestoreGap | None:
+        """The one that this revision lies in or ends."""
+        return next((gap for gap in self._gaps if gap.backup_revision < revision <= gap.restored_revision), None)
+
+    def state_at(self, key: bytes, revision: int) -> State:
+        """What `key`, which a rule keeps, was at `revision`."""
+        since = self._key_complete_since(key)
+        state = self._find(key, max(revision, since))
+        return since if revision < since and type(state) is not int else state
+
+    def state_if_retained(self, key: bytes, revision: int, unknown: int) -> State:
+        """The state of any key at `revision`, or `unknown` if no rule covered the key then."""
+        since = self.complete_since(key, key + b"\x00")
+        return unknown if since is None or revision < since else self._find(key, revision)
+
+    def changes(self, key: bytes, until: int, rows_max: int, bytes_max: int) -> tuple[list[RetainedChange], bool]:
+        """The changes of `key`, which a rule keeps, up to the revision `until`, the last one first; and whether that
+        was all that is known. At most `rows_max` of `bytes_max` bytes in sum, but at least one.
+        """
+        since = self._key_complete_since(key)
+        found: list[RetainedChange] = []
+        rows, ended = self._view.take(retained_key(key, until), retained_key(key, 0) + b"\x00", rows_max, bytes_max)
+        for row, packed in rows:
+            change = unpack(packed)
+            if change is None:
+                return found, True
+            found.append(RetainedChange(parse_retained_key(row)[1], *change))
+            if found[-1].revision <= since:  # it tells what the key was then
+                return found, True
+        return found, ended
+
+    def keys(
+        self, start: bytes, end: bytes, revision: int, keys_max: int
+    ) -> tuple[list[tuple[bytes, State]], bytes | None]:
+        """What the keys from `start` to before `end`, which a rule keeps, were at `revision`; those that were not there
+        are left out. Looks at `keys_max` keys, and returns where to go on; None: that was all.
+        """
+        found: list[tuple[bytes, State]] = []
+        low, high = retained_range(start, end)
+        following = start
+        for _ in range(keys_max):
+            rows, _ = self._view.take(low, high, 1, limits.MIB)
+            if not rows:
+                return found, None
+            key, _ = parse_retained_key(rows[0][0])
+            if key.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 kept messages
+                following = commands.end_of_prefix(limits.MESSAGE_PREFIX)
+            else:
+                following = key + b"\x00"
+                if (state := self.state_at(key, revision)) is not None:
+                    found.append((key, state))
+            low = retained_start(following)
+        return found, following
+
+    def change_times(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[tuple[int, int]]]:
+        """The revision and log time of the changes in a range of keys that came after the revision `after` and up to
+        `until`, in small portions that may be empty.
+        """
+        low, high = retained_range(start, end)
+        newest, too_old = (retained_key(b"", revision)[-_REVISION_BYTES:] for revision in (until, after))
+        keys = 1
+        while True:
+            # Short histories are read through, and long ones are skipped with a seek.
+            rows, ended = self._view.take(low, high, min(4 * keys, _TAKE_ROWS_MAX), _TAKE_BYTES)
+            yield [
+                (parse_retained_key(row)[1], clock_ms)
+                for row, packed in rows
+                if newest <= row[-_REVISION_BYTES:] < too_old and packed != UNKNOWN and (clock_ms := unpack(packed)[0])
+            ]
+            if ended:
+                return
+            keys = len({row[:-_REVISION_BYTES] for row, _ in rows})
+            key, revision = parse_retained_key(rows[-1][0])
+            low = retained_start(key + b"\x00") if revision <= after else retained_key(key, min(revision - 1, until))
+
+    def time_sample(self, revision: int) -> tuple[int, int]:
+        """The last revision up to this one whose log time is stored, and that time; zeros if there is none."""
+        found = self._view.last(time_sample_key(0), time_sample_key(revision + 1))
+        return (
+            (int.from_bytes(found[0][len(TIME_SAMPLES) :], "big"), int.from_bytes(found[1], "big")) if found else (0, 0)
+        )
+
+    @property
+    def first_sampled_revision(self) -> int | None:
+        """The first revision whose log time is known."""
+        rows, _ = self._view.take(TIME_SAMPLES, KEYSPACE_END, 1, limits.MIB)
+        return int.from_bytes(rows[0][0][len(TIME_SAMPLES) :], "big") if rows else None
+
+    def _key_complete_since(self, key: bytes) -> int:
+        since = self.complete_since(key, key + b"\x00")
+        assert since is not None, "a rule keeps the key"
+        return since
+
+    def _find(self, key: bytes, revision: int) -> State:
+        rows, _ = self._view.take(retained_key(key, revision), retained_key(key, 0) + b"\x00", 1, limits.MIB)
+        if not rows:
+            return None
+        row, packed = rows[0]
+        if packed != UNKNOWN:
+            value = unpack(packed)[1]
+            return None if value is None else [value, parse_retained_key(row)[1]]
+        while (later := self._view.last(retained_start(key), row)) is not None:
+            row, packed = later
+            if packed != UNKNOWN:
+                return parse_retained_key(row)[1]
+        return None  # the last change is never erased, so the key had none
+
+
+def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
+    """The row that adds it to those that are there."""
+    (stored,) = engine.rows((GAPS_KEY,))
+    return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
+
+
+def _is_within(start: bytes, end: bytes, prefix: bytes) -> bool:
+    if not start.startswith(prefix):
+        return False
+    last = commands.end_of_prefix(prefix)
+    return not last or (end != b"" and end <= last)

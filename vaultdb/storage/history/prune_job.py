@@ -1,0 +1,167 @@
+"""Removes the changes that the rules of retention no longer keep, in one pass over them and in slices.
+
+A question may come between any two slices, and so may a crash. It is answered with the last row at or before its
+revision, so there must never be a hole among the rows of a key: they go all at once, or the oldest first.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import chain
+
+from vaultdb import limits
+from vaultdb.kv.retention import PrefixRule, prefix_ranges
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.layout import (
+    RETAINED_END,
+    REVISION_MAX,
+    TIME_SAMPLES,
+    parse_retained_key,
+    retained_key,
+    retained_range,
+    retained_start,
+    time_sample_key,
+)
+from vaultdb.storage.db.retention import RetainedExtent, is_deletion
+
+_Range = tuple[bytes, bytes, PrefixRule | None, int]
+"""(low, high, rule, cutoff): what was before the revision `cutoff` is not kept."""
+
+
+class PruneJob:
+    """A pass over all changes that are kept under a rule with limits, or under none. After an error it cannot go on."""
+
+    def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
+        """The pass begins at `first`, which an earlier one has `resume_key`, and comes round to the rows before it."""
+        self._engine = engine
+        self._slice = slice_rows, slice_bytes
+        self._retention = engine.retention
+        self._ranges = self._find_ranges(first)
+        self._low, self._high, self._cutoff = b"", b"", 0
+        self._rule: PrefixRule | None = None
+        self._key = b""
+        """The one that the last row belongs to."""
+        self._first = self.resume_key = first
+        """Where another pass can take over: always between two keys."""
+        self._changes = 0
+        """So many of it are kept so far."""
+        self._remove_from: bytes | None = None
+        """All its changes from this row on go."""
+        self._reached_cutoff = False
+        """All since the cutoff are kept."""
+        self._pending_range: tuple[bytes, bytes] | None = None
+        """Rows of one key that go, but did not end within a slice."""
+        self.read_weight = self.removed = 0
+
+    def advance(self) -> bool:
+        """Do a slice. True: that was all."""
+        if self._pending_range is not None:
+            self._remove_oldest(*self._pending_range)
+            return False
+        if self._low >= self._high:
+            following = next(self._ranges, None)
+            if following is None:
+                return True
+            self._low, self._high, self._rule, self._cutoff = following
+        rows, ended = self._engine.take(self._low, self._high, *self._slice)
+        self.read_weight += _weight(rows)
+        self._low = self._high if ended else rows[-1][0] + b"\x00"
+        self._note_progress(None if ended else rows[-1][0])
+        self._remove(rows if self._rule is None else self._select_removals(rows, self._rule, ended))
+        return False
+
+    def close(self) -> None:
+        """There is nothing to let go of."""
+
+    def _note_progress(self, last_row: bytes | None) -> None:
+        """`last_row`: of this slice, unless its range has ended. A pass that takes over begins that row's key again,
+        but not if this one did too: one long history must not hold up all other keys.
+        """
+        if self._high > RETAINED_END:  # the moments
+            self.resume_key = self.resume_key if last_row else b""
+        elif last_row is None:
+            self.resume_key = self._high
+        else:
+            key, _ = parse_retained_key(last_row)
+            self.resume_key = retained_start(key + b"\x00" if retained_start(key) == self._first else key)
+
+    def _find_ranges(self, first: bytes) -> Iterator[_Range]:
+        for low, high, rule, cutoff in self._retained_ranges():
+            if first < high:
+                yield max(low, first), high, rule, cutoff
+        starts = [since or 0 for since in self._retention.complete.values()]
+        oldest = self._retention.last_sampled_revision(min(starts)) if starts else REVISION_MAX
+        yield TIME_SAMPLES, time_sample_key(oldest), None, 0
+        for low, high, rule, cutoff in self._retained_ranges() if self._first else ():
+            if low < first:
+                yield low, min(high, first), rule, cutoff
+
+    def _retained_ranges(self) -> Iterator[_Range]:
+        rules = {rule.prefix: rule for rule in self._retention.rules}
+        clock_ms = self._engine.position().clock_ms
+        for start, end, prefix in prefix_ranges({*rules, limits.MESSAGE_PREFIX}):
+            if prefix is None or prefix.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 kept messages
+                yield *retained_range(start, end), None, 0
+                continue
+            rule = rules[prefix]
+            if rule.age_ms:
+                self._retention.mark_complete(prefix, self._retention.revision_at(clock_ms - rule.age_ms))
+            if rule.age_ms or rule.count:
+                yield *retained_range(start, end), rule, self._retention.complete[prefix] or 0
+
+    def _select_removals(self, rows: list[RawRow], rule: PrefixRule, ended: bool) -> list[RawRow]:
+        """Those of the rows that go now. Decides where the pass goes on."""
+        removals = []
+        at = 0
+        while at < len(rows):
+            if self._should_remove(rows[at], rule):
+                removals.append(rows[at])
+            at += 1
+            if self._remove_from is None and not rule.count:  # all that came after the cutoff stay
+                old = retained_key(self._key, self._cutoff)
+                at, self._low = bisect_left(rows, (old,), at), max(self._low, old)
+        if ended or self._remove_from is None:
+            return removals
+        marker = retained_key(self._key, 0)
+        self._low = marker + b"\x00"
+        self._pending_range = self._remove_from, self._low if self._reached_cutoff else marker
+        return removals[: bisect_left(removals, (self._remove_from,))]
+
+    def _should_remove(self, row: RawRow, rule: PrefixRule) -> bool:
+        """Whether this row is removed. The last change of each key comes first."""
+        key, revision = parse_retained_key(row[0])
+        if key != self._key:
+            self._key, self._changes, self._remove_from, self._reached_cutoff = key, 0, None, False
+        if revision == 0:
+            return self._reached_cutoff
+        if self._remove_from is not None:
+            return True
+        if self._changes == rule.count > 0:
+            self._remove_from = row[0]
+            self._retention.mark_truncated(key)
+            return True
+        self._changes += 1
+        if revision > self._cutoff:
+            return False
+        # It is what the key was at the cutoff. Without a row, there was no such key.
+        should_remove = is_deletion(row[1])
+        self._remove_from, self._reached_cutoff = row[0] if should_remove else row[0] + b"\x00", True
+        return should_remove
+
+    def _remove_oldest(self, low: bytes, high: bytes) -> None:
+        with contextlib.closing(self._engine.view_with_history()) as view:
+            rows, ended = view.take(low, high, *self._slice, reverse=True)
+        self.read_weight += _weight(rows)
+        self._remove(rows)
+        self._pending_range = None if ended else (low, rows[-1][0])
+
+    def _remove(self, rows: list[RawRow]) -> None:
+        self._retention.replace(rows)
+        self.removed += len(rows)
+
+
+def _weight(rows: list[RawRow]) -> int:
+    return RetainedExtent(len(rows), sum(map(len, chain.from_iterable(rows)))).weight

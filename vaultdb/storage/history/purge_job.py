@@ -1,0 +1,66 @@
+"""Carries out the first order to purge a key (storage/db/purge.py), in slices: in the history, and in the changes that
+are kept by key. A slice that is done again changes nothing, so an order that a restart interrupts begins anew.
+
+Among the kept changes, each run of erased values is replaced by one UNKNOWN row at the revision where the run began.
+Deletions stay, so the times at which the key did not exist remain readable.
+"""
+
+from __future__ import annotations
+
+from itertools import zip_longest
+
+from vaultdb import limits
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.layout import history_key, parse_retained_key, retained_key, retained_start
+from vaultdb.storage.db.retention import UNKNOWN, is_deletion
+from vaultdb.wire.codec import unpack
+
+_SLICE_ROWS = 1_000
+_SLICE_BYTES = 256 * limits.KIB
+
+
+class PurgeJob:
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._purge = engine.purges[0]
+        key, until, _ = self._purge
+        self._low, self._high = b"", history_key(until + 1)
+        self._retained_low, self._retained_high = retained_key(key, until), retained_start(key + b"\x00")
+
+    def advance(self) -> bool:
+        """Do a slice. True: that was all."""
+        if self._low < self._high:
+            self._erase_in_history()
+            return False
+        if self._retained_low < self._retained_high:
+            self._erase_retained()
+            return False
+        self._engine.finish_purge(self._purge)
+        return True
+
+    def close(self) -> None:
+        """There is nothing to let go of."""
+
+    def _erase_in_history(self) -> None:
+        history = self._engine.history
+        low = max(self._low, history_key(history.extent.oldest))
+        rows, ended = self._engine.take(low, self._high, _SLICE_ROWS, _SLICE_BYTES)
+        history.erase(rows, self._purge)
+        self._low = self._high if ended else rows[-1][0] + b"\x00"
+
+    def _erase_retained(self) -> None:
+        rows, ended = self._engine.take(self._retained_low, self._retained_high, _SLICE_ROWS, _SLICE_BYTES)
+        self._retained_low = self._retained_high if ended else rows[-1][0] + b"\x00"
+        following, _ = self._engine.take(self._retained_low, self._retained_high, 1, _SLICE_BYTES)
+        erased: list[RawRow] = []
+        new: dict[bytes, bytes] = {}
+        for (row, packed), older in zip_longest(rows, [*rows, *following][1:]):
+            revision = parse_retained_key(row)[1]
+            if packed == UNKNOWN or is_deletion(packed) or revision == self._purge.kept_revision:
+                continue
+            erased.append((row, packed))
+            if older is None or is_deletion(older[1]):
+                new[row] = UNKNOWN
+                new |= self._engine.retention.time_sample_row(revision, unpack(packed)[0])
+        self._engine.retention.replace(erased, new)

@@ -1,0 +1,194 @@
+"""PAST: questions about earlier revisions, each answered by a search (search.py).
+
+One slice of one question is done per turn of the loop, so the longest history holds up nobody. Each question has a view
+of its own, so what is trimmed meanwhile still shows.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from vaultdb.kv.machine import Versioned
+from vaultdb.storage.db import purge
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.history.key_history import KeyHistory
+from vaultdb.storage.history.range_search import RangeSearch
+from vaultdb.storage.history.retained_search import RetainedRangeSearch, RetainedValueSearch, RetainedVersionsSearch
+from vaultdb.storage.history.search import (
+    DiffSearch,
+    HistoryQuery,
+    HistorySearch,
+    RecordedTimes,
+    ValueSearch,
+    VersionsSearch,
+)
+from vaultdb.storage.history.time_search import TimeSearch
+from vaultdb.wire import ipc
+
+QUERIES_MAX = 16
+"""Under way, one view each."""
+
+_KINDS = {ipc.VALUE, ipc.VERSIONS, ipc.DIFFERENCES, ipc.REVISION_AT_TIME, ipc.KEYS}
+
+
+def parse_query(sender: bytes, message: Any) -> HistoryQuery | None:
+    """The PAST in a decoded message. None: it is none."""
+    match message:
+        case [
+            ipc.HISTORY_QUERY, int(instance_id), int(batch), int(min_index), int(min_revision), int(deadline_ns),
+            int(kind), bytes(start), bytes(end), int(revision), int(until), int(rows_max),
+        ] if kind in _KINDS:  # fmt: skip
+            return HistoryQuery(
+                min_index, min_revision, deadline_ns, sender, instance_id, batch,
+                kind, start, end, revision, until, max(1, rows_max),
+            )  # fmt: skip
+    return None
+
+
+class _RunningQuery(NamedTuple):
+    query: HistoryQuery
+    search: HistorySearch
+    view: DatabaseView
+    oldest: int
+
+
+class HistoryReader:
+    """To be called only when nothing applied is unwritten."""
+
+    def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
+        self._engine = engine
+        self._reply = reply
+        self._running: deque[_RunningQuery] = deque()
+        self._waiting: list[HistoryQuery] = []
+        """For the end of a purge."""
+
+    @property
+    def busy(self) -> bool:
+        """There is work that waits for nothing."""
+        return bool(self._running or self._waiting)
+
+    def begin(self, query: HistoryQuery) -> None:
+        """Take up a question whose index and revision are applied."""
+        current, oldest = self._engine.position().revision, self._engine.history.extent.oldest
+        until = current if query.until < 0 else query.until
+        if len(self._running) + len(self._waiting) >= QUERIES_MAX:
+            self._answer(query, ipc.BUSY_VIEWS)
+            return
+        if self._engine.purges:
+            self._waiting.append(query)
+            return
+        view = self._engine.view_with_history()
+        retained = KeyHistory(view) if self._engine.retention.prefixes else None
+        if query.kind == ipc.REVISION_AT_TIME:
+            self._running.append(_RunningQuery(query, TimeSearch(view, query, until, oldest, retained), view, oldest))
+            return
+        since = None if retained is None else retained.complete_since(query.start, query.end)
+        first = oldest if since is None else min(oldest, since + 1)
+        for revision in (query.revision, until):
+            gap = None if retained is None else retained.gap(revision)
+            if gap is not None and revision < gap.restored_revision:
+                first = max(first, gap.restored_revision + 1)
+        if 0 <= query.revision < first - 1 or max(query.revision, until) > current:
+            view.close()
+            self._answer(query, first)
+            return
+        search = (
+            None if retained is None or since is None else self._retained_search(retained, since, query, until, view)
+        )
+        if search is None:
+            search = self._search(query, until, view, retained, since)
+        self._running.append(_RunningQuery(query, search, view, first))
+
+    def _search(
+        self, query: HistoryQuery, until: int, view: DatabaseView, retained: KeyHistory | None, since: int | None
+    ) -> HistorySearch:
+        """A search in the history. `retained` supplies the values that are older than it."""
+        read_retained = None if retained is None else retained.state_if_retained
+        arguments = (view, query, until, self._engine.history.extent.oldest, self._read_current)
+        match query.kind:
+            case ipc.VALUE:
+                return ValueSearch(*arguments)
+            case ipc.VERSIONS:
+                return VersionsSearch(
+                    *arguments, None if retained is None or since is None else retained.state_at(query.start, since)
+                )
+            case ipc.KEYS:
+                return RangeSearch(*arguments, read_retained)
+        return DiffSearch(*arguments, read_retained)
+
+    def _retained_search(
+        self, retained: KeyHistory, since: int, query: HistoryQuery, until: int, view: DatabaseView
+    ) -> HistorySearch | None:
+        """A search in the changes that a rule keeps, if it tells more than one in the history, or is quicker. A rule
+        by count may keep less than the history does.
+        """
+        oldest = self._engine.history.extent.oldest
+        match query.kind:
+            case ipc.VALUE if since <= query.revision:
+                value = RetainedValueSearch(retained, query)
+                return value if value.is_known or query.revision < oldest - 1 else None
+            case ipc.VERSIONS if since < oldest:
+                versions = RetainedVersionsSearch(retained, query, view)
+                return versions if versions.unknown_until < oldest else None
+            case ipc.KEYS if query.revision < oldest - 1:
+                return RetainedRangeSearch(retained, query, None, self._read_current)
+            case ipc.DIFFERENCES if query.revision < oldest - 1:
+                return RetainedRangeSearch(retained, query, until, self._read_current)
+        return None
+
+    def advance(self, now_ns: int) -> None:
+        """Do each turn's share: a slice of one question. Those whose deadline is over are forgotten."""
+        if self._engine.purges:
+            self._postpone(now_ns)
+            return
+        waiting, self._waiting = self._waiting, []
+        for query in waiting:
+            self.begin(query)
+        if not self._running:
+            return
+        running = self._running.popleft()
+        is_expired = running.query.deadline_ns <= now_ns
+        if not is_expired and not running.search.advance():
+            self._running.append(running)
+            return
+        if not is_expired:
+            self._finish(*running)
+        running.view.close()
+
+    def _finish(self, query: HistoryQuery, search: HistorySearch, view: DatabaseView, oldest: int) -> None:
+        if isinstance(search, VersionsSearch | RetainedVersionsSearch):
+            oldest = max(oldest, search.known_from + 1)
+        records = purge.read_records(view, query.start) if query.kind in (ipc.VALUE, ipc.VERSIONS) else []
+        times = RecordedTimes(view)
+        purges = [[revision, times.recorded_ms(revision, clock_ms), author] for revision, clock_ms, author in records]
+        self._answer(query, oldest, view.position, search.rows, search.next, purges)
+
+    def _postpone(self, now_ns: int) -> None:
+        """Ask all questions anew once the purge is over: their views have what is being erased."""
+        queries = [*self._waiting, *(running.query for running in self._running)]
+        self.close()
+        self._waiting = [query for query in queries if query.deadline_ns > now_ns]
+
+    def close(self) -> None:
+        """Let go of the engine; what was not answered never will be."""
+        while self._running:
+            self._running.pop().view.close()
+
+    def _read_current(self, key: bytes) -> Versioned | None:
+        return self._engine.read([key])[0]
+
+    def _answer(
+        self,
+        query: HistoryQuery,
+        oldest: int,
+        position: tuple[int, int, int] | None = None,
+        rows: list[Any] | None = None,
+        rest: Any = None,
+        purges: list[Any] | None = None,
+    ) -> None:
+        applied_index, revision, _ = position or self._engine.position()
+        answer = [applied_index, revision, oldest, rows or [], rest, purges or []]
+        self._reply(query.sender, [ipc.HISTORY_REPLY, query.instance_id, query.batch, *answer])

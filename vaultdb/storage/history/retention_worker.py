@@ -1,0 +1,203 @@
+"""Does in the background what the rules of retention (storage/db/retention.py) need beside the writes, and purges
+(purge_job.py).
+
+A new rule needs the present values, which are what its keys were before their first change: they are copied from a view
+that was opened when all changes were kept already. From the revision of that view on the rule is complete, once all are
+there; a restart in between begins with a new view. What rules no longer keep is removed in passes (prune_job.py).
+
+All is done in slices of a few milliseconds, and all but purging takes at most a twentieth of the time. That alone would
+let fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the write has
+added. The pass is then over before the rows have grown by a third, and they never take much more than twice the space
+of what the rules keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from vaultdb import limits
+from vaultdb.errors import IoFailed
+from vaultdb.kv.retention import prefix_ranges
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.layout import DATA, data_range, decode, parse_retained_key, retained_key, retained_range
+from vaultdb.storage.history.prune_job import PruneJob
+from vaultdb.storage.history.purge_job import PurgeJob
+from vaultdb.wire.codec import pack
+
+PASS_INTERVAL_NS = 60 * NS_PER_S
+_PASS_PAUSE_FACTOR = 9
+"""The next pass waits so many times as long as the last one lasted, if that is more."""
+_GROWTH_ONE_IN = 8
+_GROWTH_WEIGHT_MIN = 8 * limits.MIB
+"""A pass does not wait for its time once the rows have grown by that part, and by that much."""
+_READ_FACTOR = 3
+_PAUSE_NS = NS_PER_S
+"""Between two looks whether there is something to do, or room on the disk again."""
+_SLICE_PAUSE_FACTOR = 19
+"""So many times as long as a slice took, nothing is done after it."""
+_SLICE_ROWS = 1_000
+_SLICE_BYTES = 128 * limits.KIB
+_KEYS_END = DATA + limits.KEYS_END
+
+
+class _Job(Protocol):
+    def advance(self) -> bool:
+        """Do a slice. True: that was all."""
+
+    def close(self) -> None: ...
+
+
+class RetentionWorker:
+    """Of one engine. Close it before that."""
+
+    def __init__(
+        self, engine: Engine, has_free_space: Callable[[], bool], clock: Callable[[], int] = monotonic_ns
+    ) -> None:
+        """Nothing is written while no `has_free_space`. `clock` tells how long a slice took."""
+        self._engine = engine
+        self._has_free_space = has_free_space
+        self._clock = clock
+        self._rules, self._purges = engine.retention.rules, engine.purges
+        self._job: _Job | None = None
+        self._pass: PruneJob | None = None
+        """The last one."""
+        self._first_row = b""
+        """Of the next pass. If each purge made it begin at the start, it might never reach the last keys."""
+        self._pass_began_ns = self._next_pass_ns = 0
+        self._added_before = 0
+        """The weight that writes had added when it began."""
+        self._removed_before = 0
+        """By those before it."""
+        self.next_ns = 0
+        """When `advance` has something to do, unless the rules change."""
+
+    def advance(self, now_ns: int) -> None:
+        """Do what is due. Raises CorruptData, IoFailed."""
+        rules, purges = self._engine.retention.rules, self._engine.purges
+        if self._rules is not rules or self._purges is not purges:
+            if self._pass is not None and self._job is self._pass:
+                self._first_row = self._pass.resume_key
+            self.close()  # a copy of the present values could bring back one that is to be purged
+            self._rules, self._purges, self._next_pass_ns = rules, purges, now_ns
+        elif now_ns < self.next_ns and not self._is_behind:
+            return
+        self.next_ns = now_ns + _PAUSE_NS
+        if self._engine.would_stall_writes or not self._has_free_space():
+            return
+        if self._job is None:
+            self._job = self._next_job(now_ns)
+        if self._job is not None:
+            begun_ns = self._clock()
+            try:
+                self._run_job(self._job, now_ns)
+            except IoFailed:
+                if self._has_free_space():
+                    raise
+                self.close()  # the work has gone past a slice that was not written, so it begins anew
+                self._next_pass_ns = now_ns
+                return
+            self.next_ns = now_ns
+            if not self._purges:  # questions wait for these
+                self.next_ns += _SLICE_PAUSE_FACTOR * (self._clock() - begun_ns)
+
+    def _run_job(self, job: _Job, now_ns: int) -> None:
+        """Do one slice, or as many as the last writes call for."""
+        while not job.advance():
+            if not self._is_behind:
+                return
+        if job is self._pass:
+            self._next_pass_ns = max(self._next_pass_ns, now_ns + _PASS_PAUSE_FACTOR * (now_ns - self._pass_began_ns))
+        self.close()
+
+    @property
+    def _is_behind(self) -> bool:
+        """Whether writes add rows faster than passes by the clock can look at them."""
+        retention = self._engine.retention
+        added = retention.added_weight - self._added_before
+        if self._job is None:
+            return added >= _GROWTH_WEIGHT_MIN and added * _GROWTH_ONE_IN >= retention.extent.weight
+        return self._job is self._pass and self._pass.read_weight < _READ_FACTOR * added
+
+    def close(self) -> None:
+        """Let go of the engine."""
+        if self._job is not None:
+            self._job.close()
+            self._job = None
+
+    def statistics(self) -> dict[str, int]:
+        retention = self._engine.retention
+        return {
+            **retention.statistics(),
+            "rules_incomplete": [*retention.complete.values()].count(None),
+            "removed_total": self._removed,
+        }
+
+    def _next_job(self, now_ns: int) -> _Job | None:
+        if self._purges:
+            return PurgeJob(self._engine)
+        retention = self._engine.retention
+        waiting = [prefix for prefix, since in retention.complete.items() if since is None]
+        if waiting:
+            return _BackfillJob(self._engine, max(waiting, key=len))
+        if not self._is_behind and (now_ns < self._next_pass_ns or not retention.extent.rows):
+            return None
+        self._pass_began_ns, self._next_pass_ns = now_ns, now_ns + PASS_INTERVAL_NS
+        self._added_before, self._removed_before = retention.added_weight, self._removed
+        self._pass = PruneJob(self._engine, _SLICE_ROWS, _SLICE_BYTES, self._first_row)
+        self._first_row = b""
+        return self._pass
+
+    @property
+    def _removed(self) -> int:
+        return self._removed_before + (0 if self._pass is None else self._pass.removed)
+
+
+class _BackfillJob:
+    """Of the present values of the keys that one rule is for. What an earlier rule has left there goes first."""
+
+    def __init__(self, engine: Engine, prefix: bytes) -> None:
+        self._engine = engine
+        self._prefix = prefix
+        self._view = engine.view()
+        key_ranges = [
+            (start, end)
+            for start, end, range_prefix in prefix_ranges(engine.retention.prefixes)
+            if range_prefix == prefix
+        ]
+        self._steps: list[tuple[Callable[[], tuple[list[RawRow], bool]], bytes, bytes]] = [
+            *((self._clear, *retained_range(*key_range)) for key_range in key_ranges),
+            *((self._copy, *data_range(*key_range)) for key_range in key_ranges),
+        ]
+        """Each step, with the first key of RocksDB's that it still has to look at, and the end."""
+        self._low = self._high = b""
+
+    def advance(self) -> bool:
+        if not self._steps:
+            self._engine.retention.mark_complete(self._prefix, self._view.position.revision)
+            return True
+        step, self._low, self._high = self._steps.pop(0)
+        rows, ended = step()
+        if not ended:
+            self._steps.insert(0, (step, rows[-1][0] + b"\x00", self._high))
+        return False
+
+    def _clear(self) -> tuple[list[RawRow], bool]:
+        rows, ended = self._engine.take(self._low, self._high, _SLICE_ROWS, _SLICE_BYTES)
+        revision = self._view.position.revision
+        self._engine.retention.replace([row for row in rows if parse_retained_key(row[0])[1] <= revision])
+        return rows, ended
+
+    def _copy(self) -> tuple[list[RawRow], bool]:
+        rows, ended = self._view.take(self._low, min(self._high, _KEYS_END), _SLICE_ROWS, _SLICE_BYTES)
+        copied: dict[bytes, bytes] = {}
+        for key, stored in rows:
+            value, revision, *_ = decode(stored)
+            copied[retained_key(key[len(DATA) :], revision)] = pack((0, value))
+        self._engine.retention.replace((), copied)
+        return rows, ended
+
+    def close(self) -> None:
+        self._view.close()

@@ -1,0 +1,133 @@
+"""Finds the revision that belongs to a time of day."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from vaultdb import limits
+from vaultdb.kv import rows
+from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.db.layout import HISTORY, history_key
+from vaultdb.storage.db.retention import TIME_SAMPLE_INTERVAL_MS
+from vaultdb.storage.history.key_history import KeyHistory, RestoreGap
+from vaultdb.storage.history.search import HistoryQuery, RecordedTimes
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import unpack
+
+_CLOCK_SKEW_MS = 5_000
+"""By less than this the clocks of any two machines may differ."""
+_SLICE_PORTIONS = 10
+
+
+class TimeSearch:
+    """The last revision whose recorded time is not later than the one asked about, found by binary search.
+
+    Beyond the shared history, only about one revision a second has its time stored, but every kept change has its own.
+    So within that second, the result is the last change of the requested keys that is not later. Those keys were then
+    exactly as they were at the time, even if other keys changed in between.
+
+    Recorded time stands still for long if the clock of a leader was far ahead of the next one's. Then a later revision
+    may have been written before the time asked about, and nobody knows which of the clocks was right.
+    """
+
+    def __init__(
+        self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, retained: KeyHistory | None
+    ) -> None:
+        """`oldest`: of the history. The changes that `retained` has may go back further, and their times as well."""
+        self.rows: list[Any] = []
+        self.next: Any = None
+        self._view = view
+        self._query = query
+        self._time_ms = query.revision
+        self._oldest, self._current = oldest, until
+        self._retained, self._history_oldest = retained, oldest
+        since = None if retained is None else retained.complete_since(query.start, query.end)
+        if retained is not None and since is not None:
+            self._oldest = min(oldest, max(since, retained.first_sampled_revision or oldest))
+        self._low, self._high = self._oldest - 1, until
+        self._slices = self._search()
+
+    def advance(self) -> bool:
+        return next(self._slices, True)
+
+    def _search(self) -> Iterator[bool]:
+        """Yield False after each slice."""
+        while self._low < self._high:
+            middle = (self._low + self._high + 1) // 2
+            if self._time_of(middle) <= self._time_ms:
+                self._low = middle
+            else:
+                self._high = middle - 1
+            yield False
+        if self._is_ambiguous():
+            self.next = [ipc.AMBIGUOUS_TIME, 0]
+            return
+        if (gap := self._gap()) is not None:
+            self.next = [gap.restored_revision, gap.restored_ms]
+            return
+        if self._time_of(self._low) and self._latest_time_of(self._low) > self._time_ms:
+            yield from self._search_last_second()
+        if self._time_of(self._low):
+            now_ms = RecordedTimes(self._view).recorded_ms(self._current + 1, self._view.position.clock_ms)
+            self.rows = [[self._low, self._high, now_ms]]
+        elif (first := max(self._low + 1, self._oldest)) <= self._current:
+            self.next = [first, self._latest_time_of(first)]
+
+    def _search_last_second(self) -> Iterator[bool]:
+        """Go back to the last moment, and from there forward to the last change that is not too late."""
+        assert self._retained is not None, "the shared history has exact times"
+        self._low, _ = self._retained.time_sample(self._high)
+        portions = self._retained.change_times(self._query.start, self._query.end, self._low, self._high)
+        for number, portion in enumerate(portions, 1):
+            for revision, clock_ms in portion:
+                if not self._low < revision <= self._high:
+                    continue
+                if RecordedTimes(self._view).recorded_ms(revision, clock_ms) <= self._time_ms:
+                    self._low = revision
+                else:
+                    self._high = revision - 1
+            if self._low == self._high:
+                return
+            if number % _SLICE_PORTIONS == 0:
+                yield False
+
+    def _latest_time_of(self, revision: int) -> int:
+        """The upper bound of a revision's recorded time. `_time_of` is the lower bound."""
+        if self._retained is None or revision >= self._history_oldest:
+            return self._time_of(revision)
+        stored, clock_ms = self._retained.time_sample(revision)
+        return RecordedTimes(self._view).recorded_ms(
+            revision, clock_ms if stored == revision else clock_ms + TIME_SAMPLE_INTERVAL_MS - 1
+        )
+
+    def _is_ambiguous(self) -> bool:
+        low, high = rows.time_from(max(self._low + 1, self._oldest)), rows.time_from(self._current + 1)
+        changes, _ = self._view.take(low, high, limits.CLOCK_OFFSETS_MAX, limits.MIB)
+        for key, packed in changes:
+            clock_ms = self._clock_of(int.from_bytes(key[rows.TIME_REVISION_AT :], "big"))
+            wall_clock_ms = clock_ms + rows.parse_time(packed).behind_ms
+            if wall_clock_ms <= min(self._time_ms, rows.parse_time(packed).recorded_ms(clock_ms) - _CLOCK_SKEW_MS):
+                return True
+        return False
+
+    def _gap(self) -> RestoreGap | None:
+        """The one that the time lies in."""
+        gap = None if self._retained is None or self._low < self._oldest else self._retained.gap(self._low)
+        return gap if gap is not None and self._time_of(gap.backup_revision) < self._time_ms < gap.restored_ms else None
+
+    def _time_of(self, revision: int) -> int:
+        """0: it is not known."""
+        return (
+            0 if revision < self._oldest else RecordedTimes(self._view).recorded_ms(revision, self._clock_of(revision))
+        )
+
+    def _clock_of(self, revision: int) -> int:
+        """Log time. Beyond the history, up to a second less."""
+        if self._retained is not None and revision < self._history_oldest:
+            return self._retained.time_sample(revision)[1]
+        found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))
+        assert found is not None, "all revisions from the oldest on are there"
+        first = int.from_bytes(found[0][len(HISTORY) :], "big")
+        clock_ms: int = unpack(found[1])[revision - first][1]
+        return clock_ms

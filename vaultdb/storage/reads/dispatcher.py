@@ -1,0 +1,152 @@
+"""Reads, scans, history, the past and state hashes, from their arrival to their answer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from vaultdb import limits
+from vaultdb.kv.machine import StateMachine
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.history.reader import HistoryReader, parse_query
+from vaultdb.storage.history.search import HistoryQuery
+from vaultdb.storage.integrity.digest import DigestQueue, DigestRequest
+from vaultdb.storage.reads.polls import HistoryPoll, HistoryPolls
+from vaultdb.storage.reads.scans import ScanRequest, ScanScheduler, parse_scan
+from vaultdb.storage.reads.wait_queue import ReadRequest, ReadWaitQueue
+from vaultdb.wire import ipc
+
+_VALUES_BYTES_MAX = limits.MESSAGE_BYTES_MAX - limits.MIB
+
+SendReply = Callable[[bytes, list[Any]], None]
+"""Sends a message to a routing id; nobody there is no error."""
+
+
+class ReadDispatcher:
+    """Answers from what the machine has applied and written; to be called only when nothing applied is unwritten."""
+
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        store: CachedStore,
+        engine: Engine,
+        counters: StorageCounters,
+        reply: SendReply,
+        first_view: int,
+        pinned_bytes_max: int,
+        has_free_space: Callable[[], bool],
+    ) -> None:
+        """`first_view`, `pinned_bytes_max`, `has_free_space`: see Scans."""
+        self._machine = machine
+        self._store = store
+        self._history = engine.history
+        self._counters = counters
+        self._reply = reply
+        self._waiting: ReadWaitQueue[ReadRequest | ScanRequest | HistoryQuery] = ReadWaitQueue()
+        self._digests = DigestQueue(engine)
+        self._scans = ScanScheduler(engine, counters, reply, first_view, pinned_bytes_max, has_free_space)
+        self._history_reader = HistoryReader(engine, reply)
+        self._polls = HistoryPolls(engine, machine, reply)
+
+    @property
+    def busy(self) -> bool:
+        """There is work that waits for nothing."""
+        return self._digests.busy or self._scans.busy or self._history_reader.busy
+
+    @property
+    def next_ns(self) -> int | None:
+        """When `advance` has something to do, whatever else happens."""
+        return self._polls.next_ns
+
+    @property
+    def reads_waiting(self) -> int:
+        return len(self._waiting)
+
+    @property
+    def reads_expired(self) -> int:
+        return self._counters.reads_expired_total + self._waiting.expired
+
+    def handle(self, sender: bytes, message: Any, now_ns: int) -> bool:
+        """Answer the message, or keep it until it can be. False: it is nothing that is answered here."""
+        match message:
+            case [ipc.READ, *_] if ipc.is_well_formed(message):
+                _, instance_id, batch, min_index, min_revision, deadline_ns, keys = message
+                read = ReadRequest(min_index, min_revision, deadline_ns, sender, instance_id, batch, keys)
+                self._begin_or_wait(read, now_ns)
+            case [ipc.SCAN, *_] if (scan := parse_scan(sender, message)) is not None:
+                if scan.view:
+                    self._scans.begin(scan, now_ns)
+                else:
+                    self._begin_or_wait(scan, now_ns)
+            case [ipc.HISTORY_QUERY, *_] if (query := parse_query(sender, message)) is not None:
+                self._begin_or_wait(query, now_ns)
+            case [ipc.RELEASE, int(_), int(view)]:
+                self._scans.release(view)
+            case [ipc.POLL_CHANGES, int(instance_id), int(batch), int(from_revision), int(bytes_max), int(deadline_ns)]:
+                self._polls.submit(
+                    HistoryPoll(sender, instance_id, batch, from_revision, bytes_max, deadline_ns), now_ns
+                )
+            case [ipc.DIGEST, int(instance_id), int(batch)]:
+                if not self._digests.add(DigestRequest(sender, instance_id, batch)):
+                    self._counters.digests_dropped_total += 1
+            case _:
+                return False
+        return True
+
+    def answer_ready(self, now_ns: int) -> None:
+        """Entries have been applied: answer those who waited for them."""
+        for request in self._waiting.pop_ready(self._machine.applied_index, self._machine.revision, now_ns):
+            self._begin(request, now_ns)
+        self._polls.advance(now_ns)
+
+    def advance(self, now_ns: int) -> None:
+        """Do each turn's share: forget reads that nobody waits for, and go on with a scan, a question about the past
+        and a hash.
+        """
+        self._waiting.sweep(now_ns)
+        self._polls.advance(now_ns)
+        self._scans.advance(now_ns)
+        self._history_reader.advance(now_ns)
+        finished = self._digests.advance()
+        if finished is None:
+            return
+        requesters, digest = finished
+        result = [digest.position.applied_index, digest.position.revision, digest.keys, digest.hexdigest()]
+        for sender, instance_id, batch in requesters:
+            self._reply(sender, [ipc.DIGEST_REPLY, instance_id, batch, *result])
+
+    def close(self) -> None:
+        """Let go of the engine; what was not answered never will be."""
+        self._digests.close()
+        self._scans.close()
+        self._history_reader.close()
+
+    def statistics(self) -> dict[str, dict[str, int]]:
+        return {"scans": self._scans.statistics(), "history": self._history.statistics() | self._polls.statistics()}
+
+    def _begin_or_wait(self, request: ReadRequest | ScanRequest | HistoryQuery, now_ns: int) -> None:
+        machine = self._machine
+        if request.deadline_ns <= now_ns:
+            self._counters.reads_expired_total += 1
+        elif request.min_index <= machine.applied_index and request.min_revision <= machine.revision:
+            self._begin(request, now_ns)
+        elif not self._waiting.add(request):
+            self._counters.reads_dropped_total += 1
+
+    def _begin(self, request: ReadRequest | ScanRequest | HistoryQuery, now_ns: int) -> None:
+        if isinstance(request, ScanRequest):
+            self._scans.begin(request, now_ns)
+        elif isinstance(request, HistoryQuery):
+            self._history_reader.begin(request)
+        else:
+            self._answer(request)
+
+    def _answer(self, read: ReadRequest) -> None:
+        self._counters.reads_total += 1
+        self._counters.read_keys_total += len(read.keys)
+        position = [self._machine.applied_index, self._machine.revision]
+        values = self._store.read_within(_VALUES_BYTES_MAX, read.keys)
+        self._reply(read.sender, [ipc.VALUES, read.instance_id, read.batch, *position, values])

@@ -1,0 +1,79 @@
+"""HISTORY: whoever follows the changes asks for what comes next, and is answered when it is there."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from vaultdb.kv.machine import StateMachine
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.event_history import ROW_BYTES_MAX
+from vaultdb.wire import ipc
+
+POLLS_MAX = 8
+"""That wait; with one more the first is answered, with nothing: it may be one that nobody waits for any more."""
+
+
+class HistoryPoll(NamedTuple):
+    """One HISTORY message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+
+    sender: bytes
+    instance_id: int
+    batch: int
+    from_revision: int
+    bytes_max: int
+    deadline_ns: int
+
+
+class HistoryPolls:
+    """To be called only when nothing applied is unwritten."""
+
+    def __init__(self, engine: Engine, machine: StateMachine, reply: Callable[[bytes, list[Any]], None]) -> None:
+        self._engine = engine
+        self._machine = machine
+        self._reply = reply
+        self._waiting: list[HistoryPoll] = []
+        self._events_total = 0
+
+    @property
+    def next_ns(self) -> int | None:
+        """When one of those that wait has to be answered at the latest."""
+        return min((poll.deadline_ns for poll in self._waiting), default=None)
+
+    def submit(self, poll: HistoryPoll, now_ns: int) -> None:
+        """Answer at once if that is possible. What a predecessor of the sender asked for, nobody waits for any more."""
+        self._waiting = [
+            other for other in self._waiting if (other.sender, other.instance_id) == (poll.sender, poll.instance_id)
+        ]
+        has_events = poll.from_revision <= self._machine.revision
+        if has_events or poll.deadline_ns <= now_ns:
+            self._answer(poll)
+            return
+        self._waiting.append(poll)
+        if len(self._waiting) > POLLS_MAX:
+            self._answer(self._waiting.pop(0))
+
+    def advance(self, now_ns: int) -> None:
+        """Call it when something has been applied, and each turn."""
+        if not self._waiting:
+            return
+        revision = self._machine.revision
+        still_waiting = []
+        for poll in self._waiting:
+            if poll.from_revision <= revision or poll.deadline_ns <= now_ns:
+                self._answer(poll)
+            else:
+                still_waiting.append(poll)
+        self._waiting = still_waiting
+
+    def statistics(self) -> dict[str, int]:
+        return {"polls_waiting": len(self._waiting), "events_sent_total": self._events_total}
+
+    def _answer(self, poll: HistoryPoll) -> None:
+        revision, oldest = self._machine.revision, self._engine.history.extent.oldest
+        events: list[list[Any]] = []
+        if oldest <= poll.from_revision <= revision:
+            bytes_max = min(poll.bytes_max, ROW_BYTES_MAX)
+            events = self._engine.history.read(poll.from_revision, bytes_max, self._engine.purges)
+        self._events_total += len(events)
+        self._reply(poll.sender, [ipc.CHANGES, poll.instance_id, poll.batch, revision, oldest, events])

@@ -1,0 +1,346 @@
+"""Scans: pages of a range, and counts of one, over views that stay as they were when they were taken.
+
+A slice of one scan is done per turn of the loop, one scan after the other, so that a range of any size holds up nobody
+and takes no more memory than a page. Nearly every page is one slice.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import count
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import DatabaseView, RawRow
+from vaultdb.storage.db.layout import DATA, HEADER_BYTES, data_range, decode
+from vaultdb.wire import ipc
+
+VIEW_IDLE_NS = 30_000 * NS_PER_MS
+VIEW_AGE_NS = 3_600_000 * NS_PER_MS
+"""However much it is used: a view keeps on the disk what was deleted or written over since."""
+_VIEW_BUSY_NS = 5_000 * NS_PER_MS
+"""One that has been idle for less is not given up for another."""
+_SCANS_MAX = 256
+"""Under way, one view each; of those in `limits.VIEWS_MAX`, more than one may use the same."""
+PAGE_BYTES = 256 * limits.KIB
+_SLICE_KEYS_MAX = 4_000
+_FILTER_NS = 1_000 * NS_PER_MS
+"""So long one question may look for rows that are wanted; with a near deadline half of the time that is left."""
+_SWEEP_INTERVAL_NS = 250 * NS_PER_MS
+_ROW_FRAMING_BYTES = 16
+_from_bytes = int.from_bytes
+
+PageRow = tuple[bytes, bytes | None, int]
+"""Key, value or None if only keys are wanted, revision."""
+
+
+class ScanRequest(NamedTuple):
+    """One SCAN message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+
+    min_index: int
+    min_revision: int
+    deadline_ns: int
+    sender: bytes
+    instance_id: int
+    batch: int
+    view: int
+    start: bytes
+    end: bytes
+    keys_max: int
+    flags: int
+    revision_at_least: int
+
+
+def parse_scan(sender: bytes, message: Any) -> ScanRequest | None:
+    """The SCAN in a decoded message. None: it is none."""
+    match message:
+        case [
+            ipc.SCAN, int(instance_id), int(batch), int(min_index), int(min_revision), int(deadline_ns),
+            int(view), bytes(start), bytes(end), int(keys_max), int(flags), int(revision_at_least),
+        ]:  # fmt: skip
+            return ScanRequest(
+                min_index, min_revision, deadline_ns, sender, instance_id, batch,
+                view, start, end, max(1, keys_max), flags, revision_at_least,
+            )  # fmt: skip
+    return None
+
+
+@dataclass(slots=True)
+class _SavedView:
+    """A view that was, or may be, left for a next page."""
+
+    view: DatabaseView
+    number: int
+    created_ns: int
+    used_ns: int
+    scans: int = 0
+    """That use it now."""
+
+
+class _RunningScan:
+    """A scan under way."""
+
+    def __init__(self, scan: ScanRequest, view: DatabaseView, saved: _SavedView | None) -> None:
+        self.scan = scan
+        self.saved = saved
+        self.position = view.position
+        self._view = view
+        self._low, self._high = data_range(scan.start, scan.end or limits.KEYS_END)
+        self._is_reverse = bool(scan.flags & ipc.REVERSE)
+        self.rows: list[PageRow] = []
+        self._rows_bytes = 0
+        self.count = 0
+        self.more = False
+        self.next = b""
+        """If there is more: where to begin, or in reverse to end, for it."""
+        self._filter_until_ns: int | None = None
+
+    def advance(self, now_ns: int) -> bool:
+        """Do a slice. True: the scan is done."""
+        if self.scan.flags & ipc.COUNT_ONLY:
+            return self._count()
+        if self.scan.flags & ipc.KEYS_ONLY or self.scan.revision_at_least:
+            return self._filter(now_ns)
+        return self._fill()
+
+    def close(self) -> None:
+        """Let go of the view, which nobody else holds."""
+        self._view.close()
+
+    def _take(self, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
+        """The next rows of the range."""
+        rows, ended = self._view.take(self._low, self._high, keys_max, bytes_max, reverse=self._is_reverse)
+        if rows and self._is_reverse:
+            self._high = rows[-1][0]
+        elif rows:
+            self._low = rows[-1][0] + b"\x00"
+        return rows, ended
+
+    def _count(self) -> bool:
+        at_least = self.scan.revision_at_least
+        if at_least:
+            rows, ended = self._take(_SLICE_KEYS_MAX, PAGE_BYTES)
+            self.count += sum(_revision(stored) >= at_least for _, stored in rows)
+            return ended
+        keys, ended = self._view.take_keys(self._low, self._high, _SLICE_KEYS_MAX)
+        self.count += len(keys)
+        if keys:
+            self._low = keys[-1] + b"\x00"
+        return ended
+
+    def _fill(self) -> bool:
+        """Take all rows into the page. It is done when the range has ended, or when a row does not fit any more."""
+        wanted = self.scan.keys_max - len(self.rows)
+        rows, ended = self._take(min(wanted, _SLICE_KEYS_MAX), PAGE_BYTES - self._rows_bytes)
+        is_full = len(rows) == wanted or len(rows) < _SLICE_KEYS_MAX
+        if self.rows or not (ended or is_full):  # otherwise nobody needs it
+            self._rows_bytes += sum(len(key) + len(stored) for key, stored in rows)
+        if self.rows and self._rows_bytes > PAGE_BYTES:  # a row that is too large comes alone, and in a page of its own
+            rows, ended, is_full = [], False, True
+        self.rows += _page_rows(rows)
+        self.more = not ended
+        if self.more:
+            last = self.rows[-1][0]
+            self.next = last if self._is_reverse else last + b"\x00"
+        return ended or is_full
+
+    def _filter(self, now_ns: int) -> bool:
+        """Take those rows into the page that are wanted, or their keys. When that takes long, the page has few of them,
+        or none: `more` then says that not all of the range was looked at.
+        """
+        if self._filter_until_ns is None:
+            self._filter_until_ns = min(now_ns + _FILTER_NS, (now_ns + self.scan.deadline_ns) // 2)
+        elif now_ns >= self._filter_until_ns:
+            self.more = True
+            self.next = (self._high if self._is_reverse else self._low)[len(DATA) :]
+            return True
+        at_least, keys_only = self.scan.revision_at_least, bool(self.scan.flags & ipc.KEYS_ONLY)
+        rows, ended = self._take(_SLICE_KEYS_MAX, PAGE_BYTES)
+        for key, stored in rows:
+            revision = _revision(stored)
+            if revision < at_least:
+                continue
+            value = None if keys_only else decode(stored)[0]
+            self._rows_bytes += _ROW_FRAMING_BYTES + len(key) + (0 if value is None else len(value))
+            if len(self.rows) == self.scan.keys_max or (self.rows and self._rows_bytes > PAGE_BYTES):
+                self.more = True
+                self.next = key[len(DATA) :] + (b"\x00" if self._is_reverse else b"")
+                return True
+            self.rows.append((key[len(DATA) :], value, revision))
+        return ended
+
+
+class ScanScheduler:
+    """Owns the views. To be called only when nothing applied is unwritten."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        counters: StorageCounters,
+        reply: Callable[[bytes, list[Any]], None],
+        first_view: int,
+        pinned_bytes_max: int,
+        has_free_space: Callable[[], bool],
+    ) -> None:
+        """`first_view` should be random: a view of a predecessor is then not taken for one of ours. While there are
+        memtables of `pinned_bytes_max` in memory for views only, a new one is made in the place of an old one.
+        While no room is left on the disk none is kept: RocksDB could not delete what they show.
+        """
+        self._engine = engine
+        self._counters = counters
+        self._reply = reply
+        self._pinned_bytes_max = pinned_bytes_max
+        self._has_free_space = has_free_space
+        self._numbers = count(first_view)
+        self._saved: dict[int, _SavedView] = {}
+        self._running: deque[_RunningScan] = deque()
+        self._next_sweep_ns = 0
+        self._dropped_total = 0
+
+    @property
+    def busy(self) -> bool:
+        """There is work that waits for nothing."""
+        return bool(self._running)
+
+    def begin(self, scan: ScanRequest, now_ns: int) -> None:
+        """Take up a scan whose index and revision are applied."""
+        if len(self._running) >= _SCANS_MAX:
+            self._refuse(scan, ipc.BUSY_VIEWS)
+            return
+        saved: _SavedView | None = None
+        if scan.view:
+            saved = self._saved.get(scan.view)
+            if saved is None:
+                self._refuse(scan, ipc.NO_VIEW)
+                return
+        elif scan.flags & ipc.KEEP:
+            if not self._reserve_view(now_ns):
+                self._refuse(scan, ipc.BUSY_VIEWS)
+                return
+            saved = _SavedView(self._engine.view(), next(self._numbers), now_ns, now_ns)
+            self._saved[saved.number] = saved
+        if saved is not None:
+            saved.scans += 1
+        self._running.append(_RunningScan(scan, self._engine.view() if saved is None else saved.view, saved))
+
+    def release(self, view: int) -> None:
+        """Scans that are using it go on to their end."""
+        saved = self._saved.pop(view, None)
+        if saved is not None and not saved.scans:
+            saved.view.close()
+
+    def advance(self, now_ns: int) -> None:
+        """Do each turn's share: a slice of one scan, and drop views that nobody has used for long."""
+        self._sweep(now_ns)
+        if not self._running:
+            return
+        running = self._running.popleft()
+        if running.scan.deadline_ns <= now_ns:
+            self._counters.scans_expired_total += 1
+            self._end(running, now_ns, keep_view=bool(running.scan.view))
+        elif running.advance(now_ns):
+            self._answer(running, now_ns)
+        else:
+            self._running.append(running)
+
+    def statistics(self) -> dict[str, int]:
+        return {
+            "views": len(self._saved),
+            "views_dropped_total": self._dropped_total,
+            "under_way": len(self._running),
+            "pinned_bytes": self._engine.pinned_bytes,
+        }
+
+    def close(self) -> None:
+        """Let go of the engine; what was not answered never will be."""
+        for running in self._running:
+            running.close()
+        for saved in self._saved.values():
+            saved.view.close()
+        self._running.clear()
+        self._saved.clear()
+
+    def _answer(self, running: _RunningScan, now_ns: int) -> None:
+        scan = running.scan
+        found = running.count if scan.flags & ipc.COUNT_ONLY else len(running.rows)
+        self._counters.scans_total += 1
+        self._counters.scan_keys_total += found
+        keep_view = running.more and bool(scan.flags & ipc.KEEP)
+        view = self._end(running, now_ns, keep_view)
+        answer = [
+            running.position.applied_index,
+            running.position.revision,
+            view,
+            running.rows,
+            running.more,
+            found,
+            running.next,
+        ]
+        self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
+
+    def _end(self, running: _RunningScan, now_ns: int, keep_view: bool) -> int:
+        """The scan is over. Returns the number of its view, if that stays for another."""
+        saved = running.saved
+        if saved is None:
+            running.close()
+            return 0
+        saved.scans -= 1
+        saved.used_ns = now_ns
+        is_released = saved.number not in self._saved
+        if keep_view and not is_released:
+            return saved.number
+        self._saved.pop(saved.number, None)
+        if not saved.scans:
+            saved.view.close()
+        return 0
+
+    def _refuse(self, scan: ScanRequest, reason: int) -> None:
+        self._counters.scans_refused_total += 1
+        position = self._engine.position()
+        answer = [position.applied_index, position.revision, reason, [], False, 0, b""]
+        self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
+
+    def _reserve_view(self, now_ns: int) -> bool:
+        """For one more view, if need be in the place of the one that has been idle longest."""
+        if len(self._saved) < limits.VIEWS_MAX and (
+            not self._saved or self._engine.pinned_bytes < self._pinned_bytes_max
+        ):
+            return True
+        idle = [saved for saved in self._saved.values() if not saved.scans and now_ns - saved.used_ns > _VIEW_BUSY_NS]
+        if not idle:
+            return False
+        self._drop(min(idle, key=lambda saved: saved.used_ns))
+        return True
+
+    def _sweep(self, now_ns: int) -> None:
+        if now_ns < self._next_sweep_ns:
+            return
+        self._next_sweep_ns = now_ns + _SWEEP_INTERVAL_NS
+        disk_is_full = bool(self._saved) and not self._has_free_space()
+        for saved in list(self._saved.values()):
+            is_idle = not saved.scans and now_ns - saved.used_ns > VIEW_IDLE_NS
+            if disk_is_full or is_idle or now_ns - saved.created_ns > VIEW_AGE_NS:
+                self._drop(saved)
+
+    def _drop(self, saved: _SavedView) -> None:
+        self._dropped_total += 1
+        self.release(saved.number)
+
+
+def _revision(stored: bytes) -> int:
+    return decode(stored)[1] if stored[0] else _from_bytes(stored[:HEADER_BYTES], "big")
+
+
+def _page_rows(rows: list[RawRow]) -> list[PageRow]:
+    cut = len(DATA)
+    return [
+        (key[cut:], stored[HEADER_BYTES:], _from_bytes(stored[:HEADER_BYTES], "big"))
+        if not stored[0]
+        else (key[cut:], *decode(stored)[:2])
+        for key, stored in rows
+    ]

@@ -1,0 +1,98 @@
+"""Requests that wait until the state they ask for is applied."""
+
+from __future__ import annotations
+
+from heapq import heapify, heappop, heappush
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from vaultdb import limits
+from vaultdb.runtime.clock import NS_PER_MS
+
+_SWEEP_INTERVAL_NS = 250 * NS_PER_MS
+
+
+class ReadRequest(NamedTuple):
+    """One READ message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+
+    min_index: int
+    min_revision: int
+    deadline_ns: int
+    sender: bytes
+    instance_id: int
+    batch: int
+    keys: list[bytes]
+
+
+class Waitable(Protocol):
+    @property
+    def min_index(self) -> int: ...
+
+    @property
+    def min_revision(self) -> int: ...
+
+    @property
+    def deadline_ns(self) -> int: ...
+
+
+Request = TypeVar("Request", bound=Waitable)
+
+
+class ReadWaitQueue(Generic[Request]):
+    """Up to `capacity` requests, each until its index and its revision are applied, or its deadline is over: then it
+    is forgotten, because nobody waits for it any more.
+    """
+
+    def __init__(self, capacity: int = limits.READS_WAITING_MAX) -> None:
+        self._capacity = capacity
+        self._by_index: list[tuple[int, int, Request]] = []
+        self._by_revision: list[tuple[int, int, Request]] = []
+        """Those whose index is applied."""
+        self._arrivals = 0
+        self._next_sweep_ns = 0
+        self.expired = 0
+
+    def __len__(self) -> int:
+        return len(self._by_index) + len(self._by_revision)
+
+    def add(self, request: Request) -> bool:
+        """False, and it is not kept, when there is no room."""
+        if len(self) >= self._capacity:
+            return False
+        self._arrivals += 1
+        heappush(self._by_index, (request.min_index, self._arrivals, request))
+        return True
+
+    def pop_ready(self, applied_index: int, revision: int, now_ns: int) -> list[Request]:
+        """Take out those that may be answered now, in the order of index and arrival."""
+        ready = _pop_up_to(self._by_revision, revision)
+        for arrival, request in _pop_up_to(self._by_index, applied_index):
+            if request.min_revision <= revision:
+                ready.append((arrival, request))
+            else:
+                heappush(self._by_revision, (request.min_revision, arrival, request))
+        alive = [request for _, request in ready if request.deadline_ns > now_ns]
+        self.expired += len(ready) - len(alive)
+        return alive
+
+    def sweep(self, now_ns: int) -> None:
+        """Forget what has expired. Cheap to call each turn: it looks a few times a second."""
+        if now_ns < self._next_sweep_ns:
+            return
+        self._next_sweep_ns = now_ns + _SWEEP_INTERVAL_NS
+        self._by_index = self._alive(self._by_index, now_ns)
+        self._by_revision = self._alive(self._by_revision, now_ns)
+
+    def _alive(self, heap: list[tuple[int, int, Request]], now_ns: int) -> list[tuple[int, int, Request]]:
+        alive = [waiting for waiting in heap if waiting[2].deadline_ns > now_ns]
+        if len(alive) < len(heap):
+            self.expired += len(heap) - len(alive)
+            heapify(alive)
+        return alive
+
+
+def _pop_up_to(heap: list[tuple[int, int, Request]], reached: int) -> list[tuple[int, Request]]:
+    """(arrival, request) of what waits for no more than `reached`."""
+    popped = []
+    while heap and heap[0][0] <= reached:
+        popped.append(heappop(heap)[1:])
+    return popped

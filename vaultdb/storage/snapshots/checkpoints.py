@@ -1,0 +1,189 @@
+"""Checkpoints of the database, from their order to their answer.
+
+A checkpoint has three steps: flush, in the flusher's thread, again and again until little is left to flush; then the
+checkpoint itself in the loop, which freezes the process for some milliseconds; then its files are hashed and described
+(`seal`) in a thread. It is made under another name and gets its own when it is complete.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import threading
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.errors import IoFailed
+from vaultdb.runtime.checkpoint import Manifest, is_plain_name, seal, sync_directory
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.failpoints import reach
+from vaultdb.runtime.logs import logger
+from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.flusher import Flusher
+from vaultdb.wire import ipc
+
+_REQUESTS_MAX = 8
+_FLUSHES_MAX = 4
+_UNFLUSHED_BYTES_MAX = 2 * limits.MIB
+"""A checkpoint itself flushes at most this, while all stands still. A memtable has 1 MiB from the beginning."""
+_UNFINISHED_PREFIX = "making."
+"""In front of the name, so that whoever clears away the checkpoints of its own prefix does not meet it."""
+
+
+class CheckpointRequest(NamedTuple):
+    """`instance_id` and `batch` are the asker's own and are sent back as they came."""
+
+    instance_id: int
+    batch: int
+    name: str
+    reply: Callable[[list[Any]], None]
+
+
+class _PendingFlush(NamedTuple):
+    request: CheckpointRequest
+    wanted_index: int
+    flushes: int
+
+
+def remove_unfinished(directory: Path) -> None:
+    """Delete what a predecessor was making when it ended."""
+    for path in directory.glob(f"{_UNFINISHED_PREFIX}*"):
+        shutil.rmtree(path)
+
+
+class CheckpointMaker:
+    """One at a time, in `directory`; others wait. Failures are answered: they are no reason to end the process."""
+
+    def __init__(
+        self, directory: Path, cluster: str, node_id: int, engine: Engine, flusher: Flusher, disk_space: DiskSpace
+    ) -> None:
+        self._directory = directory
+        self._origin = (cluster, node_id)
+        self._engine = engine
+        self._flusher = flusher
+        self._disk_space = disk_space
+        self._log = logger("storage")
+        self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="seal")
+        self._closed = threading.Event()
+        self._waiting: deque[CheckpointRequest] = deque()
+        self._flushing: _PendingFlush | None = None
+        self._sealing: tuple[CheckpointRequest, Future[Manifest]] | None = None
+        self._made = self._failed = 0
+        self._freeze_us = 0
+
+    @property
+    def busy(self) -> bool:
+        return self._flushing is not None or self._sealing is not None or bool(self._waiting)
+
+    def submit(self, request: CheckpointRequest) -> None:
+        """Take the order, or refuse it at once."""
+        if len(self._waiting) >= _REQUESTS_MAX:
+            self._refuse(request, f"{_REQUESTS_MAX} checkpoints are waiting to be made already")
+        elif not is_plain_name(request.name) or "." in request.name:
+            self._refuse(request, f"{request.name[:100]!r} cannot be the name of a checkpoint")
+        else:
+            self._waiting.append(request)
+
+    def advance(self) -> None:
+        """Do what needs no waiting; call it once a turn, after what was applied has been written."""
+        if self._sealing is not None:
+            if self._sealing[1].done():
+                self._answer(*self._sealing)
+                self._sealing = None
+        elif self._flushing is not None:
+            self._check_flush(self._flushing)
+        elif self._waiting:
+            self._begin(self._waiting.popleft())
+
+    def statistics(self) -> dict[str, int]:
+        return {
+            "made_total": self._made,
+            "failed_total": self._failed,
+            "waiting": len(self._waiting) + (self._flushing is not None) + (self._sealing is not None),
+            "freeze_us": self._freeze_us,
+        }
+
+    def close(self) -> None:
+        """Nobody is answered any more. What is under way is given up, and removed at the next start."""
+        self._closed.set()
+        self._pool.shutdown(wait=True, cancel_futures=True)
+
+    def _begin(self, request: CheckpointRequest) -> None:
+        if (self._directory / request.name).exists():
+            self._refuse(request, f"there is a checkpoint of the name {request.name} already")
+        else:
+            self._request_flush(request, flushes=1)
+
+    def _request_flush(self, request: CheckpointRequest, flushes: int) -> None:
+        wanted_index = self._engine.position().applied_index
+        self._flusher.request_flush(wanted_index)
+        self._flushing = _PendingFlush(request, wanted_index, flushes)
+
+    def _check_flush(self, pending: _PendingFlush) -> None:
+        if not self._disk_space.has_free_space():
+            self._flushing = None
+            self._refuse(pending.request, f"less than {self._disk_space.reserve_bytes} bytes are free on the disk")
+        elif self._flusher.flushed_index < pending.wanted_index:
+            return
+        elif pending.flushes < _FLUSHES_MAX and self._engine.memtable_bytes > _UNFLUSHED_BYTES_MAX:
+            self._request_flush(pending.request, pending.flushes + 1)
+        elif not self._engine.would_stall_checkpoint:
+            self._flushing = None
+            self._make(pending.request)
+
+    def _make(self, request: CheckpointRequest) -> None:
+        unfinished = self._directory / (_UNFINISHED_PREFIX + request.name)
+        started_ns = monotonic_ns()
+        try:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            position = self._engine.checkpoint(unfinished)
+        except (IoFailed, OSError) as error:
+            shutil.rmtree(unfinished, ignore_errors=True)
+            self._refuse(request, str(error))
+            return
+        self._freeze_us = (monotonic_ns() - started_ns) * 1000 // NS_PER_MS
+        reach("checkpoint.made")
+        cluster, node_id = self._origin
+        manifest = Manifest(
+            cluster=cluster, node=node_id, index=position.applied_index, revision=position.revision,
+            clock_ms=position.clock_ms,
+        )  # fmt: skip
+        self._sealing = request, self._pool.submit(self._finish, unfinished, self._directory / request.name, manifest)
+
+    def _finish(self, unfinished: Path, path: Path, manifest: Manifest) -> Manifest:
+        """In the thread."""
+        sealed = seal(unfinished, manifest, on_bytes=self._abort_if_closed)
+        unfinished.rename(path)
+        sync_directory(path.parent)
+        reach("checkpoint.finished")
+        return sealed
+
+    def _abort_if_closed(self, _bytes: int) -> None:
+        if self._closed.is_set():
+            raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))
+
+    def _answer(self, request: CheckpointRequest, sealing: Future[Manifest]) -> None:
+        try:
+            manifest = sealing.result()
+        except OSError as error:
+            shutil.rmtree(self._directory / (_UNFINISHED_PREFIX + request.name), ignore_errors=True)
+            self._refuse(request, f"{error.filename or self._directory}: {error.strerror}")
+            return
+        self._made += 1
+        self._log.info(
+            "checkpoint made", name=request.name, index=manifest.index, bytes=manifest.total_bytes,
+            frozen_us=self._freeze_us,
+        )  # fmt: skip
+        answer = [True, request.name, manifest.index, manifest.revision]
+        request.reply([ipc.CHECKPOINT_REPLY, request.instance_id, request.batch, *answer])
+
+    def _refuse(self, request: CheckpointRequest, message: str) -> None:
+        self._failed += 1
+        self._log.warning("checkpoint not made", name=request.name[:100], reason=message)
+        request.reply([ipc.CHECKPOINT_REPLY, request.instance_id, request.batch, False, message, 0, 0])

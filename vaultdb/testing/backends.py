@@ -1,0 +1,157 @@
+"""Consensus and storage for the gateway of an in-memory node: the same state machine, database, scans and history as on
+a real node, and a log that commits every proposal at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from vaultdb import versions
+from vaultdb.api.http.endpoints import cluster
+from vaultdb.config import StorageSettings
+from vaultdb.errors import BrokenInvariant, ChangeRefused
+from vaultdb.kv.machine import StateMachine
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
+from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.apply.results import split_into_messages
+from vaultdb.storage.counters import StorageCounters
+from vaultdb.storage.db.cache import ValueCache
+from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.history.retention_worker import RetentionWorker
+from vaultdb.storage.reads.dispatcher import ReadDispatcher
+from vaultdb.wire import ipc
+from vaultdb.wire.codec import pack, unpack
+
+_NODE_ID = 0
+"""The id of the only member."""
+_NO_LIMIT = 1 << 62
+
+
+class InMemoryLink:
+    """The gateway's end of the connection to one of the two. Messages arrive in the next turn of the loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, handler: Callable[[Any], None]) -> None:
+        self._loop = loop
+        self._on_message = handler
+        self.deliver: Callable[[bytes], None]
+
+    def start(
+        self, on_message: Callable[[bytes], None], _on_writable: Callable[[], None], _on_lost: Callable[[], None]
+    ) -> None:
+        self.deliver = on_message
+
+    def try_send(self, frame: bytes) -> bool:
+        self._loop.call_soon(self._on_message, unpack(frame))
+        return True
+
+    def close(self) -> None:
+        """There is nothing to close."""
+
+
+class InMemoryStorage:
+    """Applies entries, and answers reads."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, settings: StorageSettings) -> None:
+        self._loop = loop
+        self.link = InMemoryLink(loop, self._on_message)
+        with tempfile.TemporaryDirectory(prefix="vdb") as directory:
+            self._engine = engine = Engine(Path(directory), settings, in_memory=True)
+        store = CachedStore(engine, ValueCache(settings.cache_bytes))
+        counters = StorageCounters()
+        self.machine = StateMachine(store)
+        self._applier = Applier(self.machine, _NODE_ID, counters)
+        self._reads = ReadDispatcher(
+            machine=self.machine,
+            store=store,
+            engine=engine,
+            counters=counters,
+            reply=lambda _, message: self.link.deliver(pack(message)),
+            first_view=1,
+            pinned_bytes_max=_NO_LIMIT,
+            has_free_space=lambda: True,
+        )
+        self._applier.apply(1, [pack([versions.to_dict(versions.NEWEST)])])
+        self._applier.write()
+        self._retention_worker = RetentionWorker(engine, lambda: True, clock=lambda: 0)
+
+    def apply(self, stamp_ms: int, proposals: list[list[Any]]) -> None:
+        """Apply the next entry, and tell the gateway its results. The time of day is log time."""
+        self._applier.apply(self.machine.applied_index + 1, [pack([stamp_ms, proposals, 0])])
+        for instance_id, results in (self._applier.write() or {}).items():
+            for part in split_into_messages(results):
+                self.link.deliver(pack([ipc.RESULTS, instance_id, part]))
+        self._finish_retention_work(stamp_ms * NS_PER_MS)
+        self._reads.answer_ready(monotonic_ns())
+
+    def _finish_retention_work(self, now_ns: int) -> None:
+        """Finish the work for retention rules and purges before the next request. It is scheduled by log time, so that
+        no test depends on how long it runs.
+        """
+        self._retention_worker.advance(now_ns)
+        while self._retention_worker.next_ns <= now_ns:
+            self._retention_worker.advance(now_ns)
+
+    def advance(self) -> None:
+        """Go on with scans and state hashes, and answer questions whose time is over."""
+        self._reads.advance(monotonic_ns())
+        if self._reads.busy:
+            self._loop.call_soon(self.advance)
+
+    def close(self) -> None:
+        """Close the database now. If the garbage collector did it in a fork, RocksDB would wait forever for threads
+        that the fork does not have.
+        """
+        self._reads.close()
+        self._retention_worker.close()
+        with contextlib.suppress(BrokenInvariant):  # rocksdict closes, then reports that it cannot sync files in memory
+            self._engine.close()
+
+    def _on_message(self, message: Any) -> None:
+        if self._reads.handle(ipc.API, message, monotonic_ns()):
+            self.advance()
+
+
+class InMemoryConsensus:
+    """A log with one member, which keeps nothing. Log time stands still until `advance`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, storage: InMemoryStorage, host: str, http_port: int) -> None:
+        self.link = InMemoryLink(loop, self._on_message)
+        self._storage = storage
+        self.clock_ms = wall_ms()
+        self.member = {"id": _NODE_ID, "host": host, "http_port": http_port, "native_port": 0}
+        self._members = {"cluster_id": host, "leader": _NODE_ID, "members": [self.member]}
+
+    def advance(self, duration_ms: int) -> None:
+        """Move log time. What is due then expires, in as many entries as it takes."""
+        machine = self._storage.machine
+        self.clock_ms += duration_ms
+        self._storage.apply(self.clock_ms, [])
+        while 0 < machine.next_due_ms <= self.clock_ms:
+            self._storage.apply(self.clock_ms, [])
+
+    def _on_message(self, message: Any) -> None:
+        match message:
+            case [ipc.STATUS, instance_id, batch]:
+                self._reply(ipc.STATUS_REPLY, instance_id, batch, {"log_time_ms": self.clock_ms})
+            case [ipc.ADMIN, instance_id, batch, _, cluster.MEMBERS | cluster.MEMBERS_HERE, _]:
+                self._reply(ipc.ADMIN_DONE, instance_id, batch, self._members)
+            case [ipc.ADMIN, instance_id, batch, _, cluster.VERSIONS, _]:
+                self._reply(ipc.ADMIN_DONE, instance_id, batch, {"in_use": versions.NEWEST._asdict()})
+            case [ipc.ADMIN, instance_id, batch, *_]:
+                error = ChangeRefused("an in-memory node is always the only member")
+                self._reply(ipc.REJECTED, instance_id, batch, error.code, str(error), error.retry_after_s)
+            case [ipc.READ_INDEX, instance_id, batch, *_]:
+                self._reply(ipc.READ_STATE, instance_id, batch, self._storage.machine.applied_index, 0)
+            case [ipc.PROPOSE, instance_id, batch, _, queued, payload]:
+                if queued:
+                    self._reply(ipc.QUEUED, instance_id, batch, True)
+                self._storage.apply(self.clock_ms, [[_NODE_ID, instance_id, batch, payload]])
+
+    def _reply(self, *message: Any) -> None:
+        self.link.deliver(pack(message))
