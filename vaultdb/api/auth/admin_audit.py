@@ -1,7 +1,7 @@
-"""Logs orders to the cluster, with the user who gave them: changes of members, leader, formats, tokens, roles and
-retention, and backups.
+"""Writes admin requests to the audit log, with the user who sent them.
 
-Each is one event of the log, component "audit".
+Admin requests change members, the leader, formats, tokens, roles or retention, or take a backup. Each one produces one
+log event of the component "audit".
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ _EVENTS = {
     auth.SET_ROLE: "role set",
     auth.DELETE_ROLE: "role deleted",
 }
-"""The events for orders that were carried out. Other orders are logged with an event that says so, and have this one as
-`order`.
+"""The event names of admin requests that succeeded. Any other request is logged as refused or unknown, with this name
+in the field `order`.
 """
 _REFUSED = "order refused"
 _UNKNOWN = "order with unknown outcome"
 
 
 class AdminAudit:
-    """A context for one order. At its end, however that comes, one event is logged."""
+    """A context manager around one admin request. It logs one event on exit, however the request ended."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class AdminAudit:
         principal: Principal | None,
         address: str,
     ) -> None:
-        """`request` is the body, or the parameters if there is none. `principal` is None if the node requires no
+        """`request` is the body, or the parameters if there is no body. `principal` is None if the node requires no
         tokens.
         """
         self._event = _EVENTS[plan.operation]
@@ -62,7 +62,7 @@ class AdminAudit:
             "asked": request.decode(errors="replace")[:_REQUEST_CHARACTERS_MAX],
         }
         self.status = 0
-        """The status of the answer, or 0 if nobody waited for it."""
+        """The HTTP status of the response, or 0 if the client did not wait for it."""
 
     def __enter__(self) -> Self:
         return self
@@ -76,4 +76,5 @@ class AdminAudit:
 
 
 def is_audited(plan: object) -> TypeGuard[AdminPlan | TokenRequest]:
+    """Return whether the plan is an admin request that belongs in the audit log. Reads do not."""
     return isinstance(plan, AdminPlan | TokenRequest) and plan.kind is not RequestKind.READ

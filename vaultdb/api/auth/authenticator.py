@@ -1,12 +1,16 @@
-"""Authentication for nodes that require a token: finds the visitor that a request's token belongs to, and with it the
-node restricted to that token's rights (authorized_node.py).
+"""Authenticates requests on nodes that require a token.
 
-All tokens are one value of the replicated state (token_table.py); this module keeps the copy that was read last.
-Storage marks each change in shared memory before it answers anybody (wire/applied_table.py), so one look at the mark of
-that value tells whether the copy is current: a revoked token stops working on every node that has applied the
-revocation. If the mark has moved, the tokens are first read from storage again. A node that hears of no leader cannot
-know of revocations, and accepts no token after `security.cut_off_ms`. The root token cannot be revoked, so it still
-works for the requests that an operator needs to diagnose and repair such a node.
+Authentication maps a token to a `Principal`, which holds the node restricted to that token's rights
+(authorized_node.py).
+
+All tokens are stored in one value of the replicated state (token_table.py), and this module caches the copy that was
+read last. Storage marks each change in shared memory before it replies to any request (wire/applied.py), so one check
+of that value's mark shows whether the copy is current: a revoked token stops working on every node that has applied the
+revocation. If the mark has moved, the tokens are first read from storage again.
+
+A node without contact to a leader cannot learn of revocations, so it accepts no token after `security.cut_off_ms`. The
+root token cannot be revoked, so it still works for the requests that an operator needs to diagnose and repair such a
+node.
 """
 
 from __future__ import annotations
@@ -36,23 +40,25 @@ from vaultdb.wire.applied_table import AppliedTable
 
 _SCHEME = b"bearer"
 _CERTIFICATE_SCHEME = b"Certificate "
-"""Takes the place of a scheme. Only this process can produce what follows it."""
+"""The scheme of the `authorization` header that stands for a client certificate. Only this process can produce the
+signature that follows it.
+"""
 _TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
 _STATUS = b"/status"
 _REPAIR_PATHS = frozenset(
     (_STATUS, b"/metrics", b"/digest", b"/log-level", b"/cluster/health", b"/cluster/members", b"/cluster/backup")
 )
-"""The root token is accepted for these without a leader."""
+"""The paths for which the root token is accepted even without a leader."""
 _DAY_MS = 24 * 3600 * 1000
 _CACHED_HEADERS_MAX = 4 * limits.TOKENS_MAX
-"""The number of authorization headers to remember, each with a valid token."""
+"""The maximum number of cached `authorization` headers. Only headers with a valid token are cached."""
 
 
 class LeaderContact(Protocol):
-    """The contact with a leader, as api/gateway/readiness.py tracks it."""
+    """Reports when this node last had contact with a leader. The readiness check of the gateway implements it."""
 
     confirmed_ns: int
-    """A linearizable read that began at this time was answered."""
+    """The monotonic time at which the latest successful linearizable read began."""
 
     def probe(self) -> asyncio.Future[Any]: ...
 
@@ -65,7 +71,7 @@ class Authenticator:
     def __init__(
         self, node: Node, contact: LeaderContact, settings: SecuritySettings, applied: AppliedTable | None
     ) -> None:
-        """`node` is the one that visitors use, each through a guard."""
+        """`node` is the unrestricted node. Each principal uses it through an `AuthorizedNode`."""
         self._node = node
         self._contact = contact
         self._cut_off_ns = settings.cut_off_ms * NS_PER_MS
@@ -77,16 +83,16 @@ class Authenticator:
         """The store's revision when the tokens were read."""
         self._value_revision = -1
         self._principals: dict[str, Principal] = {}
-        """Visitors by the hash of their token."""
+        """The principals, by the SHA-256 of their token."""
         self._by_header: dict[bytes, Principal] = {}
-        """Visitors by the authorization header that they sent."""
+        """A cache of principals, by the `authorization` header that they sent."""
         self._certificate_key = secrets.token_bytes(32)
         self._throttle = LoginThrottle()
         self._log = audit_logger()
 
     @property
     def is_fresh(self) -> bool:
-        """Whether the tokens that were read last are certainly current, so that `authenticate` may be called."""
+        """Whether the cached tokens are certainly current, so that `authenticate` may be called without `refresh`."""
         mark = self._change_mark
         return (
             mark is not None
@@ -95,8 +101,8 @@ class Authenticator:
         )
 
     def cached_principal(self, headers: Mapping[bytes, bytes]) -> Principal | None:
-        """The visitor of a token that is known and certainly still valid, or None: then `refresh_and_authenticate`
-        decides.
+        """Return the principal of a cached header whose token is certainly still valid. If this returns None, call
+        `refresh_and_authenticate`.
         """
         principal = self._by_header.get(headers.get(b"authorization", b""))
         return principal if principal is not None and self.is_fresh and not principal.is_expired(wall_ms) else None
@@ -113,8 +119,8 @@ class Authenticator:
         try:
             await self.refresh()
         except Unavailable as refusal:
-            # A node that waits to be added cannot check tokens, but `vaultdb add` must find out that it waits.
-            # Nor can one that has lost its data, for which the monitor has to advise `rebuild`.
+            # A node that waits to be added cannot check tokens, but `vaultdb add` must find out that it is waiting. The
+            # same holds for a node that has lost its data, for which the monitor has to advise `rebuild`.
             consensus = ((await self._node.status())["consensus"] or {}) if path == _STATUS else {}
             if consensus.get("awaited_cluster_id"):
                 refusal.naming(awaits_cluster=True)
@@ -124,8 +130,9 @@ class Authenticator:
         return self.authenticate(headers, address)
 
     def authenticate(self, headers: Mapping[bytes, bytes], address: str) -> Principal:
-        """The visitor whose token is in these headers. Raises Unauthorized, or Busy for an address that was refused too
-        often.
+        """Return the principal whose token is in these headers.
+
+        Raises Unauthorized, or Busy if too many logins from this address have failed.
         """
         header = headers.get(b"authorization", b"")
         principal = self._by_header.get(header)
@@ -143,9 +150,8 @@ class Authenticator:
         return principal
 
     def certificate_header(self, name: str) -> bytes:
-        """The `authorization` header for requests that come without one, from a client whose certificate has this name.
-
-        It stands for the token of that name.
+        """Return the `authorization` header to assume for a client that sends none but has a certificate with this
+        name. The header stands for the token of the same name.
         """
         return (
             _CERTIFICATE_SCHEME
@@ -155,7 +161,7 @@ class Authenticator:
         )
 
     def principal_of_certificate(self, name: str) -> Principal | None:
-        """The visitor whose valid token a certificate of this name stands for, if there is one. No certificate stands
+        """Return the principal whose valid token has the name of a client certificate, or None. No certificate stands
         for the root token, which must always be sent.
         """
         for principal in self._principals.values():
@@ -164,7 +170,7 @@ class Authenticator:
         return None
 
     def _authenticate_certificate(self, header: bytes) -> Principal:
-        """Raises Unauthorized."""
+        """Return the principal for a header made by `certificate_header`. Raises Unauthorized."""
         name = header[len(_CERTIFICATE_SCHEME) :].partition(b" ")[2].decode(errors="replace")
         if not hmac.compare_digest(header, self.certificate_header(name)):
             raise Unauthorized(_TOKEN_REQUIRED)
@@ -174,8 +180,9 @@ class Authenticator:
         return principal
 
     def authenticate_token(self, token: bytes, address: str) -> Principal:
-        """The visitor of this token. Raises the same errors as `authenticate`. Hashes are compared, so the time that
-        this takes tells an attacker nothing.
+        """Return the principal of this token. Raises the same errors as `authenticate`.
+
+        Only hashes are compared, so the time that this takes reveals nothing about valid tokens.
         """
         if not token:
             raise Unauthorized(_TOKEN_REQUIRED)
@@ -187,15 +194,17 @@ class Authenticator:
         return principal
 
     def current_principal(self, principal: Principal) -> Principal | None:
-        """The current visitor of the same token, whose rights may have changed with its role. None if the token is no
-        longer valid, according to the tokens that were read last.
+        """Return the current principal of the same token, whose rights may have changed with its role. Return None if
+        the token is no longer valid according to the cached tokens.
         """
         found = self._principals.get(principal.token.sha256)
         return None if found is None or found.is_expired(wall_ms) else found
 
     def expiring_tokens(self) -> list[Fields]:
-        """Tokens that their users have to replace soon, as far as this node has read them: in the last 30 days, and in
-        the second half of their lives. Those made for less than a day are replaced by programs.
+        """Return the cached tokens that their users have to replace soon.
+
+        These are tokens in their last 30 days and in the second half of their lifetime. Tokens that live for less than
+        a day are left out, since programs replace them.
         """
         now_ms = wall_ms()
         found = []
@@ -206,11 +215,13 @@ class Authenticator:
         return found
 
     def is_current(self, principal: Principal) -> bool:
-        """Whether its token is still valid, and has the same rights."""
+        """Return whether the principal's token is still valid and has the same rights."""
         return self.current_principal(principal) is principal
 
     async def revalidate(self, principal: Principal) -> bool:
-        """Like `is_current`, but first read the tokens again if they may have changed. False if they cannot be read."""
+        """Like `is_current`, but first read the tokens again if they may have changed. Return False if they cannot be
+        read.
+        """
         if not self.is_fresh:
             try:
                 await self.refresh()
@@ -219,7 +230,7 @@ class Authenticator:
         return self.is_current(principal)
 
     async def refresh(self) -> None:
-        """Read the tokens as they are now. Raises Unavailable."""
+        """Read the current tokens from storage. Raises Unavailable."""
         if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
             await asyncio.wait((self._contact.probe(),))
             if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
@@ -239,7 +250,7 @@ class Authenticator:
                 self._replace_tokens(token_table.decode(found.value).tokens)
 
     def _replace_tokens(self, valid: Sequence[AccessToken]) -> None:
-        """Replace the visitors, but keep those whose token has not changed."""
+        """Replace the cached principals, but keep the objects of those whose token has not changed."""
         before, self._principals = self._principals, {}
         self._by_header.clear()
         for token in valid:
@@ -255,6 +266,7 @@ class Authenticator:
         return principal
 
     def _login_error(self, reason: str, address: str, name: str | None = None) -> Rejected:
+        """Record a failed login and return the error for it: Unauthorized, or Busy if the address is throttled."""
         if not self._throttle.record_failure(address, monotonic_ns()):
             return Busy("too many tokens from this address were refused; wait before the next")
         self._log.warning("login refused", why=reason, address=address, identity=name)
@@ -262,6 +274,6 @@ class Authenticator:
 
 
 def _bearer(header: bytes) -> bytes:
-    """Return the token in an `authorization` header, or nothing if the header has another scheme."""
+    """Return the token in an `authorization` header, or b"" if the header has another scheme."""
     scheme, _, token = header.partition(b" ")
     return token.strip() if scheme.lower() == _SCHEME else b""

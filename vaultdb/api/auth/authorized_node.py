@@ -1,5 +1,7 @@
-"""Restricts the node to what one token may do. Every request passes through here, whether it came over HTTP or Redis'
-protocol. The planned operations are checked, with every key that they name, not the names of routes and commands.
+"""Restricts the node to what one token may do.
+
+Every request passes through here, whether it came over HTTP or the Redis protocol. The checks apply to the planned
+operations and every key in them, not to the names of routes and commands.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ T = TypeVar("T")
 
 
 class Principal:
-    """The user of a token, for as long as the token is valid."""
+    """An authenticated user: a valid token, and the node restricted to its rights."""
 
     __slots__ = ("name", "node", "rights", "token")
 
@@ -57,13 +59,15 @@ class Principal:
         return self.token.expires_ms > 0 and self.token.expires_ms <= wall_ms()
 
     def scope_headers(self, headers: Mapping[bytes, bytes]) -> Mapping[bytes, bytes]:
-        """The headers, with the Idempotency-Key replaced by one that only this visitor can have."""
+        """Return the headers, with the Idempotency-Key replaced by one that is private to this principal."""
         key = headers.get(once_names.KEY_HEADER)
         return headers if key is None else {**headers, once_names.KEY_HEADER: self.scope_idempotency_key(key)}
 
     def scope_idempotency_key(self, key: bytes) -> bytes:
-        """Replace an idempotency key by one that only this token can have. Nobody else can then get its answer, block
-        it, or guess the names that are derived from it. An invalid key is returned unchanged.
+        """Return an idempotency key that is derived from `key` and private to this token.
+
+        Other tokens then cannot get its stored result, block it, or guess the ids that are derived from it. An invalid
+        key is returned unchanged.
         """
         if not once_names.is_valid_key(key):
             return key
@@ -72,7 +76,7 @@ class Principal:
 
 
 class AuthorizedNode(AwaitableKeys):
-    """Implements `Node` for one token. Operations that the token does not allow end with Forbidden."""
+    """Implements the node's interface for one token. Operations that the token does not allow fail with Forbidden."""
 
     def __init__(self, node: Node, principal: Principal, revalidate: Callable[[Principal], Awaitable[bool]]) -> None:
         self._node = node
@@ -88,7 +92,9 @@ class AuthorizedNode(AwaitableKeys):
         return self._node.commands_in_use
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """Also None if one of the keys may not be read; `submit_read` then says so."""
+        """Return cached values, or None on a cache miss or if a key may not be read. The uncached read then reports
+        Forbidden.
+        """
         rights = self._rights
         if rights.reads_all or all(map(rights.may_read, keys)):
             return self._node.read_cached(keys, level)
@@ -113,9 +119,7 @@ class AuthorizedNode(AwaitableKeys):
         queued: bool = False,
         by: str = "",
     ) -> None:
-        """Forbidden commands end with Forbidden; the others are carried out in their order.
-        They have the name of the token.
-        """
+        """Propose the allowed commands in order, under the token's name. Each of the others fails with Forbidden."""
         by = by or self._principal.name
         refusals: dict[int, Forbidden] = {}
         for position, command in enumerate(commands):
@@ -150,7 +154,7 @@ class AuthorizedNode(AwaitableKeys):
 
     @property
     def scans(self) -> AuthorizedNode:
-        """The guard itself, which has the methods of api/gateway/scans/scanner.py."""
+        """This object itself, which also implements the methods that read ranges."""
         return self
 
     def range_of(self, plan: ScanSpec) -> Range:
@@ -174,19 +178,19 @@ class AuthorizedNode(AwaitableKeys):
         return await self._node.scans.page(plan, convert)
 
     async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> AuthorizedStream:
-        """Watch a range of keys, told in this form. The stream ends with the token, as with `open`."""
+        """Watch a range of keys. The stream ends when the token becomes invalid."""
         self._rights.check_range(*plan.range)
         return AuthorizedStream(await self._node.watch(plan, encoder), self._is_authorized, encoder)
 
     def _check_scan(self, plan: ScanSpec) -> None:
-        """Check the right to the whole range of a scan. With a cursor, that is the range of the first page, which
-        another token may have read.
+        """Check the right to the whole range of a scan. With a cursor, this is the range of the first page, which may
+        have been read with another token.
         """
         self._rights.check_range(*self._node.scans.range_of(plan))
 
     async def open(self, plan: RangePlan) -> HttpResponse | ResponseStream:
-        """Open a scan or a watch, or look into the past. A stream ends with the token: nothing that was written after
-        the revocation is sent.
+        """Open a scan, a watch or a historical read. A stream ends when the token becomes invalid: nothing that was
+        written after the revocation is sent.
         """
         if isinstance(plan, ScanSpec):
             self._check_scan(plan)
@@ -218,8 +222,10 @@ class AuthorizedNode(AwaitableKeys):
         return await self._node.digest()
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Any token may ask who the members are, since clients look for the leader. A token for joining is used up
-        before its node is added, even if adding the node then fails.
+        """Execute an admin request if the token allows it.
+
+        Any token may list the members, since clients need that to find the leader. A join token is consumed before its
+        node is added, even if adding the node then fails.
         """
         if request.operation == PURGE:
             self._rights.check_purge(request.argument)
@@ -239,10 +245,10 @@ class AuthorizedNode(AwaitableKeys):
 
 
 class AuthorizedStream:
-    """A stream that ends when its reader's token does, between two changes or rows."""
+    """A stream that ends, between two changes or rows, when its reader's token becomes invalid."""
 
     def __init__(self, stream: Any, is_authorized: Callable[[], Awaitable[bool]], encoder: WatchEncoder | None) -> None:
-        """`encoder` is the form of a watch, or None for a scan."""
+        """`form` encodes the events of a watch, and is None for a scan."""
         self._stream = stream
         self._is_authorized = is_authorized
         self._encoder = encoder
@@ -259,7 +265,7 @@ class AuthorizedStream:
 
     @property
     def is_mid_change(self) -> bool:
-        """Whether more of the same change follows."""
+        """Whether the last chunk ended in the middle of a change."""
         return self._encoder is not None and bool(self._stream.is_mid_change)
 
     async def chunks(self) -> AsyncIterator[bytes]:

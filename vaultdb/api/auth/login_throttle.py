@@ -1,4 +1,4 @@
-"""Counts refusals by address. An address that is refused too often is told to wait, and does not fill the log."""
+"""Limits the rate of failed logins per address, so that one client cannot fill the log with them."""
 
 from __future__ import annotations
 
@@ -7,22 +7,24 @@ from ipaddress import ip_address
 from vaultdb.runtime.clock import NS_PER_S
 
 BURST = 20
-"""The number of refusals allowed at once. After that, one more is allowed every INTERVAL_NS."""
+"""The number of failed logins allowed in a burst. After that, one more is allowed every INTERVAL_NS."""
 INTERVAL_NS = NS_PER_S
 _SLOTS = 4_096
 _NETWORK_BYTES = 8
-"""The bytes of an IPv6 address that count: the owner of one address has its whole network."""
+"""The length of the prefix by which IPv6 addresses are counted: a client with one address usually has its whole
+network.
+"""
 
 
 class LoginThrottle:
-    """A fixed number of counters. Addresses that share a counter are counted together."""
+    """A fixed number of leaky buckets. Addresses that hash to the same bucket are counted together."""
 
     def __init__(self) -> None:
         self._drained_ns = [0] * _SLOTS
-        """The time at which each counter is back at 0."""
+        """The time at which each bucket is empty again."""
 
     def record_failure(self, address: str, now_ns: int) -> bool:
-        """Count one more refusal. False if there were too many already; then this one is not counted."""
+        """Count a failed login and return True. If the address is over its limit, count nothing and return False."""
         slot = hash(_source(address)) % _SLOTS
         drained_ns = max(self._drained_ns[slot], now_ns) + INTERVAL_NS
         if drained_ns - now_ns > BURST * INTERVAL_NS:

@@ -1,7 +1,7 @@
-"""The rights of a token: to keys by their prefixes, and to the cluster by name. Pure.
+"""The rights of a token: to keys by prefix, and to cluster operations by name. This module does no I/O.
 
 The right to write allows putting a value without learning anything about the key. Operations that reveal something
-about a key, even only that it existed, also need the right to read it: deleting, incrementing, comparing.
+about a key, even only that it existed, also need the right to read it: deleting, incrementing and comparing.
 """
 
 from __future__ import annotations
@@ -16,29 +16,31 @@ from vaultdb.kv.commands import Command
 
 MEMBERS, BACKUP, TOKENS, METRICS, JOIN = "members", "backup", "tokens", "metrics", "join"
 CLUSTER_RIGHTS = (MEMBERS, BACKUP, TOKENS, METRICS, JOIN)
-"""In this order: change members, leader and formats; take a backup, which has every key; make and revoke tokens; see
-the state of the nodes; add one member, once.
+"""The rights to cluster operations. In this order, they allow: changing members, leader and formats; taking a backup,
+which contains every key; creating and revoking tokens; seeing the state of the nodes; adding one member, once.
 """
 
 MESSAGE_PREFIX = limits.MESSAGE_PREFIX
-"""The prefix that makes the name of a channel the key of its messages (api/resp/pubsub/broker.py). The rules for that
-key are those for the name.
+"""The prefix that turns the name of a pub/sub channel into the key of its messages (api/resp/pubsub/broker.py). A token
+has the same rights to that key as to a key named like the channel.
 """
 
 
 def message_key(channel: bytes, number: int) -> bytes:
-    """The key of a message. `number` tells apart those that one transaction sends on the same channel."""
+    """Return the key of a pub/sub message. `number` distinguishes the messages that one transaction sends on the same
+    channel.
+    """
     return MESSAGE_PREFIX + channel + (MESSAGE_PREFIX + b"%d" % number if number else b"")
 
 
 def channel_of(key: bytes) -> bytes:
-    """The channel of the message under this key."""
+    """Return the channel of the pub/sub message that has this key."""
     return key[len(MESSAGE_PREFIX) :].partition(MESSAGE_PREFIX)[0]
 
 
 class Rights(NamedTuple):
     read: tuple[bytes, ...] = ()
-    """Prefixes of keys. b"" allows every key."""
+    """The prefixes of the keys that may be read. b"" allows every key."""
     write: tuple[bytes, ...] = ()
     may: frozenset[str] = frozenset()
     purge: tuple[bytes, ...] = ()
@@ -66,10 +68,10 @@ class Rights(NamedTuple):
     def may_purge(self, key: bytes) -> bool:
         return MEMBERS in self.may or key.startswith(self.purge)
 
-    # All of these raise Forbidden, whether or not the keys exist.
+    # The following methods raise Forbidden, whether or not the keys exist.
 
     def check(self, name: str) -> None:
-        """Check one of NAMES."""
+        """Check that the token has this right, which is one of CLUSTER_RIGHTS."""
         if name not in self.may:
             raise Forbidden(f'this token lacks the right "{name}"')
 
@@ -130,7 +132,9 @@ class Rights(NamedTuple):
             self._check_read_write(key)
 
     def _check_read_write(self, key: bytes) -> None:
-        """Check a change that reveals what was there before. A message never does."""
+        """Check a change that reveals the key's previous state, and so needs both rights. Pub/sub messages need only
+        the right to write.
+        """
         self.check_write(key)
         if not key.startswith(MESSAGE_PREFIX):
             self.check_read(key)
@@ -146,11 +150,15 @@ _KEYLESS_COMMANDS = (
     commands.SESSION_KEEP,
     commands.SESSION_CLOSE,
 )
-"""Their names are drawn at random, and told to nobody else."""
+"""Commands for leases and sessions. They need no right to a particular key, because their ids are random and only their
+creator learns them.
+"""
 
 
 def _allows_internal_key(key: bytes, prefixes: tuple[bytes, ...]) -> bool:
-    """Whether the rules of these prefixes allow a key that begins with none of them."""
+    """Return whether `key` is an allowed internal key: a pub/sub message on a channel with one of `prefixes`, or the
+    key for stored replies.
+    """
     return (
         key.startswith(MESSAGE_PREFIX) and key[len(MESSAGE_PREFIX) :].startswith(prefixes)
     ) or key == limits.ANSWER_KEY

@@ -1,5 +1,5 @@
-"""Makes, lists and revokes tokens, and sets roles. Each change is one transaction on the value that holds all
-of them.
+"""Creates, lists and revokes tokens, and sets roles. Each change is one transaction on the value that holds all tokens
+and roles.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from vaultdb.versions import COMMANDS_WITH_PURGE_RIGHT
 
 
 async def handle_request(node: KeyAccess, caller: AccessToken, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
-    """Carry out a request, and return the HTTP status and the document to answer with. Raises Rejected, or Unknown for
-    a change that may have happened.
+    """Execute a request about tokens or roles for `caller`, and return the HTTP status and the response document.
+
+    Raises Rejected, or Unknown if a change may have happened.
     """
     operation, name = plan.operation, plan.name
     if operation == auth.SELF:
@@ -65,18 +66,18 @@ async def _create(node: KeyAccess, caller: AccessToken, spec: TokenSpec) -> Fiel
 
 
 def _check_may_grant(caller: AccessToken, rights: Rights) -> None:
-    """Raises Forbidden if the token that asks may not grant these rights."""
+    """Raise Forbidden unless `caller` has all the rights that it wants to grant."""
     if not caller.rights.covers(rights):
         raise Forbidden("a token can give no right that it does not have itself")
 
 
 async def consume_join_token(node: KeyAccess, token: AccessToken) -> None:
-    """Use up a token that is valid only once. Raises Unauthorized if it was used before, even at the same moment."""
+    """Delete a single-use token. Raises Unauthorized if it was used before, even by a concurrent request."""
     await _update_table(node, lambda current: token_table.without_used_token(current, token))
 
 
 async def _update_table(node: KeyAccess, change_table: Callable[[TokenTable], TokenTable]) -> int:
-    """Change the table, and return the revision from which the change is in effect."""
+    """Apply `change_table` to the stored table, and return the revision from which the change is in effect."""
 
     def changed(value: bytes | None) -> bytes:
         new = change_table(token_table.decode(value))

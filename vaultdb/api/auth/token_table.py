@@ -1,5 +1,6 @@
-"""All tokens and roles of the cluster, as they stand under one key of the replicated state that no client can name.
-Pure.
+"""The table of all tokens and roles, and its stored format. This module does no I/O.
+
+The table is JSON under one key of the replicated state that no client can name:
 
     {"tokens": [{"name", "sha256", "role", "read": [prefix], "write": [prefix], "purge": [prefix], "may": [right],
                  "expires_ms", "created_ms"}],
@@ -7,9 +8,9 @@ Pure.
 
 "purge" is missing in tables that were written by release 0.2.0 or earlier.
 
-They are a single value, which each node keeps in memory, so an unknown token is refused without asking anybody. A token
-with a role has the rights that the role has now; its own are ignored. Times are of the wall clock, in ms; `expires_ms`
-is 0 for a token that does not expire.
+Each node keeps this value in memory, so it can refuse an unknown token without a read. A token with a role has the
+current rights of that role, and its own are ignored. Times are wall-clock times in ms; `expires_ms` is 0 for a token
+that does not expire.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ Prefixes = Annotated[
 
 @dataclass(frozen=True, config=STRICT)
 class RoleSpec:
-    """The rights of a role, as a request asks for them."""
+    """The body of a request that sets a role."""
 
     read: Prefixes = ()
     write: Prefixes = ()
@@ -49,11 +50,11 @@ class RoleSpec:
 
 @dataclass(frozen=True, config=STRICT)
 class TokenSpec:
-    """A token, as a request asks for it."""
+    """The body of a request that creates a token."""
 
     name: Name
     role: Name | None = None
-    """The role whose rights the token gets. Without a role it has the rights that follow."""
+    """The role whose rights the token gets. Without a role, it gets the rights in the following fields."""
     read: Prefixes = ()
     write: Prefixes = ()
     purge: Prefixes = ()
@@ -74,10 +75,10 @@ class AccessToken:
     expires_ms: int
     created_ms: int
     role: str = ""
-    """The role whose rights these are. Empty if they are the token's own."""
+    """The role that `rights` come from, or "" if the token has its own rights."""
 
     def document(self) -> dict[str, Any]:
-        """The token as people may see it: everything but the hash."""
+        """Return the fields that users may see: everything but the hash."""
         times = {"expires_ms": self.expires_ms, "created_ms": self.created_ms}
         return {"name": self.name, "role": self.role or None} | _document(self.rights) | times
 
@@ -95,7 +96,7 @@ class TokenTable(NamedTuple):
     roles: Sequence[AccessRole] = ()
 
     def role(self, name: str) -> AccessRole:
-        """Raises NotFound."""
+        """Return the role with this name. Raises NotFound."""
         found = next((role for role in self.roles if role.name == name), None)
         if found is None:
             raise NotFound(f"there is no role named {shown(name)}")
@@ -103,10 +104,10 @@ class TokenTable(NamedTuple):
 
 
 JOIN_TTL_MS = 3_600_000
-"""The lifetime of a token that lets a node join, unless another one is asked for."""
+"""The default lifetime of a token that lets a node join the cluster."""
 
 ROOT = "root"
-"""The name of the token that the configuration names (config.SecuritySettings)."""
+"""The name of the root token, whose hash is in the configuration (config.SecuritySettings)."""
 
 _TOKEN_SPEC = TypeAdapter(TokenSpec)
 _ROLE_SPEC = TypeAdapter(RoleSpec)
@@ -142,7 +143,7 @@ def parse_token_request(body: bytes) -> TokenSpec:
 
 
 def decode(value: bytes | None) -> TokenTable:
-    """The table in a value. None stands for an empty table: nobody has made a token or role yet."""
+    """Decode the stored table. None, the value before the first token or role is created, gives an empty table."""
     document = {} if value is None else json.loads(value)
     roles = [AccessRole(row["name"], _rights(row)) for row in document.get("roles", ())]
     rights = {role.name: role.rights for role in roles}
@@ -161,7 +162,7 @@ def decode(value: bytes | None) -> TokenTable:
 
 
 def encode(table: TokenTable) -> bytes:
-    """Raises TooLarge."""
+    """Encode the table for storage. Raises TooLarge if it does not fit into one value."""
     rows = [{"sha256": token.sha256, **token.document()} for token in table.tokens]
     for row in rows:
         if row["role"]:
@@ -174,7 +175,7 @@ def encode(table: TokenTable) -> bytes:
 
 
 def with_role(table: TokenTable, new: AccessRole) -> TokenTable:
-    """The table with `new`, in place of any role with that name. Raises TooMany."""
+    """Return the table with the role `new`, which replaces any role of that name. Raises TooMany."""
     others = [role for role in table.roles if role.name != new.name]
     if len(others) >= limits.ROLES_MAX:
         raise TooMany(f"there are {len(others)} roles already; that is the limit")
@@ -183,7 +184,7 @@ def with_role(table: TokenTable, new: AccessRole) -> TokenTable:
 
 
 def without_role(table: TokenTable, name: str) -> TokenTable:
-    """The table without a role. Raises NotFound, or Conflict while a token has it."""
+    """Return the table without the named role. Raises NotFound, or Conflict while a token has the role."""
     gone = table.role(name)
     if users := [token.name for token in table.tokens if token.role == name]:
         raise Conflict(f"tokens have the role {shown(name)}: {', '.join(users[:5])}; revoke them first")
@@ -191,7 +192,9 @@ def without_role(table: TokenTable, name: str) -> TokenTable:
 
 
 def with_token(table: TokenTable, new: AccessToken, now_ms: int) -> TokenTable:
-    """The table with `new`, and without expired tokens. Raises Conflict if the name is taken, or TooMany."""
+    """Return the table with the token `new` and without expired tokens. Raises Conflict if the name is taken, or
+    TooMany.
+    """
     kept = [token for token in table.tokens if not 0 < token.expires_ms <= now_ms]
     if new.name == ROOT or any(token.name == new.name for token in kept):
         raise Conflict(f"there is a token named {shown(new.name)} already; revoke it first, or choose another name")
@@ -201,7 +204,7 @@ def with_token(table: TokenTable, new: AccessToken, now_ms: int) -> TokenTable:
 
 
 def without_token(table: TokenTable, name: str) -> TokenTable:
-    """The table without a token. Raises NotFound."""
+    """Return the table without the named token. Raises NotFound."""
     kept = [token for token in table.tokens if token.name != name]
     if len(kept) == len(table.tokens):
         raise NotFound(f"there is no token named {shown(name)}")
@@ -209,7 +212,7 @@ def without_token(table: TokenTable, name: str) -> TokenTable:
 
 
 def without_used_token(table: TokenTable, used: AccessToken) -> TokenTable:
-    """The table without `used`, a token that is valid only once. Raises Unauthorized if it has been used already."""
+    """Return the table without the single-use token `used`. Raises Unauthorized if it has been used already."""
     kept = [token for token in table.tokens if token.sha256 != used.sha256]
     if len(kept) == len(table.tokens):
         raise Unauthorized("the token is void: it was good for one node")

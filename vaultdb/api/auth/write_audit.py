@@ -1,6 +1,7 @@
-"""Logs writes of chosen prefixes, with the token that they came with (security.audit_writes).
+"""Logs writes to configured key prefixes, with the token that made them (security.audit_writes).
 
-Each command that has changed such keys is one event of the log, component "audit". A renewal of a ttl is no change.
+Each command that has changed such keys produces one log event of the component "audit". Renewing a ttl does not count
+as a change.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from vaultdb.kv.commands import Command, end_of_prefix
 from vaultdb.runtime.logs import audit_logger
 
 _KEYS_MAX = 100
-"""The most keys that one event names."""
+"""The maximum number of keys that one event lists."""
 _EVENT = "write"
 _UNKNOWN = "write with unknown outcome"
 
@@ -26,7 +27,7 @@ class WriteAudit:
         self._prefixes = tuple(prefix.encode() for prefix in prefixes)
 
     def wrap_callback(self, proposed: Sequence[Command], by: str, then: OnOutcomes) -> OnOutcomes:
-        """`then`, preceded by the events for these commands."""
+        """Return a callback that logs the audit events for these commands and then calls the given callback."""
         if not any(self._audited_fields(command, succeeded) for command in proposed for succeeded in (True, False)):
             return then
 
@@ -50,8 +51,10 @@ class WriteAudit:
             audit_logger().info(event, identity=by or None, revision=revision, **written)
 
     def _audited_fields(self, command: Command, succeeded: bool) -> dict[str, Any]:
-        """The keys with a chosen prefix that a command sets or deletes, or the range if it deletes one that may have
-        some. `succeeded`: the comparisons of a transaction hold.
+        """Return the event's fields for a command, or {} if it writes no audited key.
+
+        The fields list the audited keys that it sets or deletes, or the range that it deletes if that may contain some.
+        `succeeded` says whether the comparisons of a transaction held.
         """
         if command[0] == commands.DELETE_RANGE:
             _, start, end, _ = command
@@ -69,7 +72,7 @@ def _text(key: bytes) -> str:
 
 
 def _written_keys(command: Command, succeeded: bool) -> Iterator[bytes]:
-    """`succeeded`: the comparisons of a transaction hold."""
+    """Yield the keys that a command sets or deletes. `succeeded` selects the branch of a transaction."""
     match command:
         case [commands.PUT, flat, *_]:
             yield from flat[::2]

@@ -1,4 +1,6 @@
-"""How much all connections together answer before the event loop turns to others, HTTP's clients among them."""
+"""Limits how many Redis commands are executed in one iteration of the event loop, so that other clients, including HTTP
+ones, are not starved.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +11,20 @@ from collections.abc import Callable
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 COMMANDS_MAX = 500
-"""Some milliseconds' work: the more writes go together, the less each costs."""
+"""The budget per iteration, a few milliseconds of work. A larger batch of writes makes each one cheaper."""
 SHARED_COMMANDS_MAX = 100
-"""While HTTP is used."""
+"""The smaller budget that applies while HTTP is in use."""
 _HTTP_ACTIVE_NS = 200 * NS_PER_MS
-"""After an answer."""
+"""How long HTTP counts as in use after a response."""
 
 
 class CommandBudget:
-    """Begins anew whenever the event loop, to which it belongs, comes round."""
+    """The number of commands that all connections together may execute. It is renewed in each iteration of the event
+    loop.
+    """
 
     def __init__(self, http_responses: Callable[[], int] = lambda: 0) -> None:
-        """`http_responses`: how many HTTP has given so far."""
+        """`http_responses` returns the number of HTTP responses sent so far."""
         self._http_responses = http_responses
         self._last_http_responses = 0
         self._shared_until_ns = 0
@@ -30,7 +34,7 @@ class CommandBudget:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether a connection that has more to do must `defer`."""
+        """Whether a connection with more requests must call `defer` instead of executing them."""
         return self._commands >= self._commands_max
 
     def spend(self, commands: int) -> None:
@@ -39,7 +43,7 @@ class CommandBudget:
         self._commands += commands
 
     def defer(self, callback: Callable[[], None]) -> None:
-        """Go on with `callback` in one of the next turns, behind those that rest already."""
+        """Call `callback` in a later iteration that has budget left, after the callbacks deferred before it."""
         assert self.is_exhausted, "nobody would wake those that rest"
         self._deferred.append(callback)
 

@@ -1,6 +1,7 @@
-"""One connection in Redis' protocol, with bounds on what a client sends ahead, leaves unread and leaves unfinished.
+"""One Redis connection: it feeds received bytes to the parser and the dispatcher, and does flow control.
 
-No timer for each: a connection has at most one deadline, and a sweep over all connections runs some times a second.
+It limits how much a client can send ahead, leave unread, and leave unfinished. Connections have no timers: each has at
+most one deadline, and a sweep over all of them runs several times a second.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _NEVER = 1 << 63
 
 
 class RedisConnections(ConnectionSet["RedisConnection"]):
-    """What all connections of a node share."""
+    """The state that all Redis connections of a node share. Calling it creates a connection."""
 
     def __init__(
         self,
@@ -47,7 +48,9 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         authenticator: Authenticator | None = None,
         http_responses: Callable[[], int] = lambda: 0,
     ) -> None:
-        """With `authenticator`, nobody gets `node` itself. `http_responses`: as for Turn."""
+        """With an `authenticator`, clients use `node` only within the rights of their token. `http_responses` is passed
+        to `CommandBudget`.
+        """
         super().__init__(connections_max, timeout_ms)
         self.authenticator = authenticator
         self.node = node
@@ -60,7 +63,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         self.accepted = 0
         self.started_ns = monotonic_ns()
         self._commands_of_closed = 0
-        """Of connections that have ended."""
+        """The number of commands that closed connections have processed."""
 
     def __call__(self) -> RedisConnection:
         return RedisConnection(self)
@@ -91,15 +94,14 @@ class RedisConnection(asyncio.Protocol):
         self.deadline_ns = _NEVER
         self._parser = RespParser()
         self._unanswered_bytes = 0
-        """Received since nothing was waiting, about."""
+        """The approximate number of bytes received since the dispatcher was last idle."""
         self._final_error = b""
         self._is_ending = False
-        """Nothing more is read."""
+        """Whether further input is ignored, and the connection closes after the outstanding replies."""
         self._is_read_paused = False
-        """Reading is."""
         self._single_get_level: ConsistencyLevel | None = None
-        """Of a GET that comes alone now. None: something is under way, or the connection ends, or the client has chosen
-        what matters to it.
+        """The read level for the fast path of a single GET. None disables that path: while a request is in flight,
+        while the connection closes, or if the session's state changes how GET is answered.
         """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -118,7 +120,7 @@ class RedisConnection(asyncio.Protocol):
             connections.node, session, connections.budget, self._writer.write, self._update_state
         )
         if len(connections.open) >= connections.connections_max:
-            self.transport.write(error("ERR max number of clients reached"))  # clients know it by these very words
+            self.transport.write(error("ERR max number of clients reached"))  # clients recognize this exact text
             transport.close()
             self._is_ending = True
             return
@@ -129,7 +131,7 @@ class RedisConnection(asyncio.Protocol):
             self.deadline_ns = connections.deadline_ns()
 
     def connection_lost(self, _: Exception | None) -> None:
-        """Commands that are under way are carried out; nobody hears of it."""
+        """Drop the waiting requests. Commands in flight are still executed, but their replies are discarded."""
         self._is_ending = True
         self.dispatcher.waiting.clear()
         self._subscriber.close()
@@ -154,7 +156,9 @@ class RedisConnection(asyncio.Protocol):
         self._update_state()
 
     def eof_received(self) -> bool:
-        """The client sends no more, and still gets its answers, but for TLS: there this ends both directions."""
+        """Stop reading, but keep the connection open for the outstanding replies. TLS cannot be half closed, so there
+        this ends both directions.
+        """
         self._is_ending = True
         self._update_state()
         return not self.transport.is_closing() and self.transport.can_write_eof()
@@ -181,7 +185,7 @@ class RedisConnection(asyncio.Protocol):
         if self.dispatcher.is_write_paused or self.transport.is_closing():
             self.transport.abort()
         elif self.dispatcher.is_busy:
-            self.deadline_ns = _NEVER  # the answers come first, and then `_update_state`
+            self.deadline_ns = _NEVER  # `_update_state` sets it again after the replies
         elif self._connections.is_stopping:
             self.transport.close()
         else:
@@ -190,7 +194,7 @@ class RedisConnection(asyncio.Protocol):
             self._update_state()
 
     def _protocol_error(self, reason: str) -> None:
-        """Read no more, and say so behind the answers to what came before."""
+        """Stop reading. The error is sent after the replies to all earlier requests."""
         self._final_error = error(f"ERR Protocol error: {reason}")
         self._is_ending = True
 
@@ -199,7 +203,9 @@ class RedisConnection(asyncio.Protocol):
         self._writer.enforce_unread_limit()
 
     def _update_state(self) -> None:
-        """After something has come or was answered: read on, wait or end."""
+        """Pause or resume reading, set the deadline, or close the connection. Called after data was received or a reply
+        was sent.
+        """
         dispatcher = self.dispatcher
         if self.transport.is_closing():
             return

@@ -43,14 +43,14 @@ _WHILE_SUBSCRIBED = frozenset(
     ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
 )  # fmt: skip
 _SUBSCRIBED = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
-"""In version 2 of the protocol nothing tells an answer from a message."""
+"""The error for other commands while subscribed. RESP2 cannot distinguish a reply from a pub/sub message."""
 _BEFORE_LOGIN = frozenset(("auth", "hello", "quit", "reset"))
 _NO_LOGIN = "NOAUTH Authentication required."
 _GET = (b"GET", b"get")
 
 
 class CommandDispatcher:
-    """Owns what has been asked and not answered."""
+    """Executes the requests of one connection in order, and sends their replies."""
 
     def __init__(
         self,
@@ -60,44 +60,48 @@ class CommandDispatcher:
         send: Callable[[bytes], None],
         on_progress: Callable[[], None],
     ) -> None:
-        """`budget`: of all connections. `send` may set `is_write_paused`: the client must take its answers before there
-        are more. `on_progress` is called when something was answered that had to be waited for.
+        """`budget` is shared by all connections. `send` writes to the client, and may set `is_write_paused` if the
+        client must read its replies before it gets more. `on_progress` is called whenever an asynchronous operation has
+        finished.
         """
         self.session = session
         self.waiting: deque[RespRequest] = deque()
         self.is_write_paused = False
         self.commands_processed = 0
-        """Taken so far."""
         self._node: Node | None = node
-        """As this connection may use it; None: not before it has shown a token."""
+        """The node, restricted to the rights of the connection's token. None until the client has logged in, if it
+        must.
+        """
         self._has_refreshed_tokens = False
-        """Which tokens are valid was just found out, or could not be."""
+        """Whether an attempt to refresh the valid tokens has just finished."""
         self._refresh_error = ""
-        """Why it could not."""
+        """The reason why that attempt failed, or "" if it succeeded."""
         self._budget = budget
         self._broker = session.subscriber.broker
         self._send = send
         self._on_progress = on_progress
         self.is_in_flight = False
-        """Something has begun and will call `_resume`."""
+        """Whether an asynchronous operation is running. It calls `_resume` when it finishes."""
         self._gets_in_flight = 0
-        """How many are asked for, if that is what is under way."""
+        """The number of GETs in the read that `_try_gets` or `try_single_get` has started."""
         self._task: asyncio.Future[None] | None = None
-        """That of a command by itself. The loop alone would not keep it."""
+        """The task of the running operation, if it has one. The event loop keeps only a weak reference to it."""
 
     @property
     def is_busy(self) -> bool:
-        """Something has been asked and not answered."""
+        """Whether any request is still unanswered."""
         return self.is_in_flight or bool(self.waiting)
 
     @property
     def is_awaiting_login(self) -> bool:
-        """The client was heard out, and has shown no token where one is needed."""
+        """Whether the client must log in but has not, and all its requests have been answered."""
         login = self.session.login
         return login is not None and login.principal is None and not self.is_busy
 
     def dispatch(self) -> None:
-        """Begin what can be begun. Called when requests have come, or the client takes answers again."""
+        """Execute waiting requests until one has to wait. Called when requests arrive, or when the client reads replies
+        again.
+        """
         waiting, session, budget = self.waiting, self.session, self._budget
         while waiting and not (self.is_in_flight or self.is_write_paused or session.has_quit):
             if budget.is_exhausted:
@@ -114,11 +118,11 @@ class CommandDispatcher:
             )
             if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
                 self._begin_batch(is_unrestricted=node is not None)
-            if count > 1:  # a command alone holds up nobody
+            if count > 1:  # a single command delays no other connection
                 budget.spend(count - len(waiting))
 
     def _resume(self) -> None:
-        """What was under way has ended."""
+        """Continue with the waiting requests after an asynchronous operation has finished."""
         self.is_in_flight = False
         if self.waiting:
             self.dispatch()
@@ -127,7 +131,9 @@ class CommandDispatcher:
     # Rights.
 
     def _update_rights(self, login: RedisLogin) -> bool:
-        """Take the node as the client's token allows it. False: it must first be found out which tokens are valid."""
+        """Restrict `_node` to the current rights of the client's token. Return False if the valid tokens must be
+        refreshed first.
+        """
         if login.authenticator.is_fresh:
             self._refresh_error = ""
         elif not self._has_refreshed_tokens:
@@ -148,7 +154,9 @@ class CommandDispatcher:
         self._resume()
 
     def _check_allowed(self, command: RedisCommand) -> None:
-        """Raises Refusal, or Unavailable, if the client may not give this command now. Keys are checked by the node."""
+        """Raise CommandError or Unavailable if the client may not use this command now. Rights to keys are checked by
+        the node.
+        """
         session, name = self.session, command.name
         if session.subscriber.count and session.protocol == 2 and name not in _WHILE_SUBSCRIBED:
             raise CommandError(f"ERR Can't execute '{name}': {_SUBSCRIBED}")
@@ -158,8 +166,8 @@ class CommandDispatcher:
     # GETs.
 
     def try_single_get(self, key: bytes, level: ConsistencyLevel) -> bool:
-        """Answer a GET that came while nothing else did, or ask for its value. False: it must first be found out who
-        asks.
+        """Execute a GET that arrived alone on an idle connection. Return False if the client must be authenticated
+        first.
         """
         login = self.session.login
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
@@ -176,8 +184,8 @@ class CommandDispatcher:
         return True
 
     def _try_gets(self, node: Node) -> bool:
-        """Answer the GETs that wait first, or ask for their values. False: there are none, or they go with what is
-        behind them.
+        """Execute the GETs at the head of the queue as one read. Return False if there are none, or if they are left to
+        the general path.
         """
         waiting = self.waiting
         keys = []
@@ -200,16 +208,18 @@ class CommandDispatcher:
         return True
 
     def _on_values(self, values: ReadValues | None, error: Exception | None) -> None:
-        """Of the first requests that wait."""
+        """Reply to the GETs at the head of the queue with the values that were read, or with the error."""
         if values is not None:
             self._reply_to_first(len(values.found), bulk_strings(values.found, null_reply(self.session.protocol)))
         elif error is not None:
-            count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # the others may be read
+            count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # Forbidden is about the first key only
             self._reply_to_first(count, encode(failure_reply(None, error), self.session.protocol) * count)
         self._resume()
 
     def _reply_to_first(self, count: int, encoded: bytes) -> None:
-        """The first requests that wait are done, unless the client has gone."""
+        """Send the replies to the first `count` requests and dequeue them. The queue is empty if the client has
+        disconnected.
+        """
         if count >= len(self.waiting):
             self.waiting.clear()
         else:
@@ -221,8 +231,9 @@ class CommandDispatcher:
     # A write that comes alone.
 
     def _try_single_write(self, node: Node) -> bool:
-        """Begin the only request that waits, if it is one write. False: nothing was done. In a run it would take the
-        api process over 5 % longer.
+        """Begin the only waiting request if it is a write. Return False if nothing was done.
+
+        This fast path exists because a batch of one write takes over 5 % longer in the api process.
         """
         login = self.session.login
         request = self.waiting[0]
@@ -244,7 +255,7 @@ class CommandDispatcher:
                 self._begin_transaction(node, command, arguments)
             else:
                 return False
-        except Exception:  # noqa: BLE001  it is planned again, and the fault is told
+        except Exception:  # noqa: BLE001  the general path plans it again and reports the error
             return False
         self.waiting.clear()
         self.is_in_flight = True
@@ -257,8 +268,9 @@ class CommandDispatcher:
     # All other commands.
 
     def _begin_batch(self, *, is_unrestricted: bool) -> None:
-        """Take as many of the requests that wait as may leave together, and ask the node for what it must tell.
-        `is_unrestricted`: the client may give every command.
+        """Take as many waiting requests as can share one batch, and send the batch to the node.
+
+        `is_unrestricted` says that the client may use every command, so `_check_allowed` can be skipped.
         """
         waiting, session = self.waiting, self.session
         batch = PipelineBatch(session)
@@ -282,12 +294,14 @@ class CommandDispatcher:
             self._send_replies(batch.replies)
 
     async def _begin_after_subscriptions(self, batch: PipelineBatch, node: Node) -> None:
-        """As Redis: who has subscribed before a write hears of it."""
+        """Begin the batch once pending subscriptions are active. As in Redis, a client that subscribed before a write
+        is notified of it.
+        """
         await self._broker.wait_for_subscriptions()
         batch.begin(node, self._finish)
 
     def _dispatch_request(self, request: RespRequest, batch: PipelineBatch, is_unrestricted: bool) -> bool:
-        """False: the request must wait until the run is answered."""
+        """Execute a request or add it to the batch. Return False if it must wait until the batch has been answered."""
         session, command = self.session, None
         try:
             command = lookup_command(request)
@@ -316,7 +330,9 @@ class CommandDispatcher:
         return True
 
     def _dispatch_to_node(self, command: RedisCommand, arguments: Arguments, batch: PipelineBatch) -> bool:
-        """As `_dispatch_request`. Raises Refusal or Rejected."""
+        """Dispatch a command that needs the node. The result is that of `_dispatch_request`. Raises CommandError or
+        Rejected.
+        """
         assert self._node is not None, "the command was checked"
         plan = None if command.ask is not None and command.plan is None else command.plan_of(arguments)
         if isinstance(plan, ReadPlan):
@@ -328,7 +344,7 @@ class CommandDispatcher:
             ):
                 batch.add_reply(plan.make_reply(values))
                 return True
-            if len(plan.keys) > 1:  # they are answered as they were at one instant, which may take several questions
+            if len(plan.keys) > 1:  # they must be read at one instant, which only a transaction ensures
                 plan = None
         if plan is not None:
             return batch.add_plan(command, plan)
@@ -342,7 +358,7 @@ class CommandDispatcher:
         return True
 
     def _begin_transaction(self, node: Node, command: RedisCommand, arguments: Arguments) -> None:
-        """Raises Refusal or Rejected."""
+        """Execute a key command as a transaction of its own. Raises CommandError or Rejected."""
         call = command.call(self.session, arguments)
         callback = partial(self._on_transaction_done, command)
         self.session.server.transactions.begin(node, self.session, [call], {}, callback)
@@ -360,12 +376,12 @@ class CommandDispatcher:
             if command.writes:
                 await self._broker.wait_for_subscriptions()
             reply = await handler(self._node, self.session, arguments)
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             reply = failure_reply(command, error)
         self._finish([reply])
 
     def _finish(self, replies: list[Reply]) -> None:
-        """What was under way is answered with these."""
+        """Send the replies of the operation in flight, and continue with the waiting requests."""
         self._send_replies(replies)
         self._resume()
 
@@ -376,6 +392,6 @@ class CommandDispatcher:
             replies = self.session.unsuppressed(replies)
         try:
             encoded = [encode(reply, protocol) for reply in replies]
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             encoded = [encode(failure_reply(None, error), protocol)] * len(replies)
         self._send(b"".join(encoded))

@@ -12,7 +12,9 @@ from vaultdb.api.resp.replies import CommandError
 
 
 async def matching_keys(node: Node, text: bytes, level: ConsistencyLevel) -> list[bytes]:
-    """All keys that match the pattern `text`. Raises Refusal if they are too many for one answer, or Rejected."""
+    """Return all keys that match the glob pattern `text`. Raises CommandError if they do not fit into one reply, or
+    Rejected.
+    """
     pattern = GlobPattern(text)
     found: list[bytes] = []
     size_bytes = 0

@@ -1,4 +1,4 @@
-"""The token that one connection has shown, where the node takes requests with a token only."""
+"""The login state of one Redis connection, on a node that requires tokens."""
 
 from __future__ import annotations
 
@@ -15,21 +15,25 @@ NOTIFICATION_PREFIX = b"__key"
 """The prefix of the channels of keyspace notifications."""
 KEYSPACE = (b"__keyspace@0__:", b"__keyspace@1__:", b"__keyspace@2__:")
 KEYEVENT = (b"__keyevent@0__:", b"__keyevent@1__:", b"__keyevent@2__:")
-"""The prefixes of these channels in each database. A key follows the first, and an event the second."""
+"""The prefixes of the notification channels in each database. A key follows KEYSPACE, and an event name follows
+KEYEVENT.
+"""
 _DEFAULT_USER = b"default"
 WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 
 
 class RedisLogin:
     def __init__(self, authenticator: Authenticator, address: str, certificate: str = "") -> None:
-        """`address`: the client's. `certificate`: the name in the one that it has shown."""
+        """`address` is the client's address. `certificate` is the name in its TLS certificate, or "" if it has none."""
         self.authenticator = authenticator
         self._certificate = certificate
         self._address = address
         self.principal: Principal | None = None
 
     def authorized_node(self) -> Node | None:
-        """The node as the connection may use it, while the door is open; None: it may not."""
+        """Return the node restricted to the connection's rights, or None if it has no valid token. Call this only while
+        the authenticator is fresh.
+        """
         principal = self.principal
         if principal is not None:
             principal = self.principal = self.authenticator.current_principal(principal)
@@ -38,7 +42,7 @@ class RedisLogin:
         return None if principal is None else cast(Node, principal.node)
 
     def authenticate(self, token: bytes, name: bytes = _DEFAULT_USER) -> None:
-        """A token, with its name if the client wants one. Raises Refusal, or Busy."""
+        """Log in with a token. `name` must be "default" or the token's name. Raises CommandError or Busy."""
         try:
             principal = self.authenticator.authenticate_token(token, self._address)
         except Unauthorized as error:
@@ -48,14 +52,18 @@ class RedisLogin:
         self.principal = principal
 
     def scope_arguments(self, command: str, arguments: list[bytes]) -> list[bytes]:
-        """The same, with an idempotency key that is the visitor's own, as with HTTP."""
+        """Return the arguments of a command. An idempotency key among them is made private to the principal, as over
+        HTTP.
+        """
         if command != "vault.idempotent" or self.principal is None:
             return arguments
         return [self.principal.scope_idempotency_key(arguments[0]), *arguments[1:]]
 
     def check_channel(self, name: bytes, *, is_pattern: bool) -> Principal:
-        """Who may listen to it. A channel needs the right to read a key of that name; news of keys, the right to read
-        these. Raises Forbidden.
+        """Check the right to subscribe to a channel or pattern, and return the principal. Raises Forbidden.
+
+        A channel needs the right to read a key of the same name. Keyspace notifications need the right to read the keys
+        that they report.
         """
         key = GlobPattern(name).prefix if is_pattern else name
         if key.startswith(NOTIFICATION_PREFIX):

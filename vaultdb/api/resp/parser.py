@@ -1,8 +1,8 @@
-"""Bytes of a connection become requests: arrays of byte strings, or lines as people type them. Pure.
+"""Parses the bytes of a connection into requests: RESP arrays of bulk strings, or inline commands as people type them.
 
-hiredis parses the arrays. It would believe any announced number of elements and make room for them at once, so headers
-are checked before it sees them. It does not tell how many bytes a request had either, so these are counted afterwards:
-where a request ends, a line may follow.
+hiredis parses the arrays. It would allocate memory for any announced number of elements, so headers are checked before
+it sees them. It also does not report how many bytes a request had, so these are counted afterwards, because an inline
+command may follow where a request ends. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,24 +15,26 @@ import hiredis
 from vaultdb import limits
 
 RespRequest = list[bytes]
-"""The name of a command and its arguments; at least the name."""
+"""The name of a command, followed by its arguments. Never empty."""
 
 _INCOMPLETE = object()
-"""The parser needs more bytes."""
+"""The sentinel that hiredis returns when it needs more bytes."""
 _NOT_A_REQUEST = "expected an array of bulk strings"
 _ARRAY = b"*"
 _NOT_INLINE = (_ARRAY, b"$", b"")
-"""A line begins with anything but these: the first byte of an array, and that of a part of one."""
+"""First bytes that do not begin an inline command: those of an array and of a bulk string, or none at all."""
 _NORMALIZE_HEADERS = bytes.maketrans(b"%~>|123456789", b"****000000000")
 _LARGE_HEADER = b"*" + b"0" * (len(str(limits.REDIS_ARGUMENTS_MAX)) + 1)
-"""Of an array, or of anything else that has elements, once such bytes are alike. It may stand anywhere: the parser does
-not look at the two bytes that end a value.
+"""The header of an aggregate with too many elements, after translation by _NORMALIZE_HEADERS. It must be searched for
+at any position, because hiredis does not check the two bytes that end a value.
 """
 _PARTIAL_HEADER = re.compile(rb"[*$%~>|]-?[0-9]*\r?\Z")
 _HEADER_BYTES_MAX = 16
-"""One with more digits than that is refused by the parser itself."""
+"""The maximum length of a header. hiredis itself refuses longer ones."""
 _PIECE_BYTES = 16_384
-"""Behind a line the parser gets no more at a time: at the next line it forgets the rest, which it then gets again."""
+"""The maximum number of bytes fed to hiredis at once after an inline command. At the next inline command it discards
+the rest, which must be fed again.
+"""
 _WORD = re.compile(
     rb"""\s*(?:"((?:[^"\\]|\\.)*)"(?=\s|$)|'((?:[^'\\]|\\'|\\(?!'))*)'(?=\s|$)|([^\s"']+)(?=\s|$))""", re.DOTALL
 )
@@ -41,26 +43,28 @@ _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 class RespProtocolError(Exception):
-    """Nothing that follows on this connection can be understood. The sentence is one of Redis."""
+    """The input is malformed, and nothing after it can be parsed. The message is the one that Redis uses."""
 
 
 class RespParser:
-    """Of one connection."""
+    """The incremental request parser of one connection."""
 
     def __init__(self) -> None:
         self._hiredis = hiredis.Reader(notEnoughData=_INCOMPLETE)
         self._unfinished_bytes = 0
-        """Of an array that has begun; 0 where the next request begins."""
+        """The bytes received of an incomplete array, or 0 between requests."""
         self._partial = b""
-        """The beginning of a line, or of a header, whose rest has not come yet."""
+        """The beginning of an inline command or a header whose rest has not arrived yet."""
 
     @property
     def unfinished_bytes(self) -> int:
-        """Of a request that has begun; 0: there is none."""
+        """The number of bytes received of an incomplete request, or 0 if there is none."""
         return self._unfinished_bytes + len(self._partial)
 
     def feed(self, data: bytes, requests: MutableSequence[RespRequest]) -> None:
-        """Append the requests that end in `data`. Raises RespProtocolError, behind those before the fault."""
+        """Append the requests that `data` completes to `requests`. Raises RespProtocolError for malformed input, after
+        appending the requests before it.
+        """
         if self._partial:
             data, self._partial = self._partial + data, b""
         begin, piece_bytes = 0, len(data)
@@ -76,8 +80,10 @@ class RespParser:
             begin += taken
 
     def _take_arrays(self, data: bytes, requests: MutableSequence[RespRequest]) -> int:
-        """Returns how many bytes were taken. A line may follow them, or a header that is cut: its number must be seen
-        whole. Within a value it does no harm to wait for the rest, since the value's end is still to come.
+        """Parse arrays from the start of `data`, and return the number of bytes consumed.
+
+        Parsing stops at an inline command, or at an incomplete header, whose number must be checked whole. If what
+        looks like such a header is inside a value, waiting does no harm, because the value's end is still to come.
         """
         end = len(data)
         if data[-1] != 10 and (cut := _PARTIAL_HEADER.search(data, max(0, end - _HEADER_BYTES_MAX))) is not None:
@@ -88,7 +94,7 @@ class RespParser:
             taken = self._parse(data[begin:large], requests)
             if taken < large - begin:
                 return begin + taken
-            if not self._hiredis.has_data():  # so it stands where a header stands, and not within a value
+            if not self._hiredis.has_data():  # so this is a real header, not part of a value
                 limit = f"a command has at most {limits.REDIS_ARGUMENTS_MAX} arguments"
                 raise RespProtocolError(f"invalid multibulk length: {limit}")
             begin, large = large, normalized.find(_LARGE_HEADER, large + 1, end)
@@ -98,9 +104,9 @@ class RespParser:
         return begin
 
     def _parse(self, data: bytes, requests: MutableSequence[RespRequest]) -> int:
-        """Returns where a line begins, or the length of `data`."""
+        """Feed `data` to hiredis. Return the offset at which an inline command begins, or else the length of `data`."""
         end = -self._unfinished_bytes
-        """Of the last request in `data`."""
+        """The offset in `data` at which the last complete request ends."""
         fault: Exception | None = None
         try:
             self._hiredis.feed(data)
@@ -108,16 +114,17 @@ class RespParser:
                 if request:
                     end += _size_bytes(request)
                     requests.append(request)
-                elif request is None or type(request) is list:  # an empty array, which Redis passes over
+                elif request is None or type(request) is list:  # an empty array, which Redis ignores
                     end += len(b"*-1\r\n" if request is None else b"*0\r\n")
                 else:
                     raise TypeError(_NOT_A_REQUEST)
-        except (hiredis.ProtocolError, TypeError) as error:  # TypeError: also a map with a key that is none for Python
+        except (hiredis.ProtocolError, TypeError) as error:  # TypeError: also for a map with an unhashable key
             fault = error
         if fault is None and (end < 0 or end == len(data) or data[end : end + 1] == _ARRAY):
             self._unfinished_bytes = len(data) - end
             return len(data)
-        # The parser takes parts in other forms than `$` too, which no client sends: then `end` is mostly within a line.
+        # hiredis also accepts elements other than bulk strings, which no client sends. `end` is then usually in the
+        # middle of a line.
         if end < 0 or data[end : end + 1] in _NOT_INLINE or (end and data[end - 1] != 10):
             raise RespProtocolError(_redis_message(str(fault or _NOT_A_REQUEST))) from fault
         self._hiredis = hiredis.Reader(notEnoughData=_INCOMPLETE)
@@ -126,8 +133,8 @@ class RespParser:
 
 
 def _size_bytes(request: RespRequest) -> int:
-    """The bytes that a request had as an array: the parser takes numbers in their shortest form only. Raises TypeError
-    for anything else that the parser has found.
+    """Return the size that a request had on the wire. It is exact, because hiredis accepts numbers only in their
+    shortest form. Raises TypeError unless `request` is a list of bytes.
     """
     if type(request) is not list:
         raise TypeError(_NOT_A_REQUEST)
@@ -140,17 +147,19 @@ def _size_bytes(request: RespRequest) -> int:
 
 
 def _string_bytes(length: int) -> int:
-    """Of a string such as `$3\r\nkey\r\n`."""
+    """Return the wire size of a bulk string of this length, including its header and line end."""
     return 5 + len(str(length)) + length
 
 
 _TABULATED_LENGTHS = 1_024
 _STRING_BYTES = [*map(_string_bytes, range(_TABULATED_LENGTHS))]
-"""To reckon each anew would take as long as the parser does."""
+"""Precomputed sizes of short bulk strings. Computing them each time would take as long as parsing."""
 
 
 def _take_inline(data: bytes, begin: int, requests: MutableSequence[RespRequest]) -> int:
-    """Append the request of one line, if it is not empty. Returns the bytes of the line; 0 if its end has not come."""
+    """Append the inline command at `begin`, unless the line is empty. Return the length of the line, or 0 if it is
+    incomplete.
+    """
     end = data.find(b"\n", begin)
     if (end if end >= 0 else len(data)) - begin > limits.REDIS_INLINE_BYTES_MAX:
         raise RespProtocolError(f"too big inline request: a line has at most {limits.REDIS_INLINE_BYTES_MAX} bytes")
@@ -162,7 +171,7 @@ def _take_inline(data: bytes, begin: int, requests: MutableSequence[RespRequest]
 
 
 def split_inline(line: bytes) -> Iterator[bytes]:
-    """The words of a line, which may be quoted as in a shell. Raises RespProtocolError."""
+    """Split an inline command into words, which may be quoted as in a shell. Raises RespProtocolError."""
     if b'"' not in line and b"'" not in line:
         yield from line.split()
         return
@@ -186,7 +195,7 @@ def _unescaped(escape: re.Match[bytes]) -> bytes:
 
 
 def _redis_message(fault: str) -> str:
-    """The fault in the words of Redis."""
+    """Translate an error message of hiredis to the one that Redis gives."""
     if "ulti-bulk length" in fault:
         return "invalid multibulk length"
     if "ulk string length" in fault:
@@ -195,10 +204,10 @@ def _redis_message(fault: str) -> str:
     return f"expected '$', got '{found[1]}'" if found else fault
 
 
-# A GET that comes alone.
+# The fast path for a single GET.
 
 _SINGLE_GET_KEY_BYTES_MAX = 500
-"""Longer keys are left to the parser."""
+"""The maximum key length on the fast path. Longer keys go through the parser."""
 _END = b"\r\n"
 
 
@@ -211,13 +220,14 @@ def _single_get_headers() -> dict[int, tuple[bytes, int]]:
 
 
 _SINGLE_GET_HEADERS = _single_get_headers()
-"""What is before the key in a GET of this length, and where the key begins."""
+"""Maps the total length of a GET request to the bytes before its key, and their length."""
 
 
 def single_get_key(data: bytes) -> bytes | None:
-    """The key, if `data` is one GET, whole and with nothing behind it. None: the parser will tell. Most clients send
-    one command and wait; parsed and planned like all others, one whose value is at hand would take the api process half
-    as long again.
+    """Return the key if `data` is exactly one complete GET, and None otherwise.
+
+    Most clients send one command and wait for its reply. Parsing and planning a GET of a cached value like any other
+    command would take 50 % longer in the api process.
     """
     expected = _SINGLE_GET_HEADERS.get(len(data))
     if expected is None:

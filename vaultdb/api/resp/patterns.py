@@ -1,4 +1,4 @@
-"""Patterns of keys as Redis has them: * ? [a-z] [^a-z] and a backslash before what is meant as it stands. Pure."""
+"""Redis glob patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and a backslash that escapes the next byte."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _STAR, _ANY, _OPEN, _CLOSE, _ESCAPE = b"*?[]\\"
 class GlobPattern:
     def __init__(self, text: bytes) -> None:
         self.prefix = b""
-        """Every key that matches begins with it."""
+        """The literal prefix with which every matching key begins."""
         pieces = [b""]
         is_literal = True
         position = 0
@@ -33,8 +33,8 @@ class GlobPattern:
                 pieces[-1] += re.escape(bytes((byte,)))
                 if is_literal:
                     self.prefix += bytes((byte,))
-        # Between two stars every piece has a fixed length, so the leftmost place for each is as good as any other: none
-        # is tried again (?>), and no pattern takes more than one pass over a key for each of its pieces.
+        # Every piece between two stars has a fixed length, so its leftmost match is as good as any other. Atomic groups
+        # (?>) therefore prevent backtracking, and matching takes at most one pass over the key for each piece.
         first, *others = pieces
         found = b"".join(b"(?>.*?%b)" % piece for piece in others[:-1])
         last = b".*%b" % others[-1] if others else b""
@@ -45,7 +45,7 @@ class GlobPattern:
 
 
 def _character_class(text: bytes, position: int) -> tuple[bytes, int]:
-    """The class of bytes that the brackets stand for, and where the pattern goes on."""
+    """Translate the bracket expression at `position` to a regular expression. Also return the position after it."""
     is_negated = text[position : position + 1] == b"^"
     position += is_negated
     members = bytearray()

@@ -1,8 +1,8 @@
-"""Commands of one connection that leave together, and their answers: reads, or writes as one message.
+"""Batches the pipelined commands of one connection: either reads, or writes that are proposed in one message.
 
-Each command sees what those before it did, and nothing of those behind it. So reads and writes make runs of their own;
-but a few reads between writes go along with these, as transactions that only read, since a journey for each would take
-longer.
+Each command must see the effects of all earlier commands and of no later one, so reads and writes form separate
+batches. As an exception, a few reads between writes join them as read-only transactions, because a separate round trip
+for each would take longer.
 """
 
 from __future__ import annotations
@@ -25,9 +25,11 @@ from vaultdb.runtime.logs import logger
 
 COMMANDS_MAX = 500
 KEYS_MAX = 64
-"""Read at the same time for one connection: with the largest values they take as many MiB."""
+"""The maximum number of keys that one connection reads at a time. With the largest values, they take as many MiB."""
 READS_BETWEEN_MAX = 7
-"""They go through the log, and one entry may read 16 MiB: with the largest values, read and returned, so many fit."""
+"""The maximum number of reads in a batch of writes. They go through the log, where one entry may read 16 MiB, and each
+value counts twice: read and returned.
+"""
 _READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
 
 assert 2 * READS_BETWEEN_MAX * limits.VALUE_BYTES_MAX < limits.ENTRY_READ_BYTES_MAX
@@ -36,32 +38,32 @@ assert limits.COMMAND_BYTES_MAX + READS_BETWEEN_MAX * _READ_BYTES_MAX < limits.B
 _WRITE_BYTES_MAX = limits.BATCH_BYTES_MAX - READS_BETWEEN_MAX * _READ_BYTES_MAX
 
 PlannedCommand = tuple[int, RedisCommand, CommandPlan]
-"""One command that the node must be asked for, and the place of its answer."""
+"""The position of a command's reply in its batch, the command, and its plan."""
 
 
 class PipelineBatch:
-    """Planned command by command, then begun, then answered once everything is known."""
+    """Consecutive commands of a pipeline that are sent to the node together, and answered together."""
 
     def __init__(self, session: RedisSession) -> None:
         self.replies: list[Reply] = []
-        """None where the answer is still to come."""
+        """The replies in request order, with None for those that are still outstanding."""
         self.planned: list[PlannedCommand] = []
         self.writes = 0
         self.is_full = False
-        """Nothing may be added."""
+        """Whether no more commands may be added."""
         self._session = session
         self._writes_may_follow = True
-        """Not behind several reads, nor behind one that needs no leader: these are quicker by themselves."""
+        """False after several reads, or after a read that needs no leader: these are faster outside the log."""
         self._remaining_bytes = _WRITE_BYTES_MAX
         self._has_idempotency_keys = False
 
     def add_reply(self, reply: Reply) -> None:
-        """Add a command that needs nobody."""
+        """Add a command whose reply is already known."""
         self.replies.append(reply)
         self.is_full = len(self.replies) == COMMANDS_MAX
 
     def add_plan(self, command: RedisCommand, plan: CommandPlan) -> bool:
-        """Add a command that the node is asked for. False: it belongs into the next run."""
+        """Add a command that the node must execute. Return False if it belongs in the next batch."""
         if isinstance(plan, ReadPlan):
             if not self._has_room_for_read(plan):
                 return False
@@ -85,7 +87,7 @@ class PipelineBatch:
         return True
 
     def begin(self, node: KeyAccess, callback: Callable[[list[Reply]], None]) -> None:
-        """Ask the node for all steps. `callback` is called with all replies once they are known."""
+        """Send all planned commands to the node. `callback` is called with all replies once they are known."""
         self._callback = callback
         if self.writes:
             idempotency_keys = (
@@ -118,7 +120,9 @@ def outcome_reply(
     plan: CommandPlan,
     outcome: ReadValues | WriteOutcome | Exception | None,
 ) -> Reply:
-    """The answer to a command whose plan has ended with this."""
+    """Return the reply to a planned command, given the result or error of its plan. A write also advances the session's
+    revision.
+    """
     try:
         if isinstance(outcome, Exception):
             is_lost = isinstance(outcome, Unknown) and isinstance(plan, ReadPlan)
@@ -133,7 +137,9 @@ def outcome_reply(
 
 
 def failure_reply(command: RedisCommand | None, error: Exception) -> Reply:
-    """The answer to a command, if it is known which, that ended with this."""
+    """Return the error reply for an exception, and log it if it is unexpected. `command` is None if the command is
+    unknown.
+    """
     if not isinstance(error, VaultError | CommandError):
         logger("api.redis").error("command failed", exc_info=error)
     return error_reply(error) if command is None else command.failure(error)

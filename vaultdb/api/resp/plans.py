@@ -1,7 +1,7 @@
-"""Plans: what a command asks of the node, as one read of keys or as one command of the state machine. Pure.
+"""Plans, which express a Redis command as one read of keys or one command of the state machine.
 
-Either can also be taken apart into operations of a transaction, and answer from the results of these. So the commands
-between MULTI and EXEC need no code of their own.
+A plan can also be split into the operations of a transaction, and build its reply from their results. Planned commands
+therefore need no extra code for MULTI. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from vaultdb.kv import commands
 
 
 class ReadPlan(NamedTuple):
-    """A command that is answered by reading keys."""
+    """A Redis command as one read of keys, and the function that turns the values into its reply."""
 
     keys: Sequence[bytes]
     make_reply: Callable[[ReadValues], Reply]
     level: ConsistencyLevel | None = None
-    """None: that of the connection."""
+    """The read level, or None for that of the connection."""
 
     @property
     def idempotency_key(self) -> None:
-        """A read needs no name."""
+        """Always None, because a read can be repeated safely."""
 
     @property
     def command(self) -> commands.Command:
-        """The same through the log: a transaction that only reads. Raises BadRequest or TooLarge."""
+        """The read as a read-only transaction that goes through the log. Raises BadRequest or TooLarge."""
         return commands.txn([], self.operations())
 
     @property
@@ -38,29 +38,31 @@ class ReadPlan(NamedTuple):
         return False
 
     def operations(self) -> list[commands.Op]:
-        """Raises BadRequest or TooLarge."""
+        """Return the read as operations of a transaction. Raises BadRequest or TooLarge."""
         return [commands.op_get(key) for key in self.keys]
 
     def reply_from_results(self, results: list[Any]) -> Reply:
-        """The answer by the results of `operations`."""
+        """Return the reply, given the results of `operations`."""
         return self.make_reply(ReadValues(results, 0, 0))
 
 
 class WritePlan(NamedTuple):
-    """A command that is answered by one of the state machine."""
+    """A Redis command as one state-machine command, and the function that turns the result into its reply."""
 
     command: commands.Command
     make_reply: Callable[[WriteResult], Reply]
     idempotency_key: IdempotencyKey | None = None
-    """Carried out once, however often it is sent."""
+    """If set, the command is executed only once, however often it is sent."""
 
     @property
     def is_conditional(self) -> bool:
-        """Whether it compares before it chooses its operations."""
+        """Whether the command is a transaction with comparisons."""
         return self.command[0] == commands.TXN and bool(self.command[1])
 
     def operations(self) -> list[commands.Op]:
-        """Those of a command that sets or deletes keys, counts, or is a transaction whose comparisons hold."""
+        """Return the command as operations of a transaction. If it is a transaction itself, these are the operations of
+        its success branch.
+        """
         match self.command:
             case [commands.PUT, flat, *expiry]:
                 return [[commands.PUT, key, value, *expiry] for key, value in zip(flat[::2], flat[1::2], strict=True)]
@@ -72,7 +74,7 @@ class WritePlan(NamedTuple):
                 return [self.command]
 
     def reply_from_results(self, results: list[Any]) -> Reply:
-        """The answer by the results of `operations`."""
+        """Return the reply, given the results of `operations`."""
         kind = self.command[0]
         if kind == commands.TXN:
             return self.make_reply(WriteResult(0, 0, body=[True, results]))

@@ -1,13 +1,13 @@
-"""Answers as bytes, in version 2 or 3 of the protocol, and errors in the words of Redis. Pure.
+"""Encodes replies and errors in RESP2 or RESP3. This module does no I/O.
 
-The first word of an error is for programs:
+The first word of an error is a code for programs:
 
-    UNKNOWN      the write may have happened, or may still happen; of no other error is that true
-    CLUSTERDOWN  no leader or no quorum, or this node is stopping: another node may answer
-    TRYAGAIN     too much is under way, or others changed the same keys: the same may succeed in a moment
+    UNKNOWN      the write may have happened, or may still happen; this is true of no other error
+    CLUSTERDOWN  there is no leader or no quorum, or this node is stopping; another node may succeed
+    TRYAGAIN     the node is overloaded, or other clients changed the same keys; a retry may succeed
     OOM          the disk is full
-    NOAUTH       the node takes commands with a token only: AUTH <token>
-    NOPERM       the token may not do this
+    NOAUTH       the node requires a token: AUTH <token>
+    NOPERM       the token does not allow the command
     ERR          everything else
 """
 
@@ -30,21 +30,21 @@ from vaultdb.errors import (
 )
 
 Reply = Any
-"""bytes, int, None, a list or dict of these, or Raw."""
+"""A reply before encoding: bytes, int, None, EncodedReply, or a list or dict of these."""
 
 
 class EncodedReply(bytes):
-    """An answer that is encoded already."""
+    """A reply that is already in wire format."""
 
 
 class CommandError(Exception):
-    """A command is answered with this error and does nothing. The text begins with the word for programs."""
+    """A command failed without any effect. The message is sent to the client, and begins with the error code."""
 
 
 OK = EncodedReply(b"+OK\r\n")
 QUEUED = EncodedReply(b"+QUEUED\r\n")
 NULL_ARRAY = EncodedReply(b"*-1\r\n")
-"""In version 2; version 3 has one null for all."""
+"""The null array of RESP2. `encode` replaces it with the single null type of RESP3."""
 _WRONG_PORT_MESSAGE = b"this port speaks Redis' protocol; HTTP has a port of its own, 11000 by default\n"
 WRONG_PORT_RESPONSE = EncodedReply(
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%b"
@@ -78,13 +78,13 @@ def simple_string(text: str) -> EncodedReply:
 
 
 def error(text: str) -> EncodedReply:
-    """`text` begins with the word for programs."""
+    """Encode an error. `text` begins with the error code."""
     return EncodedReply(b"-%b\r\n" % text.translate(_LINE_ENDS).encode(errors="replace"))
 
 
 def error_reply(exception: Exception) -> EncodedReply:
-    """The answer to a command that ended with an exception. What is neither a VaultError nor a Refusal is a bug, and
-    nobody knows how far the command had come.
+    """Return the reply to a command that raised an exception. Anything but a VaultError or CommandError is a bug, so
+    the command's outcome is reported as unknown.
     """
     if isinstance(exception, CommandError):
         return error(str(exception))
@@ -98,12 +98,12 @@ def error_reply(exception: Exception) -> EncodedReply:
 
 
 def error_code(exception: VaultError) -> str:
-    """The first word of its error."""
+    """Return the Redis error code for an exception, such as TRYAGAIN."""
     return next((code for kind, code in _ERROR_CODES if isinstance(exception, kind)), "ERR")
 
 
 def encode_push(parts: list[Reply], protocol: int) -> EncodedReply:
-    """A message that nobody asked for, or may not have: version 3 has a type of its own for these."""
+    """Encode an out-of-band message: as a push in RESP3, and as an array in RESP2."""
     begin = b">" if protocol > 2 else b"*"
     return EncodedReply(begin + encode(parts, protocol)[1:])
 
@@ -113,12 +113,12 @@ def null_reply(protocol: int) -> bytes:
 
 
 _BULK_HEADERS = [b"\r\n$%d\r\n" % length for length in range(1_024)]
-"""Of usual values: to make them anew would take as long as all else."""
+"""Precomputed headers of short bulk strings. Formatting them each time would double the cost of encoding."""
 
 
 def bulk_strings(found: Sequence[Sequence[Any] | None], null: bytes) -> bytes:
-    """The values of [value, …], or `null`, one behind the other."""
-    if len(found) == 1:  # most are asked for alone, and the lists below would take longer
+    """Encode the values that were read as consecutive bulk strings, with `null` for each missing key."""
+    if len(found) == 1:  # the most common case, for which the lists below are slower
         (one,) = found
         return null if one is None else b"$%d\r\n%b\r\n" % (len(one[0]), one[0])
     try:
@@ -126,7 +126,7 @@ def bulk_strings(found: Sequence[Sequence[Any] | None], null: bytes) -> bytes:
         parts = 2 * values
         parts[::2] = [_BULK_HEADERS[length] for length in map(len, values)]
         parts[0] = parts[0][2:]
-    except (TypeError, IndexError):  # one is missing, or large, or there are none
+    except (TypeError, IndexError):  # a key is missing, a value is large, or `found` is empty
         return b"".join([null if one is None else b"$%d\r\n%b\r\n" % (len(one[0]), one[0]) for one in found])
     parts[1::2] = values
     parts.append(b"\r\n")
@@ -134,7 +134,7 @@ def bulk_strings(found: Sequence[Sequence[Any] | None], null: bytes) -> bytes:
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """`protocol`: 2 or 3."""
+    """Encode a reply in version 2 or 3 of the protocol."""
     kind = type(reply)
     if kind is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)

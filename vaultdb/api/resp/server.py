@@ -1,4 +1,6 @@
-"""The native port: it listens, and says why when it cannot. A node serves HTTP without it."""
+"""Listens on the native port, which speaks the Redis protocol. If the port cannot be opened, the node still serves
+HTTP.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +21,11 @@ _RETRY_S = 5
 
 
 def _keep_alive_options() -> list[tuple[int, int, int]]:
-    """A connection may be idle for ever, as in Redis; the kernel notices within ten minutes that its client is gone.
-    The times are those of Redis. They are shorter than those after which firewalls usually forget a connection.
+    """Return the socket options for TCP keep-alive.
 
-    This is not a constant, because the module is also imported on systems without TCP_KEEPIDLE.
+    As in Redis, a connection may be idle forever, and the kernel detects a dead client within ten minutes. The times
+    are those of Redis, and shorter than the usual idle timeout of firewalls. This is not a constant, because the module
+    is also imported on systems without TCP_KEEPIDLE.
     """
     return [
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -33,24 +36,26 @@ def _keep_alive_options() -> list[tuple[int, int, int]]:
 
 
 class RedisServer:
-    """Owns the listeners."""
+    """Opens and closes the listening sockets of the native port."""
 
     def __init__(
         self, connections: RedisConnections, addresses: list[str], certificates: ServerCertificates | None
     ) -> None:
-        """`addresses`: where the node listens. `certificates`: None to speak no TLS."""
+        """`addresses` are the addresses to listen on. `certificates` is None if TLS is off."""
         self._connections = connections
         self._addresses = addresses
         self._port = connections.identity.port
         self._listeners = Listeners(connections, certificates, lambda: error("ERR this port speaks TLS"))
         self._log = logger("api.redis")
         self._listen_error: str | None = None
-        """Why nobody can connect."""
+        """The reason why the port could not be opened, or None."""
         self._retry_ns = 0
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
-        """Take connections, or say in log and status why not; then it is tried again now and then."""
+        """Start accepting connections. On failure, report the reason in the log and the status; `sweep` then retries
+        periodically.
+        """
         if self._connections.is_stopping:
             return
         try:
@@ -79,14 +84,14 @@ class RedisServer:
             self._task = asyncio.ensure_future(self.open())
 
     def leave(self) -> None:
-        """Nobody new is taken; who has connected gets the answers to what was sent, and is then left. Idempotent."""
+        """Stop accepting connections, and close the open ones once their requests are answered. Idempotent."""
         if not self._connections.is_stopping:
             self._connections.begin_shutdown()
             if self._listen_error is None:
                 self._task = asyncio.ensure_future(self._listeners.close())
 
     async def close(self) -> None:
-        """Returns when the last connection has ended."""
+        """Shut down, and return when the last connection has closed."""
         self.leave()
         if self._task is not None:
             await self._task
@@ -97,7 +102,7 @@ class RedisServer:
         self._connections.transactions.script_process.close()
 
     def status(self) -> Fields:
-        """For the status page."""
+        """Return the fields that describe this port in `/status`."""
         return {
             "port": self._port,
             "fault": self._listen_error,

@@ -1,4 +1,4 @@
-"""The choices of one connection: protocol, database, a transaction it has begun. Pure."""
+"""The state that a client sets on its connection: protocol version, database, open transaction, and login."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from vaultdb.api.resp.writer import ConnectionWatches
 from vaultdb.runtime.clock import monotonic_ns
 
 REDIS_VERSION = "7.0.0"
-"""Commands answer as this version of Redis does. Clients decide by it what they may send."""
+"""The version of Redis whose replies are imitated. Clients use it to decide which commands they may send."""
 SUPPRESS_ALL = -1
 DATABASES = ("linearizable", "session", "stale")
-"""All have the same keys; the number says how fresh reads are."""
+"""The read level of each database. All databases have the same keys."""
 
 
 def parse_database(text: bytes) -> int:
-    """Raises Refusal."""
+    """Parse the number of a database. Raises CommandError."""
     number = parse_integer(text)
     if not 0 <= number < len(DATABASES):
         raise CommandError("ERR DB index is out of range")
@@ -33,7 +33,7 @@ def parse_database(text: bytes) -> int:
 
 
 class RedisServerIdentity(NamedTuple):
-    """What the node tells of itself."""
+    """The facts about this node that INFO and HELLO report."""
 
     name: str
     cluster: str
@@ -43,7 +43,7 @@ class RedisServerIdentity(NamedTuple):
 
 
 class RedisServerState(Protocol):
-    """What a connection may know of the node and of the others."""
+    """The state shared by all connections that command handlers may use. `RedisConnections` implements it."""
 
     identity: RedisServerIdentity
     broker: PubSubBroker
@@ -58,7 +58,7 @@ class RedisServerState(Protocol):
 
     @property
     def has_authors(self) -> bool:
-        """Whether events say who made them, and why keys went."""
+        """Whether change events record their author, and why a key was deleted."""
         ...
 
     def sessions(self) -> list[RedisSession]: ...
@@ -70,37 +70,37 @@ class RedisSession:
     subscriber: Subscriber
     watches: ConnectionWatches
     client_id: int
-    """Of the connection, in this process."""
+    """The number of the connection, unique within this process."""
     address: str = ""
-    """The client's."""
+    """The client's address and port."""
     started_ns: int = field(default_factory=monotonic_ns)
     protocol: int = 2
     database: int = 0
     name: bytes = b""
     revision: int = 0
-    """Of the last write of this connection."""
+    """The revision of this connection's last write."""
     queue: list[CommandCall] | None = None
-    """Commands since MULTI; None: no transaction has begun."""
+    """The commands queued since MULTI, or None outside a transaction."""
     queue_bytes: int = 0
     has_queue_error: bool = False
-    """EXEC must refuse: one of the commands could not be queued."""
+    """Whether a command could not be queued, so that EXEC must fail."""
     watched: dict[bytes, KeyState] = field(default_factory=dict)
-    """As the keys were."""
+    """The watched keys, with their state at the time of WATCH."""
     has_quit: bool = False
-    """The client said QUIT."""
+    """Whether the connection closes after the outstanding replies, as after QUIT."""
     replies_to_suppress: int = 0
-    """So many of the next commands get no answer; ENDLESS: all."""
+    """The number of upcoming commands that get no reply (CLIENT REPLY), or SUPPRESS_ALL."""
     login: RedisLogin | None = None
-    """None: this node takes requests without tokens."""
+    """The login state, or None if the node requires no tokens."""
 
     @property
     def user(self) -> str:
-        """The name of its token."""
+        """The name of the connection's token, or "default" if it has none."""
         return "default" if self.login is None or self.login.principal is None else self.login.principal.name
 
     @property
     def level(self) -> ConsistencyLevel:
-        """Of reads."""
+        """The consistency level of this connection's reads."""
         if self.database == 0 or self.watched:
             return LINEARIZABLE
         return (
@@ -111,19 +111,19 @@ class RedisSession:
 
     @property
     def single_get_level(self) -> ConsistencyLevel | None:
-        """Of a GET that comes alone, if it is answered as on any other connection of this level."""
+        """The read level for the fast path of a single GET, or None if the session's state rules out that path."""
         is_special = self.queue is not None or self.subscriber.count or self.replies_to_suppress or self.has_quit
         return None if is_special else self.level
 
     def unsuppressed(self, replies: list[Reply]) -> list[Reply]:
-        """Those that the client wants."""
+        """Return the replies that CLIENT REPLY has not switched off, and count down the suppressed ones."""
         if self.replies_to_suppress == SUPPRESS_ALL:
             return []
         count, self.replies_to_suppress = self.replies_to_suppress, max(0, self.replies_to_suppress - len(replies))
         return replies[count:]
 
     def enqueue(self, call: CommandCall, size_bytes: int) -> None:
-        """For EXEC. Raises Refusal."""
+        """Queue a command for EXEC. Raises CommandError if the transaction becomes too large."""
         assert self.queue is not None, "MULTI comes first"
         self.queue_bytes += size_bytes
         if len(self.queue) == limits.COMMAND_OPERATIONS_MAX or self.queue_bytes > limits.REDIS_REQUEST_BYTES_MAX:
@@ -138,7 +138,7 @@ class RedisSession:
         self.watched.clear()
 
     def reset(self) -> None:
-        """As a new connection has it."""
+        """Restore the state of a new connection."""
         self.end_transaction()
         self.subscriber.unsubscribe_all()
         self.watches.end_all()

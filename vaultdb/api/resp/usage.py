@@ -1,8 +1,8 @@
-"""How a command is used, from which its arity, its keys and the answer of COMMAND DOCS follow. Pure.
+"""Parses the usage string of a command, from which its arity, key positions and COMMAND DOCS entry are derived.
 
     set key value [NX | XX] [GET] [EX seconds | PX milliseconds]
 
-[x] may be left out, x+ may be repeated, x | y is a choice, and words in capitals are typed as they stand.
+[x] is optional, x+ can be repeated, x | y is a choice, and upper-case words are literals.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ _TYPES = {
 _TYPE_OF = {name: kind for kind, names in _TYPES.items() for name in names.split()}
 
 ArgumentSpec = dict[bytes, Any]
-"""As COMMAND DOCS tells it."""
+"""The description of one argument, in the format of COMMAND DOCS."""
 
 
 def parse_usage(usage: str) -> list[ArgumentSpec]:
-    """The arguments, without the name of the command."""
+    """Parse a usage string that does not include the command name."""
     return _sequence(deque(_TOKEN.findall(usage)))
 
 
 def _sequence(parts: deque[str]) -> list[ArgumentSpec]:
-    """The arguments up to the end of a group."""
+    """Consume and return the arguments up to the end of the current group or alternative."""
     found: list[ArgumentSpec] = []
     while parts and parts[0] not in ("]", ")", "|"):
         part = parts.popleft()
@@ -56,7 +56,7 @@ def _sequence(parts: deque[str]) -> list[ArgumentSpec]:
 
 
 def _group(parts: deque[str]) -> ArgumentSpec:
-    """One argument of all up to the closing bracket."""
+    """Consume everything up to the closing bracket, and return it as one argument."""
     choices = [_block(_sequence(parts))]
     while parts.popleft() == "|":
         choices.append(_block(_sequence(parts)))
@@ -72,13 +72,17 @@ def _named(name: str) -> ArgumentSpec:
 
 
 def arity_of(arguments: list[ArgumentSpec], names: int = 1) -> int:
-    """The number of words with these names; negative: at least so many."""
+    """Return the number of words in a request, including `names` words for the command name. A negative number -n means
+    at least n.
+    """
     fewest = names + sum(map(_min_words, arguments))
     return fewest if all(map(_is_fixed, arguments)) else -fewest
 
 
 def key_positions(arguments: list[ArgumentSpec]) -> tuple[int, int, int]:
-    """Which words are keys: the first, the last (-1: of all), the step; the name is 0."""
+    """Return the positions of the first and last key and the step between keys. The command name has position 0, and -1
+    means the last word.
+    """
     first = last = 0
     for position, argument in enumerate(arguments, 1):
         is_block = argument[b"type"] == b"block"
@@ -96,7 +100,7 @@ def _has_flag(argument: ArgumentSpec, flag: str) -> bool:
 
 
 def _min_words(argument: ArgumentSpec) -> int:
-    """The fewest words that an argument takes."""
+    """Return the minimum number of words that an argument takes."""
     if _has_flag(argument, "optional"):
         return 0
     parts = argument.get(b"arguments", ())
@@ -108,7 +112,7 @@ def _min_words(argument: ArgumentSpec) -> int:
 
 
 def _is_fixed(argument: ArgumentSpec) -> bool:
-    """Whether it always takes as many words."""
+    """Return whether an argument always takes the same number of words."""
     parts = argument.get(b"arguments", ())
     is_even = argument[b"type"] != b"oneof" or len({*map(_min_words, parts)}) == 1
     return b"flags" not in argument and is_even and all(map(_is_fixed, parts))

@@ -1,5 +1,6 @@
-"""Sends on one connection: answers and messages in one piece each, and the pushes of watches, which may be too large
-for that.
+"""Writes to one Redis connection, and runs its watches.
+
+Replies and pub/sub messages are written in one piece. A watch event may be too large for that, and is pushed in chunks.
 """
 
 from __future__ import annotations
@@ -12,20 +13,22 @@ from vaultdb.api.model.node import OpenWatch
 
 
 class RespWriter:
-    """Nothing comes between the pieces of a push. Who pushes waits while the client takes nothing."""
+    """Writes to the transport, and keeps other data from getting between the chunks of a push. Pushes wait while the
+    client does not read.
+    """
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._is_paused = False
         self._partial_sender: object = None
-        """Who has sent a part of a push; all others wait."""
+        """The sender whose push is partly written, or None. All other senders wait for it."""
         self._held: list[bytes] = []
-        """To be sent behind it."""
+        """Data to write when that push is complete."""
         self._held_bytes = 0
         self._waiting: list[asyncio.Future[None]] = []
 
     def write(self, data: bytes) -> None:
-        """An answer, or a message that nobody waits with."""
+        """Write a reply or a pub/sub message without waiting. It is held back while a push is partly written."""
         if self._transport.is_closing():
             return
         if self._partial_sender is None:
@@ -35,12 +38,14 @@ class RespWriter:
             self._held_bytes += len(data)
 
     def enforce_unread_limit(self) -> None:
-        """Cut off a client that has left too much unread."""
+        """Abort the connection if the client has left too much data unread."""
         if self._transport.get_write_buffer_size() + self._held_bytes > limits.REDIS_UNREAD_BYTES_MAX:
             self._transport.abort()
 
     async def push(self, sender: object, data: bytes, *, has_more: bool) -> None:
-        """A piece of a push by `sender`; `has_more`: there are more. Returns when it may have left."""
+        """Write one chunk of a push, after waiting until the transport is free. `has_more` says that further chunks of
+        this push follow.
+        """
         while self._is_paused or self._partial_sender not in (None, sender):
             waiter = asyncio.get_running_loop().create_future()
             self._waiting.append(waiter)
@@ -56,7 +61,9 @@ class RespWriter:
             self._wake()
 
     def abandon_push(self, sender: object) -> None:
-        """`sender` pushes no more. A push without its end makes all that would follow unreadable."""
+        """Note that `sender` has stopped. If its push is incomplete, abort the connection, because the client could not
+        parse what follows.
+        """
         if self._partial_sender is sender:
             self._transport.abort()
 
@@ -85,7 +92,7 @@ class _RunningWatch:
 
 
 class ConnectionWatches:
-    """Owns them, by the ids that the client has given."""
+    """The running watches of one connection, by the ids that the client has chosen."""
 
     def __init__(self, writer: RespWriter) -> None:
         self._writer = writer
@@ -96,14 +103,16 @@ class ConnectionWatches:
         return id_ in self._watches
 
     def begin(self, id_: bytes, stream: OpenWatch) -> None:
-        """Its first push comes in the next turn of the loop: behind the answer to the command."""
+        """Start pushing a watch. Its first push is written in the next iteration of the event loop, after the reply to
+        the command.
+        """
         if self._is_closed:
             stream.close()
             return
         self._watches[id_] = _RunningWatch(stream, asyncio.ensure_future(self._push(id_)))
 
     async def end(self, id_: bytes) -> bool:
-        """Whether there was such a watch. Nothing of it comes any more then."""
+        """Stop a watch, and return whether it existed. It pushes nothing after this returns."""
         watch = self._watches.get(id_)
         if watch is None:
             return False
@@ -114,14 +123,14 @@ class ConnectionWatches:
         return True
 
     def end_all(self) -> None:
-        """At once: the connection breaks if a push has left in part. Idempotent."""
+        """Cancel all watches immediately. This aborts the connection if a push is partly written. Idempotent."""
         while self._watches:
             _, watch = self._watches.popitem()
             watch.task.cancel()
-            watch.stream.close()  # a task that has not begun yet would not
+            watch.stream.close()  # a task that is cancelled before it starts would not close it
 
     def close(self) -> None:
-        """The connection is over."""
+        """Cancel all watches and accept no new ones, because the connection has closed."""
         self._is_closed = True
         self.end_all()
 

@@ -1,4 +1,4 @@
-"""The commands that there are, by their names in capitals. One file for each family."""
+"""The table of all Redis commands, by upper-case name. Each module here defines one family of commands."""
 
 from __future__ import annotations
 
@@ -34,12 +34,14 @@ _HTTP_WORDS = (b"POST", b"HOST:")
 
 
 class HttpOnRedisPort(Exception):
-    """HTTP, which a web page may have sent: its lines must not be taken for commands."""
+    """The request is HTTP. A web page may have sent it, so its lines must not be executed as commands."""
 
 
 def lookup_command(request: list[bytes]) -> RedisCommand:
-    """Raises Refusal, in the words of Redis, for an unknown name or a wrong number of arguments; HttpOnRedisPort for
-    HTTP.
+    """Return the command that a request names.
+
+    Raises CommandError, with the message of Redis, for an unknown name or a wrong number of arguments, and
+    HttpOnRedisPort for an HTTP request.
     """
     command = COMMANDS.get(request[0]) or COMMANDS.get(request[0].upper())
     if command is None:
@@ -60,12 +62,12 @@ def lookup_command(request: list[bytes]) -> RedisCommand:
 
 
 def _is_http(request: list[bytes]) -> bool:
-    """Such as `GET /key/price HTTP/1.1`."""
+    """Return whether the words are an HTTP request line, such as `GET /key/price HTTP/1.1`."""
     return len(request) == 3 and request[2].startswith(b"HTTP/1.")
 
 
 def _text(name: bytes) -> str:
-    """As C has it: up to the first NUL."""
+    """Decode a word for an error message. Like Redis, cut it off at the first NUL."""
     return name.partition(b"\0")[0].decode(errors="replace")
 
 

@@ -1,4 +1,6 @@
-"""Commands about the connection. Clients send many of them by themselves."""
+"""Commands that manage the connection: PING, HELLO, AUTH, SELECT, CLIENT and others. Client libraries send many of them
+automatically.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +78,9 @@ def _auth(session: RedisSession, arguments: Arguments) -> Reply:
 
 
 def _authenticate(session: RedisSession, password: bytes, name: bytes) -> None:
-    """A token. Without tokens as a Redis without passwords: its one user may say any."""
+    """Log in with a token. A node without tokens behaves like a Redis without passwords: the default user may give any
+    password.
+    """
     if session.login is not None:
         session.login.authenticate(password, name)
     elif name != b"default":
@@ -105,7 +109,7 @@ def _quit(session: RedisSession, _: Arguments) -> Reply:
 
 
 def _client_info(session: RedisSession) -> bytes:
-    """As a line of CLIENT LIST."""
+    """Return the session's line in the format of CLIENT LIST."""
     subscriber, queue = session.subscriber, session.queue
     fields = {
         "id": session.client_id,
@@ -124,7 +128,7 @@ def _client_info(session: RedisSession) -> bytes:
 
 
 def _client_list(session: RedisSession, arguments: Arguments) -> Reply:
-    """With tokens, clients see the connections of their own token only."""
+    """CLIENT LIST. If tokens are required, a client sees only the connections of its own token."""
     if arguments:
         raise CommandError("ERR CLIENT LIST has no options here: it lists all connections to this node")
     sessions = session.server.sessions()
@@ -142,7 +146,7 @@ def _client_reply(session: RedisSession, arguments: Arguments) -> Reply:
 _CLIENT = Subcommands(
     "client",
     {
-        "ID": lambda session, _: session.number,
+        "ID": lambda session, _: session.client_id,
         "GETNAME": lambda session, _: session.name or None,
         "SETNAME connection-name": _set_name,
         "SETINFO (LIB-NAME libname | LIB-VER libver)": reply_ok,

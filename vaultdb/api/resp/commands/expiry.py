@@ -1,5 +1,6 @@
-"""Commands about how long keys live. A ttl is log time, by which nothing expires early; times of day are those of this
-node's clock.
+"""Commands that set and read the expiry of keys.
+
+A ttl is measured in log time, so no key expires early. Absolute times refer to this node's wall clock.
 """
 
 from __future__ import annotations
@@ -17,14 +18,18 @@ _CONDITIONS = (b"NX", b"XX", b"GT", b"LT")
 
 
 def lifetime_ms(command: str, unit: bytes, time: bytes, wall_ms: int) -> int:
-    """The lifetime from now on, for EX, PX, EXAT or PXAT; negative for a time that is over. Raises Refusal."""
+    """Convert the argument of EX, PX, EXAT or PXAT to a ttl from now, which is negative if the time has passed. Raises
+    CommandError.
+    """
     if parse_integer(time) <= 0:
         raise CommandError(f"ERR invalid expire time in '{command}' command")
     return _ttl_ms(command, unit, time, wall_ms) or -1
 
 
 def _ttl_ms(command: str, unit: bytes, time: bytes, wall_ms: int) -> int:
-    """Raises Refusal."""
+    """Convert a duration or a Unix time in `unit` to milliseconds from now. Raises CommandError if it is out of
+    range.
+    """
     time_ms = parse_integer(time) * _MS_PER_UNIT[unit]
     if time_ms < commands.INTEGER_MIN:
         raise CommandError(f"ERR invalid expire time in '{command}' command")
@@ -56,7 +61,7 @@ def _expire_command(name: str, unit: bytes) -> RedisCommand:
 
 
 def _parse_conditions(words: Arguments) -> set[bytes]:
-    """Raises Refusal."""
+    """Parse the options NX, XX, GT and LT of EXPIRE. Raises CommandError."""
     found = set()
     for word in words:
         if word.upper() not in _CONDITIONS:
@@ -70,7 +75,7 @@ def _parse_conditions(words: Arguments) -> set[bytes]:
 
 
 def _conditions_hold(conditions: set[bytes], buffer: TxnBuffer, item: BufferedValue, ttl_ms: int) -> bool:
-    """A key without a ttl counts as one that lives for ever."""
+    """Return whether NX, XX, GT and LT allow the new ttl. A key without a ttl counts as having an infinite one."""
     if not conditions:
         return True
     current_ms = buffer.ttl_ms(item)

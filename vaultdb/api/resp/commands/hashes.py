@@ -1,4 +1,4 @@
-"""Commands for hashes: named fields under one key. kv/hashes.py has their form."""
+"""Commands for hashes, which are named fields under one key. kv/hashes.py defines how they are stored."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ _NOT_AN_INTEGER = "ERR hash value is not an integer"
 
 
 def type_of(value: bytes | None) -> bytes:
-    """As TYPE names it."""
+    """Return the type of a value as TYPE names it."""
     if value is None:
         return b"none"
     return b"string" if decode_hash(value) is None else b"hash"
 
 
 def _hash(buffer: TxnBuffer, key: bytes) -> RedisHash:
-    """The hash, which is empty if the key is missing. Raises Refusal."""
+    """Return the key's hash, which is empty if the key is missing. Raises CommandError if the value is not a hash."""
     found = buffer.hash(key)
     if found is None:
         raise CommandError(WRONG_TYPE)
@@ -36,12 +36,12 @@ def _hash(buffer: TxnBuffer, key: bytes) -> RedisHash:
 
 
 def _fields(buffer: TxnBuffer, key: bytes) -> Fields:
-    """The fields, which later commands on the view change in place. Raises Refusal."""
+    """Return the fields of the key's hash. Later commands on the buffer change them in place. Raises CommandError."""
     return _hash(buffer, key).fields
 
 
 def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> None:
-    """Set fields. Raises Refusal."""
+    """Set fields of the key's hash. Raises CommandError if the value is not a hash or would become too large."""
     found = _hash(buffer, key)
     if not found.update(changes):
         raise CommandError(f"ERR the fields of this hash would have over {limits.VALUE_BYTES_MAX} bytes together")
@@ -49,6 +49,7 @@ def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> None:
 
 
 def _hset(buffer: TxnBuffer, arguments: Arguments, name: str = "hset") -> int:
+    """Set fields, and return how many of them are new."""
     key, *pairs = arguments
     if len(pairs) % 2:
         raise wrong_arity(name)
@@ -76,7 +77,9 @@ def _hdel(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _reader(make_reply: Callable[[Fields, Arguments], Reply]) -> KeyHandler:
-    """A command that answers from the fields and the arguments behind the key."""
+    """Return the handler of a read-only command that computes its reply from the fields and the arguments after the
+    key.
+    """
     return lambda buffer, arguments: make_reply(_fields(buffer, arguments[0]), arguments[1:])
 
 
@@ -99,7 +102,7 @@ def _hincrbyfloat(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def scan_options(words: Arguments) -> tuple[GlobPattern, int, bytes]:
-    """MATCH, COUNT and TYPE of SCAN and HSCAN. Raises Refusal."""
+    """Parse the options MATCH, COUNT and TYPE of SCAN and HSCAN. Raises CommandError."""
     pattern, count, kind = GlobPattern(b"*"), _COUNT_DEFAULT, b""
     if len(words) % 2:
         raise CommandError(SYNTAX)
@@ -117,7 +120,7 @@ def scan_options(words: Arguments) -> tuple[GlobPattern, int, bytes]:
 
 
 def _hscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    """All in one answer: a hash is never large."""
+    """HSCAN. It returns all matching fields in one reply, because a hash is never larger than one value."""
     parse_integer(arguments[1], "ERR invalid cursor")
     pattern, _, kind = scan_options(arguments[2:])
     if kind:

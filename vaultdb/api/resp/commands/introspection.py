@@ -1,4 +1,4 @@
-"""COMMAND, by which clients learn what there is: redis-cli completes names with it."""
+"""COMMAND, with which clients list the supported commands. redis-cli uses it for completion."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from vaultdb.api.resp.session import RedisSession
 
 
 def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisCommand:
-    """`commands`, by their names in capitals, may have more when it is asked for."""
+    """Return COMMAND for a table of commands by upper-case name. Commands that are added to the table later are listed
+    too.
+    """
 
     def named(arguments: Arguments) -> list[RedisCommand | None]:
         return [commands.get(name.upper()) for name in arguments] if arguments else list(commands.values())

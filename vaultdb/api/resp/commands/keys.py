@@ -1,4 +1,4 @@
-"""Commands about whole keys, whatever their values are."""
+"""Commands that work on keys of any type: DEL, EXISTS, RENAME, COPY and others."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         if option.upper() == b"REPLACE":
             is_replacing = True
         elif option.upper() == b"DB" and (number := next(rest, None)) is not None:
-            parse_database(number)  # all have the same keys
+            parse_database(number)  # only validated: all databases have the same keys
         else:
             raise CommandError(SYNTAX)
     if source == target:
@@ -74,7 +74,7 @@ def _copy(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _object_encoding(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    """As Redis would keep such a value."""
+    """Return the name of the encoding that Redis would use for the value."""
     value = buffer.value(arguments[0])
     if value is None:
         return None
@@ -92,7 +92,7 @@ def _object_access_statistics(_: TxnBuffer, __: Arguments) -> Reply:
 
 
 def _memory_usage(buffer: TxnBuffer, arguments: Arguments) -> Reply:
-    """What the key and its value have; SAMPLES changes nothing."""
+    """Return the size of the key and its value in bytes. SAMPLES is ignored."""
     value = buffer.value(arguments[0])
     return None if value is None else len(arguments[0]) + len(value)
 

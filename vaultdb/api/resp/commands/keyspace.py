@@ -1,4 +1,4 @@
-"""Commands about all keys, or those that match a pattern."""
+"""Commands that work on all keys, or on those that match a pattern: SCAN, KEYS, DBSIZE, FLUSHDB and others."""
 
 from __future__ import annotations
 
@@ -21,16 +21,17 @@ from vaultdb.errors import Rejected, Unknown
 from vaultdb.kv import commands
 
 _TYPED_KEYS_MAX = limits.REDIS_ANSWER_BYTES_MAX // limits.VALUE_BYTES_MAX
-"""Keys of one answer whose values must be looked at."""
+"""The maximum number of keys in one page of SCAN with TYPE, which has to read their values."""
 _CURSORS_MAX = 4_096
 _RANDOM_CANDIDATES_MAX = 100
 _BRANCHES_MAX = 16
 
 
 class ScanCursors:
-    """Where scans go on, by the numbers that clients know as cursors: below 2^53, as some keep them in a float.
+    """Maps the cursors of SCAN to the keys at which the scans continue.
 
-    Those of one process: another node, or the next process, does not know them.
+    Cursors are below 2^53, because some clients keep them in a float. They are valid only in this process, not on
+    another node or after a restart.
     """
 
     def __init__(self) -> None:
@@ -38,7 +39,7 @@ class ScanCursors:
         self._next_keys: OrderedDict[int, bytes] = OrderedDict()
 
     def add(self, key: bytes) -> int:
-        """The oldest one is forgotten when there are _PLACES_MAX."""
+        """Return a new cursor that continues at `key`. Beyond _CURSORS_MAX cursors, the oldest one is dropped."""
         number = self._next
         self._next = number % (1 << 53 - 1) + 1
         self._next_keys[number] = key
@@ -47,7 +48,7 @@ class ScanCursors:
         return number
 
     def find(self, number: int) -> bytes:
-        """Raises Refusal."""
+        """Return the key at which a cursor continues. Raises CommandError if the cursor is unknown."""
         if (key := self._next_keys.get(number)) is None:
             raise CommandError("ERR this cursor is not known on this node, or not any more; begin again with 0")
         return key
@@ -79,7 +80,9 @@ async def _keys(node: Node, session: RedisSession, arguments: Arguments) -> Repl
 
 
 async def _randomkey(node: Node, session: RedisSession, _: Arguments) -> Reply:
-    """The beginnings of keys are a tree: down by a random branch each time, until few are left to choose from."""
+    """Return a random key. The key prefixes form a tree, so this descends along random branches until few keys are left
+    to choose from.
+    """
     range_ = Range()
     while True:
         page = await node.scans.keys(ScanSpec(range_, session.level, _RANDOM_CANDIDATES_MAX))
@@ -97,7 +100,7 @@ async def _randomkey(node: Node, session: RedisSession, _: Arguments) -> Reply:
 
 
 async def _branches(node: Node, session: RedisSession, range_: Range, common: bytes) -> list[bytes]:
-    """Some of the ways in which keys go on behind `common`, by one byte; the key that ends there is a way, too."""
+    """Return some of the key prefixes that extend `common` by one byte. `common` itself is included if it is a key."""
     found: list[bytes] = []
     begin = random.randrange(256)
     for start, stop in ((common + bytes((begin,)), range_.end), (common, common + bytes((begin,)))):
@@ -119,7 +122,7 @@ async def _dbsize(node: Node, session: RedisSession, _: Arguments) -> Reply:
 
 
 async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    """Step by step, since one command of the state machine removes so many keys at most."""
+    """Delete all keys, in several steps, because one state-machine command deletes only a limited number."""
     if len(arguments) > 1 or (arguments and arguments[0].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
     if session.database:

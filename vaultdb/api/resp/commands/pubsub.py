@@ -1,4 +1,4 @@
-"""PUBLISH, SUBSCRIBE and their kin."""
+"""The pub/sub commands: PUBLISH, SUBSCRIBE and related ones. pubsub/broker.py delivers the messages."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from vaultdb.errors import Forbidden, VaultError
 from vaultdb.kv import commands
 
 _CHANNELS_MAX = 10_000
-"""And patterns, of one connection."""
+"""The maximum number of channels and patterns that one connection can subscribe to."""
 
 
 async def _publish(node: Node, session: RedisSession, arguments: Sequence[bytes]) -> Reply:
-    """The number of subscribers at this node. Raises Rejected or Unknown."""
+    """Publish a message, and return the number of its subscribers at this node. Raises Rejected or Unknown."""
     await session.subscriber.broker.wait_for_subscriptions()
     channel, message = arguments
     key = MESSAGE_PREFIX + channel

@@ -1,4 +1,4 @@
-"""EVAL and its kin: Lua scripts, each carried out as one transaction."""
+"""EVAL, EVALSHA and SCRIPT. Each Lua script is executed as one transaction."""
 
 from __future__ import annotations
 

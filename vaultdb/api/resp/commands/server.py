@@ -1,4 +1,6 @@
-"""What a node tells of itself. Clients, consoles and dashboards ask much of this by themselves."""
+"""Commands that describe the server: INFO, CONFIG, TIME and others. Clients, consoles and dashboards send many of them
+automatically.
+"""
 
 from __future__ import annotations
 
@@ -20,17 +22,17 @@ from vaultdb.errors import Forbidden, VaultError
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ns
 
 _COUNT_PAUSE_FACTOR = 20
-"""The next count of all keys begins after so many times the duration of the last one."""
+"""The pause after counting all keys, as a multiple of the time that the count took."""
 _COUNT_WAIT_S = 0.1
 _EVENTS, _EVENTS_WITHOUT_EXPIRED = "g$xKE", "g$KE"
-"""The classes of notifications that there are, as Redis names them: set, del and expired, by key and by event. There is
-no expired where the cluster has not switched on that events say why keys went.
+"""The supported classes of keyspace notifications in Redis' notation: set, del and expired, by key and by event.
+`expired` is missing until the cluster uses the format in which events record why a key was deleted.
 """
 
 
 class CachedKeyCount:
-    """The number of keys for INFO. Some clients ask for INFO whenever they connect, so nobody waits long for it, and
-    counting never keeps storage busy.
+    """The number of keys for INFO. Some clients send INFO whenever they connect, so it waits only briefly for a count,
+    and counts are spaced out so that they never keep storage busy.
     """
 
     def __init__(self) -> None:
@@ -39,7 +41,7 @@ class CachedKeyCount:
         self._task: asyncio.Future[None] | None = None
 
     async def get(self, node: Node) -> int | None:
-        """A recent number, or None if there is none yet."""
+        """Return a recent number of keys, or None if there is none yet."""
         if self._task is None and monotonic_ns() >= self._due_ns:
             self._task = asyncio.ensure_future(self._count(node))
         if self._task is not None:
@@ -153,7 +155,7 @@ def _config_get(session: RedisSession, arguments: Arguments) -> Reply:
 
 
 def _config_set(session: RedisSession, arguments: Arguments) -> Reply:
-    """Nothing can be changed, but programs may ask for what is so anyway."""
+    """CONFIG SET. No setting can be changed, but setting one to its current value succeeds."""
     settings = _settings(session)
     for name, value in zip(arguments[::2], arguments[1::2], strict=False):
         setting, text = name.decode(errors="replace").lower(), value.decode(errors="replace")
@@ -177,7 +179,9 @@ def _time(_: RedisSession, __: Arguments) -> Reply:
 
 
 def _wait(session: RedisSession, arguments: Arguments) -> Reply:
-    """Others than the leader that have every write acknowledged so far: no write is acknowledged earlier."""
+    """WAIT. Return at once the number of followers that are certain to have every acknowledged write: with the leader
+    they are a majority.
+    """
     parse_integer(arguments[0])
     if parse_integer(arguments[1], "ERR timeout is not an integer or out of range") < 0:
         raise CommandError("ERR timeout is negative")

@@ -1,4 +1,4 @@
-"""Commands that read and write values."""
+"""Commands for string values: GET, SET, INCR and related ones."""
 
 from __future__ import annotations
 
@@ -21,18 +21,20 @@ _EXPIRY_OPTIONS = (b"EX", b"PX", b"EXAT", b"PXAT")
 
 
 class _SetOptions(NamedTuple):
-    """Those of SET and GETEX."""
+    """The options of SET and GETEX."""
 
     condition: bytes = b""
-    """NX or XX."""
+    """NX, XX, or empty."""
     returns_previous: bool = False
     expiry: bytes = b""
-    """One of _TIMES, KEEPTTL, PERSIST or nothing."""
+    """One of _EXPIRY_OPTIONS, KEEPTTL, PERSIST, or empty."""
     time: bytes = b""
 
 
 def _parse_options(words: Arguments, allowed: tuple[bytes, ...]) -> _SetOptions:
-    """Raises Refusal."""
+    """Parse the options of SET or GETEX. Raises CommandError for one that is not in `allowed` or conflicts with
+    another.
+    """
     options = _SetOptions()
     rest = iter(words)
     for word in rest:
@@ -61,7 +63,7 @@ def _values(values: ReadValues) -> list[Reply]:
 
 
 def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
-    """None for KEEPTTL: nothing but a view knows how long the key has left."""
+    """Plan SET. Return None for KEEPTTL, which has to read the key's remaining ttl first."""
     key, value = arguments[0], arguments[1]
     check_key_and_value(key, value)
     if len(arguments) == 2:
@@ -73,7 +75,7 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     if not condition and not returns_previous and ttl_ms >= 0:
         return WritePlan(commands.put([(key, value)], ttl_ms=ttl_ms), lambda _: OK)
     compares = [commands.compare_exists(key, condition == b"XX")] if condition else []
-    put = commands.op_put(key, value, ttl_ms=ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # its time is over
+    put = commands.op_put(key, value, ttl_ms=ttl_ms) if ttl_ms >= 0 else commands.op_delete(key)  # if already expired
     if returns_previous:
         get = commands.op_get(key)
         return WritePlan(commands.txn(compares, [get, put], [get]), _previous_value)
@@ -81,7 +83,7 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
 
 
 def _previous_value(result: WriteResult) -> Reply:
-    """The value that the first operation of either branch has read."""
+    """Return the key's previous value, which the first operation of either branch has read."""
     found = result.body[1][0]
     return None if found is None else found[0]
 
@@ -101,7 +103,7 @@ def _set(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _setex_planner(name: str, unit: bytes) -> Planner:
-    """SETEX and PSETEX."""
+    """Return the planner of SETEX or PSETEX."""
     return lambda arguments: _plan_set([arguments[0], arguments[2], unit, arguments[1]], name)
 
 
@@ -182,13 +184,13 @@ _EXPIRY = "EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-tim
 _command = partial(command, group="string")
 
 
-# Commands that count.
+# Counters.
 
 
 _EXPONENT_MAX = 4_931
-"""Of the numbers that Redis adds: long doubles."""
+"""The largest decimal exponent of a long double, the type in which Redis adds floats."""
 _FLOAT_CHARACTERS_MAX = 10_000
-"""Written out, all such numbers have room."""
+"""The maximum length of a float argument. Any long double fits, even without exponent notation."""
 _EXACT = Context(prec=2 * _FLOAT_CHARACTERS_MAX)
 
 
@@ -213,7 +215,7 @@ def _incrbyfloat(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def add_floats(current: Decimal, delta: Decimal) -> bytes:
-    """The exact sum, without zeros at the end. Raises Refusal."""
+    """Return the exact sum as text, without trailing zeros. Raises CommandError if it is out of range."""
     total = _EXACT.add(current, delta)
     if total.adjusted() > _EXPONENT_MAX:
         raise CommandError("ERR increment would produce NaN or Infinity")
@@ -225,7 +227,7 @@ def add_floats(current: Decimal, delta: Decimal) -> bytes:
 
 
 def parse_float(text: bytes, error_message: str = NOT_A_FLOAT) -> Decimal:
-    """Raises Refusal."""
+    """Parse a finite float within the range that Redis accepts. Raises CommandError."""
     if len(text) > _FLOAT_CHARACTERS_MAX:
         raise CommandError(f"{error_message}: it has over {_FLOAT_CHARACTERS_MAX} characters")
     try:
@@ -240,7 +242,8 @@ def parse_float(text: bytes, error_message: str = NOT_A_FLOAT) -> Decimal:
 
 COMMANDS = (
     _command("get key", "The value of a key",
-        plan=lambda keys: ReadPlan(keys, lambda values: _values(values)[0]), act=lambda buffer, keys: buffer.value(keys[0])),
+        plan=lambda keys: ReadPlan(keys, lambda values: _values(values)[0]),
+             act=lambda buffer, keys: buffer.value(keys[0])),
     _command(f"set key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]",
         "Set a key, with conditions and a ttl", writes=True, plan=_plan_set, act=_set),
     _command("setnx key value", "Set a key that is missing", writes=True, plan=_plan_msetnx),

@@ -1,4 +1,4 @@
-"""MULTI and what belongs to it: the queued commands become one atomic transaction over the cluster."""
+"""MULTI, EXEC, DISCARD and WATCH. The queued commands are executed as one atomic transaction of the cluster."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Carries out the commands of a transaction, scripts among them, on a view of their keys. Pure, but for the sandbox.
+"""Executes the commands and scripts of a job on a buffer of their keys.
 
-Nothing here reaches the node. If a command needs a key that the view lacks, the api process reads that key and has
-everything carried out again. The result is a command of the state machine that holds only if no key has changed.
+Nothing here accesses the node. If a command needs a key that the buffer lacks, the api process reads that key and
+submits the job again. The result is a state-machine command that succeeds only if no key has changed.
 
-Running again for each of many keys would take quadratic time, so a job can also *explore*: it waits for each key
-instead. Those keys are read at different moments, so only their names are kept, for an ordinary run that follows.
+Running again for each of many keys would take quadratic time, so a job can also *explore*: it waits for each missing
+key instead. Those keys are read at different moments, so only their names are kept, for an ordinary run that follows.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 _READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
 
 RequestData = Callable[[MissingData], ScriptJob]
-"""Asks the api process for what is missing, and waits for it."""
+"""Requests missing data from the api process, and waits for the job that carries it."""
 
 
 class JobExecutor:
@@ -75,7 +75,7 @@ class JobExecutor:
             return JobDone(replies, running.buffer.commit_command())
         except (ScriptAborted, LogTimeNeeded):
             return running.missing
-        except Rejected as fault:  # the changes are too much for one command
+        except Rejected as fault:  # the changes are too large for one command
             return JobRefused(f"{error_code(fault)} {fault}")
 
     def _execute_request(self, running: _RunningJob, request: list[bytes]) -> Reply:
@@ -96,14 +96,14 @@ class JobExecutor:
 
 
 class _RunningJob:
-    """A job that is being carried out."""
+    """The state of a job during its execution."""
 
     def __init__(self, job: ScriptJob, request_data: RequestData | None = None) -> None:
-        """`request_data` is given if the job explores."""
+        """`request_data` is given only if the job explores."""
         self._request_data = request_data
         self._found = dict(job.found)
         self.keys_read: dict[bytes, None] = {}
-        """Filled only while exploring."""
+        """The keys that the job has read, in order. Filled only while exploring."""
         self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version)
         self._subscribers = dict(job.subscribers or {})
         if job.subscribers is not None:
@@ -111,7 +111,7 @@ class _RunningJob:
         self.protocol = job.protocol
         self.is_read_only = False
         self.missing = _MISSING_TIME
-        """What was missing, if something was."""
+        """The data whose absence has aborted the job. The default covers LogTimeNeeded."""
         self._listed = dict(job.listed)
         self._seed = job.seed
         self._rights = job.rights
@@ -138,7 +138,7 @@ class _RunningJob:
         return all(map(rights.may_read, keys)) or _blind_write(command, arguments) is not None
 
     def call(self, request: list[bytes]) -> Reply:
-        """Carry out a command that a script gives. Raises ScriptAborted."""
+        """Execute a command that a script has passed to `redis.call`. Raises ScriptAborted if data is missing."""
         command = COMMANDS.get(request[0].upper())
         if command is None:
             return error("ERR Unknown command called from script")
@@ -152,7 +152,9 @@ class _RunningJob:
             raise ScriptAborted from fault
 
     def execute(self, command: RedisCommand, arguments: list[bytes]) -> Reply:
-        """Raises ScriptAborted or LogTimeNeeded."""
+        """Execute a command on the buffer, and return its reply or error reply. Raises ScriptAborted or
+        LogTimeNeeded.
+        """
         if command.name == "time":
             seconds, ms = divmod(self.buffer.wall_ms, 1_000)
             return [b"%d" % seconds, b"%d" % (ms * 1_000)]
@@ -185,8 +187,8 @@ class _RunningJob:
         return self._subscribers[channel]
 
     def _fetch(self, wanted: MissingData) -> None:
-        """Wait for what is missing. Raises ScriptAborted unless the job explores, or if the api process could not get
-        it.
+        """Wait for missing data. Raises ScriptAborted unless the job explores, or if the api process could not get the
+        data.
         """
         more = None if self._request_data is None else self._request_data(wanted)
         if more is None or not (more.found or more.listed or more.subscribers):
@@ -198,7 +200,9 @@ class _RunningJob:
 
 
 def _blind_write(command: RedisCommand, arguments: list[bytes]) -> WritePlan | None:
-    """The plan of a command that does not depend on its keys, such as a plain SET. None for other commands."""
+    """Return the plan of a write that does not depend on the current values, such as a plain SET, or None for other
+    commands.
+    """
     try:
         plan = command.plan(arguments) if command.writes and command.plan is not None else None
     except (CommandError, Rejected):

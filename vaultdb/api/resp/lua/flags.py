@@ -1,7 +1,7 @@
-"""The first line of a script that declares flags: `#!lua flags=no-writes,allow-stale`. Pure.
+"""Parses the shebang line in which a script declares flags: `#!lua flags=no-writes,allow-stale`.
 
 Only `no-writes` restricts a script here. `allow-oom`, `allow-stale` and `allow-cross-slot-keys` lift restrictions that
-VaultDB does not have, and `no-cluster` forbids Redis Cluster, which it is not.
+VaultDB does not have, and `no-cluster` forbids Redis Cluster, which VaultDB is not.
 """
 
 from __future__ import annotations

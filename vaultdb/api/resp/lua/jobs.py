@@ -1,4 +1,4 @@
-"""What the api process asks of the process for scripts, and what it hears. Pure."""
+"""The messages between the api process and the script process: jobs and their outcomes."""
 
 from __future__ import annotations
 
@@ -10,59 +10,61 @@ from vaultdb.kv import commands
 SCRIPT = b"EVAL"
 SCRIPT_READ_ONLY = b"EVAL_RO"
 CHECK = b"CHECK"
-"""[CHECK, text] compiles a script without running it. The answer is OK or an error."""
+"""The request [CHECK, source] compiles a script without running it. The reply is OK or an error."""
 
 
 class ScriptJob(NamedTuple):
+    """One attempt of a transaction that contains scripts, with all the data that it may use."""
+
     requests: Sequence[Sequence[bytes]]
-    """Commands with their names. A script is [EVAL or EVAL_RO, text, number of keys, key or argument, …]."""
+    """The commands, each with its name. A script is [EVAL or EVAL_RO, source, number of keys, key or argument, …]."""
     found: Mapping[bytes, Any]
-    """The keys that were read, as they were."""
+    """The values that were read, by key."""
     wall_ms: int
     log_ms: int | None
-    """As for View."""
+    """The log time or slightly less, or None if it has not been fetched."""
     protocol: int
     listed: Mapping[bytes, Sequence[bytes]]
-    """The keys that match each pattern that a script has asked for."""
+    """The keys that match each pattern that a script has passed to KEYS."""
     seed: int
-    """Of random numbers. Below 2^31."""
+    """The seed for the scripts' random numbers. It is below 2^31."""
     commands_version: int
-    """As for View."""
+    """The version of the commands that the cluster uses."""
     subscribers: Mapping[bytes, int] | None = None
     """The number of subscribers of each channel that a script has published on. None if the node has none at all."""
     rights: tuple[Sequence[bytes], Sequence[bytes]] | None = None
     """The prefixes that the token may read and write, for `redis.acl_check_cmd` only: the api process enforces them."""
     explores: bool = False
-    """Whether the job runs only to find out which keys it uses. It then waits after each Wanted, until the next Job
-    brings what was missing, and ends with Explored.
+    """Whether the job runs only to find out which keys it uses. It then waits after each MissingData until the next job
+    brings that data, and ends with ExploredKeys.
     """
 
 
 class JobDone(NamedTuple):
     replies: list[Any]
-    """Of the requests. Those of scripts are ready to be sent."""
+    """One reply for each request. Those from the script process are already encoded."""
     command: commands.Command | None
-    """Makes the changes. None if there are none."""
+    """The command that commits the changes, or None if there are none."""
 
 
 class JobRefused(NamedTuple):
-    """The requests cannot be carried out together, and nothing is done."""
+    """The job failed as a whole, and nothing was changed."""
 
     reason: str
-    """As of a Refusal."""
+    """The error message, which begins with a Redis error code."""
 
 
 class RunnerExit(NamedTuple):
-    """How the last runner ended."""
+    """Describes how the previous runner process of a slot ended."""
 
     signal: int
-    """0 if there was none."""
+    """The signal that ended it, or 0 if there was none."""
     jobs: int
-    """The number that it had finished."""
+    """The number of jobs that it had finished."""
 
 
 class MissingData(NamedTuple):
-    """What is missing."""
+    """The data that a job needs but was not given: keys, results of KEYS, the log time, or subscriber counts."""
 
     keys: Sequence[bytes] = ()
     patterns: Sequence[bytes] = ()
@@ -71,12 +73,12 @@ class MissingData(NamedTuple):
 
 
 class ExploredKeys(NamedTuple):
-    """The end of a job that explores."""
+    """The final outcome of a job that explores."""
 
     keys: Sequence[bytes]
-    """The keys that it has read."""
+    """The keys that the job has read."""
 
 
 JobOutcome = JobDone | MissingData | JobRefused | ExploredKeys
 OUTCOMES: tuple[type[JobOutcome], ...] = (JobDone, MissingData, JobRefused, ExploredKeys)
-"""An outcome is sent as its place here, and its fields."""
+"""The outcome types. An outcome is sent as the index of its type here, followed by its fields."""

@@ -1,12 +1,13 @@
 """The process that scripts run in: `python -m vaultdb.api.resp.lua.process DESCRIPTOR NODE`.
 
-It has two parts. A *parent* imports everything once, and forks a *runner* for each socket that it gets over
+It has two parts. A *fork server* imports everything once, and forks a *runner* for each socket that it receives over
 DESCRIPTOR, together with one byte: the slot whose runner is replaced. The api process and the runner speak msgpack over
-that socket: a Job there, and its outcome back, in the same order.
+that socket: jobs go in, and their outcomes come back in the same order.
 
-A script can do no harm beyond its runner, which can open no file and no socket, and has bounds on its memory. The
-kernel ends it if one job takes more than SCRIPT_CPU_MS of processor time. Then the api process asks for a new one. The
-answer is an Ending: by which signal the last one ended, and in which of its jobs. The parent ends with the api process.
+A script can do no harm beyond its runner, which can open no file or socket and has limited memory. The kernel kills the
+runner if one job takes more than SCRIPT_CPU_MS of processor time. The api process then requests a new one, and the
+reply is a RunnerExit: by which signal the previous one ended, and in which of its jobs. The fork server exits with the
+api process.
 """
 
 from __future__ import annotations
@@ -34,18 +35,20 @@ _RECEIVE_BYTES = 256 * limits.KIB
 _SEND_BYTES = 64 * limits.KIB
 _CPU_S = limits.SCRIPT_CPU_MS / 1_000
 _STUCK_S = 10 * _CPU_S
-"""Lua can get stuck, without using the processor, when its memory runs out while it takes a value from outside."""
+"""The wall-clock limit of a job. Lua can hang without using the processor if its memory runs out while it receives a
+value from Python.
+"""
 _TIMER_REUSE_NS = NS_PER_MS
 """Jobs that begin within this time share their timers, since setting these takes longer than some scripts."""
 _RECURSION_MAX = 10_000
-"""Enough for the deepest documents that cjson takes."""
+"""The recursion limit, which suffices for the deepest documents that cjson accepts."""
 
 
 class _ApiConnection:
-    """The connection to the api process. It keeps the timers running, except while it waits."""
+    """A runner's connection to the api process. It keeps the time limits of jobs running, except while it waits."""
 
     def __init__(self, connection: socket.socket, finished: memoryview) -> None:
-        """`finished` shows the number of outcomes to the parent."""
+        """`finished` is a counter of finished jobs, in memory that is shared with the fork server."""
         self._connection = connection
         self._finished = finished
         bytes_max = limits.SCRIPT_JOB_BYTES_MAX + _RECEIVE_BYTES  # the next job may have begun
@@ -55,7 +58,9 @@ class _ApiConnection:
         self._timers_set_ns = 0
 
     def next_job(self) -> ScriptJob:
-        """Raises ConnectionError when the api process has closed the connection."""
+        """Return the next job and start its timers. Raises ConnectionError when the api process has closed the
+        connection.
+        """
         job = next(self._unpacker, None)
         if job is None:
             signal.setitimer(signal.ITIMER_PROF, 0)
@@ -73,7 +78,9 @@ class _ApiConnection:
             self._flush()
 
     def request_data(self, missing: MissingData) -> ScriptJob:
-        """Get what a job that explores is missing. Its processor time keeps counting."""
+        """Request the data that an exploring job is missing, and wait for it. The job's processor time keeps
+        counting.
+        """
         try:
             self.send_outcome(missing)
             job = ScriptJob(*self._wait())
@@ -105,7 +112,7 @@ def _serve(channel: _ApiConnection) -> NoReturn:
 
 
 def _confine() -> None:
-    """Give up all that a script must not have. Nothing can be opened from here on."""
+    """Set the resource limits that confine scripts. No file or socket can be opened afterwards."""
     for kind, limit in (
         (resource.RLIMIT_NOFILE, 0),
         (resource.RLIMIT_NPROC, 0),
@@ -121,14 +128,16 @@ def _address_space_bytes() -> int:
 
 
 def _runner_main(connection: socket.socket, finished: memoryview) -> NoReturn:
-    """If a job makes it fail, it ends by a signal: then the parent knows that this job must not be tried again."""
+    """Run a forked runner. If a job makes it fail, it exits by a signal, which shows that this job must not be
+    retried.
+    """
     try:
         signal.signal(signal.SIGPROF, signal.SIG_DFL)
         _confine()
         _serve(_ApiConnection(connection, finished))
-    except ConnectionError:  # the api process takes no more answers
+    except ConnectionError:  # the api process has closed the connection
         os._exit(0)
-    except Exception as fault:  # noqa: BLE001  whatever it is, the parent must hear of it
+    except Exception as fault:  # noqa: BLE001  it is logged, and the abort below reports it
         logger("scripts").error("a job has failed", exc_info=fault)
     finally:
         os.abort()
@@ -136,14 +145,14 @@ def _runner_main(connection: socket.socket, finished: memoryview) -> NoReturn:
 
 def _kill_runner(runner: int) -> int:
     """Kill a runner unless it has ended, and return the signal by which it ended, or 0."""
-    os.kill(runner, signal.SIGKILL)  # nobody else can have its pid until it is reaped
+    os.kill(runner, signal.SIGKILL)  # its pid cannot be reused until it is reaped
     status = os.waitpid(runner, 0)[1]
-    return status & 0x7F or (signal.SIGABRT if status else 0)  # Lua exits if it cannot go on
+    return status & 0x7F or (signal.SIGABRT if status else 0)  # Lua exits on a fatal error
 
 
 def main(control: socket.socket) -> None:
     """Fork a runner for each socket that arrives, in place of the last one in its slot."""
-    JobExecutor()  # what it imports late is needed now: a runner can open no file
+    JobExecutor()  # triggers lazy imports now, because a runner can open no file
     gc.collect()
     tune_garbage_collector()
     finished = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")

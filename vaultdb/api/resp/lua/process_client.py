@@ -1,4 +1,6 @@
-"""Owns the process that scripts run in, on the side of the api process."""
+"""The api process's side of the script process: it starts that process, sends it jobs, and replaces runners that
+die.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,7 @@ _EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)
 
 
 class _JobBatch:
-    """Jobs that are answered together."""
+    """Collects the outcomes of jobs that were submitted together."""
 
     def __init__(self, count: int) -> None:
         self.future: asyncio.Future[list[JobOutcome]] = asyncio.get_running_loop().create_future()
@@ -57,16 +59,18 @@ class _JobBatch:
 
 
 class ScriptProcess:
-    """Starts with the first job. Jobs that explore have a runner of their own, so that others do not wait with them."""
+    """Executes jobs in the script process, which starts with the first job. Exploring jobs have a separate runner, so
+    that they do not delay the others.
+    """
 
     def __init__(self, node: str) -> None:
-        """`node`: its name, for the log."""
+        """`node` is the name of this node, for the log."""
         self._fork_server = _ForkServer(node)
         self._jobs, self._explorations = _RunnerSlot(self._fork_server, 0), _RunnerSlot(self._fork_server, 1)
         self._exploring = asyncio.Lock()
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
-        """Also Refused if a job was stopped."""
+        """Execute jobs and return their outcomes. A job that exceeded its limits yields JobRefused."""
         return await self._jobs.execute(jobs)
 
     async def check(self, source: bytes) -> None:
@@ -81,8 +85,9 @@ class ScriptProcess:
     async def explore(
         self, job: ScriptJob, fetch: Callable[[MissingData], Awaitable[ScriptJob]]
     ) -> Sequence[bytes] | None:
-        """The keys that a job reads, or None if it was stopped. `fetch` returns a job without requests that has what
-        is wanted. Raises what `fetch` raises.
+        """Return the keys that a job reads, or None if it was stopped.
+
+        `fetch` must return a job without requests that carries the missing data. Its exceptions are passed on.
         """
         async with self._exploring:
             while True:
@@ -99,7 +104,9 @@ class ScriptProcess:
                     raise
 
     async def _abort_exploration(self) -> None:
-        """A script that still waits must not take the next job for its answer. An empty answer ends it."""
+        """End the current exploration with an empty job. Otherwise a waiting script would take the next job for its
+        missing data.
+        """
         await self._explorations.execute([_EMPTY_JOB])
 
     def close(self) -> None:
@@ -109,7 +116,7 @@ class ScriptProcess:
 
 
 class _ForkServer:
-    """The process that forks the runners."""
+    """The handle of the process that forks the runners."""
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -118,9 +125,9 @@ class _ForkServer:
         self._forking = asyncio.Lock()
 
     async def fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
-        """Replace the runner of a slot. Returns how the last one ended, and the new one's socket. Raises OSError."""
+        """Replace the runner of a slot. Return how the previous one ended, and the new one's socket. Raises OSError."""
         async with self._forking:
-            with contextlib.suppress(OSError):  # somebody has killed the process, perhaps the kernel for want of memory
+            with contextlib.suppress(OSError):  # retry once: the server may have been killed, e.g. for memory
                 return await self._fork(slot)
             return await self._fork(slot)
 
@@ -142,7 +149,7 @@ class _ForkServer:
         return RunnerExit(*msgpack.unpackb(received)), ours
 
     def _start(self) -> None:
-        """Raises OSError."""
+        """Start the fork server. Raises OSError."""
         control, theirs = socket.socketpair()
         try:
             with theirs:
@@ -163,21 +170,21 @@ class _ForkServer:
             self._control.close()
             self._control = None
         if self._process is not None:
-            self._process.wait()  # without its control it kills its runners and ends at once
+            self._process.wait()  # it kills its runners and exits as soon as its control socket closes
             self._process = None
 
 
 class _RunnerSlot:
-    """One runner and its jobs. If a job brings the runner down, that job fails, and a new runner gets the others."""
+    """One runner and its jobs. If a job crashes the runner, that job fails, and a new runner gets the others."""
 
     def __init__(self, fork_server: _ForkServer, number: int) -> None:
         self._fork_server = fork_server
         self._number = number
         self._connection: _RunnerConnection | None = None
         self._pending: deque[tuple[bytes, _JobBatch, int]] = deque()
-        """Jobs without an outcome, in the order in which they are carried out, each with its place in a batch."""
+        """The packed jobs without an outcome, in execution order, each with its batch and its index there."""
         self._outcomes_received = 0
-        """By the present runner."""
+        """The number of outcomes received from the current runner."""
         self._restarting: asyncio.Task[None] | None = None
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
@@ -206,7 +213,9 @@ class _RunnerSlot:
             self._connection.transport.abort()
 
     async def _restart(self) -> None:
-        """Get a runner, and give it all open jobs. If that is impossible, they fail, and the next job tries again."""
+        """Start a new runner and send it all pending jobs. If it cannot be started, they fail, and the next job tries
+        again.
+        """
         try:
             runner_exit, ours = await self._fork_server.fork(self._number)
             connect = partial(_RunnerConnection, self._on_outcome, self._on_end)
@@ -230,7 +239,7 @@ class _RunnerSlot:
             batch.set_outcome(index, JobRefused(reason))
 
     def _fail(self, position: int, reason: str) -> None:
-        """Fail the job that has brought its runner down."""
+        """Fail the pending job at `position`, which has crashed its runner."""
         if position < len(self._pending):
             _, batch, index = self._pending[position]
             del self._pending[position]

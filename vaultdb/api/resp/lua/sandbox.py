@@ -36,7 +36,7 @@ class ScriptAborted(Exception):
 
 
 ExecuteCommand = Callable[[list[bytes]], Reply]
-"""Executes a script's command. Returns an error as a Raw that begins with "-"."""
+"""Executes a script's command. An error is returned as an EncodedReply that begins with "-"."""
 
 IsPermitted = Callable[[list[bytes]], bool | None]
 """Whether the client may execute a command, or None if the command is unknown. May raise Refusal."""

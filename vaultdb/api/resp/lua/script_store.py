@@ -1,8 +1,8 @@
-"""The texts of scripts, which all nodes share, so that EVALSHA works on any of them.
+"""Stores the sources of scripts in the cluster, so that EVALSHA works on every node.
 
-They stand in the replicated state behind every key that a client can name: each text under its SHA-1, and a list of
-all, which keeps their number and size within bounds. The oldest are dropped first. Clients expect that: Redis forgets
-its scripts when it restarts, and answers NOSCRIPT.
+They are in the replicated state, under keys that no client can name: each source under its SHA-1, and an index of all,
+which bounds their number and size. The oldest are dropped first. Clients expect that: Redis forgets its scripts when it
+restarts, and replies NOSCRIPT.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _ATTEMPTS_MAX = 16
 _BY_SHA1 = {b"EVALSHA": SCRIPT, b"EVALSHA_RO": SCRIPT_READ_ONLY}
 
 ScriptIndex = list[tuple[bytes, int]]
-"""[SHA-1 in hexadecimal digits, bytes of the text] of each script, the oldest first."""
+"""The hexadecimal SHA-1 and the size in bytes of each stored script, oldest first."""
 
 
 def sha1_of(source: bytes) -> bytes:
@@ -36,22 +36,22 @@ def sha1_of(source: bytes) -> bytes:
 
 class ScriptStore:
     def __init__(self, node: KeyAccess, check: Callable[[bytes], Awaitable[None]]) -> None:
-        """`node`: without the restrictions of a token. `check` raises Refusal for a script that cannot run."""
+        """`node` must not be restricted by a token. `check` raises CommandError for a script that does not compile."""
         self._node = node
         self._check = check
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
-        """Texts that this process has kept or read lately."""
+        """The sources that this process has recently stored or read, by SHA-1."""
 
     def __contains__(self, source: bytes) -> bool:
-        """Whether this process has kept or read it lately. The cluster may have dropped it since."""
+        """Return whether the source is in this process's cache. The cluster may have dropped it since."""
         return sha1_of(source) in self._cache
 
     async def get(self, name: bytes) -> bytes | None:
-        """The script with this SHA-1. Raises Rejected."""
+        """Return the source of the script with this SHA-1, or None if it is unknown. Raises Rejected."""
         name = name.lower()
         source = self._cache.get(name)
         if source is None:
-            for level in (STALE, LINEARIZABLE):  # a text never changes, so an old copy is as good as a new one
+            for level in (STALE, LINEARIZABLE):  # a source never changes, so a stale read is as good as a fresh one
                 found = (await read(self._node, (_SOURCE_PREFIX + name,), level)).result()
                 if found.value is not None:
                     source = found.value
@@ -60,7 +60,9 @@ class ScriptStore:
         return source
 
     async def resolve(self, call: CommandCall) -> CommandCall:
-        """The call as the process of scripts needs it, which knows no names of scripts. Raises as `store`."""
+        """Return the call with the script's source in place of its SHA-1, as the script process needs it. A source that
+        is not cached is stored first. Raises the same errors as `store`.
+        """
         if not call.is_script or call.is_resolved:
             return call
         name, script, *arguments = call.request
@@ -74,7 +76,7 @@ class ScriptStore:
         return call._replace(request=[name, script, *arguments], is_resolved=True)
 
     async def store(self, source: bytes) -> bytes:
-        """Make sure that all nodes have a script, and return its SHA-1. Raises Refusal, Rejected or Unknown."""
+        """Store a script for all nodes, and return its SHA-1. Raises CommandError, Rejected or Unknown."""
         if source not in self:
             await self._check(source)
         name = sha1_of(source)
@@ -97,13 +99,13 @@ class ScriptStore:
         return name
 
     async def which_exist(self, names: Sequence[bytes]) -> list[bool]:
-        """Raises Rejected."""
+        """Return for each SHA-1 whether the cluster has that script. Raises Rejected."""
         index, _ = await self._read_index()
         stored = {name for name, _ in index}
         return [name.lower() in stored for name in names]
 
     async def flush(self) -> None:
-        """Raises Rejected or Unknown."""
+        """Delete all stored scripts. Raises Rejected or Unknown."""
         self._cache.clear()
         for _ in range(_ATTEMPTS_MAX):
             index, revision = await self._read_index()
@@ -117,8 +119,8 @@ class ScriptStore:
         return ([(name, size) for name, size in unpack(found.value)] if found.value else []), found.value_revision
 
     async def _update_index(self, revision: int, operations: list[commands.Op]) -> bool:
-        """Whether the list still had this revision. The command is made by hand, since commands.txn refuses keys that
-        no client can name.
+        """Execute the operations if the index still has this revision, and return whether it did. The command is built
+        by hand, because commands.txn refuses internal keys.
         """
         unchanged = [_INDEX_KEY, commands.REVISION, commands.EQUAL, revision]
         result = await write(self._node, [commands.TXN, [unchanged], operations, []])

@@ -1,4 +1,4 @@
-"""The form of VaultDB's own commands. Their errors are a sentence, a tab, and JSON for programs. Pure."""
+"""Defines native commands, and encodes their errors as a message, a tab, and JSON for programs."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ _INTERNAL = {"code": "internal_error", "outcome": "unknown"}
 
 
 def native_command(usage: str, summary: str, **rest: Any) -> RedisCommand:
-    """`usage`: behind VAULT."""
+    """Define the command VAULT.<usage>."""
     return command(f"vault.{usage}", summary, group=NATIVE_GROUP, failure=native_error_reply, **rest)
 
 
 def native_error_reply(exception: Exception, **details: str) -> EncodedReply:
-    """`details`: more that programs may want to know. A Refusal is an error of Redis, without JSON."""
+    """Encode the error of a native command. `details` are added to its JSON. A CommandError stays a plain Redis error
+    without JSON.
+    """
     if isinstance(exception, CommandError):
         return error_reply(exception)
     if not isinstance(exception, VaultError):

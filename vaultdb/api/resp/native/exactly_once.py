@@ -1,4 +1,4 @@
-"""VAULT.ONCE and VAULT.IDEMPOTENT: another command, carried out exactly once however often it is sent."""
+"""VAULT.ONCE and VAULT.IDEMPOTENT, which execute another command exactly once, however often it is sent."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ _BATCH = "vault.batch"
 
 
 def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -> tuple[RedisCommand, ...]:
-    """`lookup_command`: the command of a request, its name among the words. Raises Refusal."""
+    """Return VAULT.ONCE and VAULT.IDEMPOTENT. `lookup_command` finds the wrapped command, and may raise
+    CommandError.
+    """
 
     def wrapper(usage: str, summary: str, parse_key: Callable[[Arguments], IdempotencyKey]) -> RedisCommand:
-        words = usage.count(" ")  # that name the write
+        words = usage.count(" ")  # the number of arguments that form the idempotency key
 
         def plan(arguments: Arguments) -> WritePlan | None:
             idempotency_key, request = parse_key(arguments[:words]), arguments[words:]

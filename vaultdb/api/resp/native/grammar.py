@@ -1,4 +1,7 @@
-"""The words of a command become levels, ranges, operations and comparisons, with the refusals of HTTP. Pure."""
+"""Parses the arguments of native commands into read levels, ranges, operations and comparisons.
+
+Invalid arguments raise the same errors as over HTTP. This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -17,33 +20,35 @@ from vaultdb.kv.commands import Op
 
 T = TypeVar("T")
 Options = Mapping[bytes, Callable[[str, bytes], Any] | None]
-"""By name, what makes its value of the word behind it and raises BadRequest; None: it has none."""
+"""Maps each option's name to the parser of its value, which may raise BadRequest, or to None if the option takes no
+value.
+"""
 
 
 class ArgumentReader:
-    """The arguments of a command, taken one by one."""
+    """Reads the arguments of a command one by one."""
 
     def __init__(self, words: Sequence[bytes]) -> None:
         self._words = words
         self._next = 0
 
     def __bool__(self) -> bool:
-        """Whether there are any left."""
+        """Return whether any arguments are left."""
         return self._next < len(self._words)
 
     def peek(self) -> bytes:
-        """The next one in capitals, which is not taken; nothing behind the last one."""
+        """Return the next argument in upper case without consuming it, or b"" at the end."""
         return self._words[self._next].upper() if self else b""
 
     def take(self, what: str) -> bytes:
-        """Raises BadRequest when there is none."""
+        """Consume and return the next argument. Raises BadRequest, saying that `what` is missing, if there is none."""
         if not self:
             raise BadRequest(f"{what} is missing")
         self._next += 1
         return self._words[self._next - 1]
 
     def options(self, allowed: Options) -> dict[bytes, Any]:
-        """As many as come next, in any order. Raises BadRequest."""
+        """Consume the options that come next, in any order, and return their values by name. Raises BadRequest."""
         found: dict[bytes, Any] = {}
         while (name := self.peek()) in allowed:
             if name in found:
@@ -55,14 +60,14 @@ class ArgumentReader:
         return found
 
     def expect_end(self, allowed: Collection[bytes] = ()) -> None:
-        """Raises BadRequest when there is more."""
+        """Raise BadRequest if any arguments are left."""
         if self:
             hint = f"; known here: {b', '.join(allowed).decode()}" if allowed else ""
             raise BadRequest(f"{shown(self._words[self._next])} is not understood{hint}")
 
 
 def parse_options(arguments: Sequence[bytes], allowed: Options) -> dict[bytes, Any]:
-    """The options in arguments that have nothing else. Raises BadRequest."""
+    """Parse arguments that consist only of options. Raises BadRequest."""
     words = ArgumentReader(arguments)
     found = words.options(allowed)
     words.expect_end(allowed)
@@ -70,7 +75,7 @@ def parse_options(arguments: Sequence[bytes], allowed: Options) -> dict[bytes, A
 
 
 def integer(name: str, text: bytes) -> int:
-    """Of 64 bits. Raises BadRequest."""
+    """Parse a 64-bit integer. Raises BadRequest, naming the argument."""
     digits = text.removeprefix(b"-")
     if digits.isdigit() and len(digits) < 20 and commands.INTEGER_MIN <= (number := int(text)) <= commands.INTEGER_MAX:
         return number
@@ -83,7 +88,7 @@ def revision(name: str, text: bytes) -> int:
 
 @lru_cache(maxsize=256)
 def parse_level(text: bytes) -> ConsistencyLevel:
-    """Raises BadRequest."""
+    """Parse a read level: linearizable, session:REVISION, bounded:MS or stale. Raises BadRequest."""
     name, _, bound = text.decode("latin-1").lower().partition(":")
     if name == "session":
         return ConsistencyLevel(
@@ -117,13 +122,14 @@ RANGE: Options = {b"PREFIX": _bound, b"START": _bound, b"END": _bound, b"KEY": _
 
 
 def parse_range(options: Mapping[bytes, Any]) -> Range | None:
-    """None when there is none. Raises BadRequest."""
+    """Return the range that the options select, or None if they name none. Raises BadRequest."""
     given = {name.decode().lower(): options[name] for name in RANGE if name in options}
     key = given.pop("key", None)
     if key is not None:
         if given:
             raise BadRequest(f"KEY stands alone: it excludes {min(given).upper()}")
-        # The end of a deletion may not be longer than a key. No other key begins with one of the greatest length.
+        # The end of a deleted range may not be longer than a key. A key of maximum length can serve as a prefix
+        # instead, because no other key begins with it.
         return Range.of_prefix(key) if len(key) == limits.KEY_BYTES_MAX else Range.of_key(key)
     return ranges.range_from_bounds(given)
 
@@ -132,7 +138,7 @@ def parse_range(options: Mapping[bytes, Any]) -> Range | None:
 
 
 ConditionalOp = tuple[Op, int | None]
-"""An operation, and the revision that its key must have."""
+"""An operation, and the revision that its key must have, or None if it is unconditional."""
 
 
 def _text(_: str, word: bytes) -> str:
@@ -152,12 +158,12 @@ _PLAIN_OPERATIONS: Mapping[bytes, Callable[..., Op]] = {
     b"GET": commands.op_get,
     b"INCREMENT": lambda key: commands.op_increment(key, 1),
 }
-"""Makes an operation without options of its words."""
+"""The constructors of operations without options, by verb."""
 _FIELDS = {b"TTL": "ttl_ms", b"LEASE": "lease", b"BY": "by", b"MIN": "min", b"MAX": "max"}
 
 
 def parse_operation(words: ArgumentReader) -> ConditionalOp:
-    """The one that begins with the next word. Raises BadRequest or TooLarge."""
+    """Parse the operation that begins with the next argument. Raises BadRequest or TooLarge."""
     verb = words.peek()
     if verb not in _OPTIONS:
         raise BadRequest(f"an operation begins with {', '.join(map(bytes.decode, _OPTIONS))}, not {shown(verb)}")
@@ -166,7 +172,7 @@ def parse_operation(words: ArgumentReader) -> ConditionalOp:
 
 
 def parse_operands(verb: bytes, words: ArgumentReader) -> ConditionalOp:
-    """The same, whose verb is known."""
+    """Parse the key, value and options of an operation whose verb has been consumed. Raises BadRequest or TooLarge."""
     key = words.take("the key")
     parts = [key, words.take("the value")] if verb == b"PUT" else [key]
     found = words.options(_OPTIONS[verb])
@@ -185,7 +191,9 @@ _SECTIONS = (b"IF", b"THEN", b"ELSE")
 def parse_each(
     location: str, words: ArgumentReader, parse: Callable[[ArgumentReader], T], operations_max: int
 ) -> Iterator[T]:
-    """What is made of the words up to the next section, one after the other; a fault says in which."""
+    """Yield the items that `parse` reads up to the next IF, THEN or ELSE. An error names the failed item as
+    `location[index]`.
+    """
     count = 0
     while words and words.peek() not in _SECTIONS:
         if count == operations_max:
@@ -227,14 +235,18 @@ def _parse_txn_operation(words: ArgumentReader) -> Any:
 
 
 def put_only_transaction(words: Sequence[bytes]) -> commands.Command | None:
-    """The transaction THEN PUT key value PUT key value …; None for any other, or if it is to be refused."""
+    """Return the command for a valid transaction of the form THEN PUT key value PUT key value …, or None for anything
+    else.
+    """
     pairs = plain_puts(words[1:], limits.COMMAND_OPERATIONS_MAX) if words[0] == b"THEN" else None
     return None if pairs is None else [commands.TXN, [], [[commands.PUT, *pair] for pair in pairs], []]
 
 
 def plain_puts(words: Sequence[bytes], operations_max: int) -> list[tuple[bytes, bytes]] | None:
-    """Keys and values of PUT key value PUT key value …, as much as one command may have; None for anything else, or if
-    it is to be refused. Each operation by itself would take ten times as long.
+    """Return the keys and values of PUT key value PUT key value …, or None if the arguments have another form or exceed
+    the limits of one command.
+
+    This is a fast path: parsing each operation separately takes ten times as long.
     """
     count = len(words) // 3
     if len(words) != 3 * count or not 0 < count <= operations_max:
@@ -253,7 +265,7 @@ def plain_puts(words: Sequence[bytes], operations_max: int) -> list[tuple[bytes,
 
 
 def parse_transaction(words: ArgumentReader) -> commands.Command:
-    """Raises BadRequest or TooLarge."""
+    """Parse [IF …] THEN … [ELSE …] into a transaction. Raises BadRequest or TooLarge."""
     parts: dict[bytes, list[Any]] = {}
     allowed: tuple[bytes, ...] = _FIRST_SECTIONS
     while words:

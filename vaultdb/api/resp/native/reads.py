@@ -1,4 +1,4 @@
-"""Reading many keys at a time, and ranges page by page."""
+"""Native commands that read many keys at a time, ranges page by page, and the cluster's id and leader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _REPLY_BYTES_MAX = limits.BATCH_ANSWER_BYTES_MAX
 
 
 async def _read_keys(node: Node, arguments: Arguments) -> tuple[int, Sequence[Versioned | None]]:
-    """The revision, and the values of the first keys, as many as fit into an answer. Raises Rejected."""
+    """Return the revision and the values of as many of the first keys as fit into a reply. Raises Rejected."""
     level, keys = grammar.parse_level(arguments[0]), arguments[1 : 1 + REPLY_KEYS_MAX]
     if b"" in keys or max(map(len, keys)) > limits.KEY_BYTES_MAX:
         for key in keys:
@@ -56,7 +56,7 @@ async def _values(node: Node, session: RedisSession, arguments: Arguments) -> Re
 
 
 def _plan_single_read(make_reply: Callable[[ReadValues], Reply], arguments: Arguments) -> ReadPlan | None:
-    """For one key. Reading several may take more than one question."""
+    """Plan the read of a single key. Return None for several keys, which may need more than one read."""
     return ReadPlan(arguments[1:], make_reply, grammar.parse_level(arguments[0])) if len(arguments) == 2 else None
 
 
@@ -136,7 +136,8 @@ async def _leader(node: Node, _: RedisSession, __: Arguments) -> Reply:
 COMMANDS = (
     native_command("get level key+", "Values and revisions of keys, at a read level",
         plan=partial(_plan_single_read, _get_reply), ask=_get),
-    native_command("values level key+", "Values of keys, at a read level", plan=partial(_plan_single_read, _values_reply), ask=_values),
+    native_command("values level key+", "Values of keys, at a read level", plan=partial(_plan_single_read,
+             _values_reply), ask=_values),
     native_command(f"scan level [{RANGE_USAGE}] [LIMIT count] [REVERSE] [KEYS]",
         "The first keys of a range, with their values and revisions", ask=_scan),
     native_command("next cursor [LIMIT count]", "The next ones of the same state", ask=_next),

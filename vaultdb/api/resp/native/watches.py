@@ -1,4 +1,4 @@
-"""Watches over Redis' protocol: every change of a range as a push, of version 3."""
+"""VAULT.WATCH and VAULT.UNWATCH, which deliver every change of a key range as a RESP3 push."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ def _change_body_with_author(clock_ms: int, flat: list[bytes | None], keys_only:
 
 
 class RespWatchEncoder:
-    """The form of one watch."""
+    """Encodes the events of one watch as RESP3 pushes."""
 
     def __init__(self, id_: bytes, *, with_authors: bool) -> None:
         self._id = id_
         self._fields = 7 if with_authors else 5
-        """Of a change, before its keys."""
+        """The number of elements in a change event before its keys and values."""
         self.change_body: EncodeBody = _change_body_with_author if with_authors else _change_body
         self._change = b"$12\r\nvault.change\r\n$%d\r\n%b\r\n" % (len(id_), id_)
 

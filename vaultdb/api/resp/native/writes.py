@@ -1,4 +1,6 @@
-"""Commands that write, each as one of the state machine, and batches. All may be carried out exactly once."""
+"""Native commands that write. Each is one command of the state machine, except VAULT.BATCH. All can be executed exactly
+once (exactly_once.py).
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,7 @@ def _plan_single(verb: bytes, arguments: Arguments) -> WritePlan:
     answer = _SINGLE_REPLIES[kind]
     if if_revision is None:
         return WritePlan(operations.as_command(operation), answer)
-    condition = (  # as the headers of HTTP have it, so that a retry may come there
+    condition = (  # the same comparison as over HTTP, so that a retry may use either protocol
         commands.compare_revision(key, if_revision) if if_revision else commands.compare_exists(key, False)
     )
     command = conditions.conditional([condition], operation, key)
@@ -82,7 +84,7 @@ def _plan_txn(arguments: Arguments) -> WritePlan:
 
 
 def _put_only_reply(count: int, result: WriteResult) -> Reply:
-    """The same for so many puts and nothing else."""
+    """Return the reply to a transaction that consists of `count` puts and nothing else."""
     revision = b":%d\r\n" % result.revision
     return EncodedReply(b"*%d\r\n%b:1\r\n%b" % (2 + count, revision, count * revision))
 
@@ -98,7 +100,7 @@ async def execute_batch(
         items = list(grammar.parse_each("operations", words, _parse_item, limits.BATCH_OPERATIONS_MAX))
         words.expect_end()
     if idempotency_key is not None:
-        idempotency_key.nth(len(items) - 1)  # the longest name of all
+        idempotency_key.nth(len(items) - 1)  # raises if the longest derived key is too long
     outcomes = await batches.execute_batch(node, items, idempotency_key)
     revisions = [one.revision for one in outcomes if isinstance(one, WriteResult)]
     revision = max(revisions, default=0)
@@ -142,7 +144,7 @@ def _plan_delete_range(arguments: Arguments) -> WritePlan:
 
 
 def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
-    """VAULT.LEASE. The name of a new one depends on that of the write."""
+    """Plan VAULT.LEASE. The id of a new lease is derived from the idempotency key, if there is one."""
     action, argument = arguments[0].upper(), arguments[1]
     if action == b"GRANT":
         command = writes.grant_lease(idempotency_key, grammar.integer("the ttl", argument))
@@ -156,7 +158,7 @@ def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = No
 
 
 def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
-    """VAULT.SESSION. The same."""
+    """Plan VAULT.SESSION. The id of a new session is derived from the idempotency key, if there is one."""
     action, argument = arguments[0].upper(), arguments[1]
     if action == b"OPEN":
         command = writes.open_session(idempotency_key, grammar.integer("the ttl", argument))
@@ -182,7 +184,8 @@ COMMANDS = (
     _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Compare, then do all of several operations",
         plan=_plan_txn),
     _command("batch operation+", "Operations that have nothing to do with each other", arity=-3, ask=execute_batch),
-    _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, keep or revoke a lease", plan=plan_lease),
+    _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, keep or revoke a lease",
+             plan=plan_lease),
     _command("session (OPEN milliseconds | KEEP session | CLOSE session)", "Open, keep or close a session",
         plan=plan_session),
 )  # fmt: skip

@@ -1,9 +1,9 @@
-"""Publish and subscribe over the whole cluster, and notifications of what happens to keys.
+"""Delivers pub/sub messages and keyspace notifications across the cluster.
 
-A message is a write like any other: a key of its own channel is set and deleted in one proposal, so no read ever finds
-it, and every node has it in its history, in the same order. One reader for each node follows that history while anybody
-has subscribed. Who cannot be given everything any more is hung up on: to a client of Redis that means that it may have
-missed something.
+A message is an ordinary write: a key derived from its channel is set and deleted in one proposal. No read ever finds
+it, but every node has it in its history, in the same order. One task per node follows that history while there are
+subscribers. A subscriber that has missed changes is disconnected, which is how a Redis client learns that it may have
+lost messages.
 """
 
 from __future__ import annotations
@@ -30,31 +30,33 @@ _CACHED_CHANNELS_MAX = 10_000
 
 
 class Subscriber:
-    """One connection, with the revision from which on it wants each channel or pattern."""
+    """The subscriptions of one connection, each with the revision after which it applies."""
 
     def __init__(
         self, broker: PubSubBroker, push: Callable[[list[bytes]], None], disconnect: Callable[[], None]
     ) -> None:
-        """`push` sends one message. `disconnect`: it has missed something."""
+        """`push` sends one message to the client. `disconnect` is called if the client has missed messages or lost its
+        rights.
+        """
         self.channels: dict[bytes, int] = {}
         self.patterns: dict[bytes, tuple[GlobPattern, int]] = {}
         self._database = 0
-        """The one that was selected at the latest subscription."""
+        """The database that was selected at the latest subscription."""
         self.is_closed = False
         self.login: RedisLogin | None = None
-        """None: this node takes requests without tokens."""
+        """The connection's login, or None if the node requires no tokens."""
         self.push = push
         self.disconnect = disconnect
         self.broker = broker
         self._principals: set[Principal] = set()
-        """Who has subscribed: a connection may show one token after another."""
+        """The principals that have subscribed. There can be several, because a connection can log in again."""
 
     @property
     def count(self) -> int:
         return len(self.channels) + len(self.patterns)
 
     async def subscribe(self, names: list[bytes], database: int, *, are_patterns: bool) -> None:
-        """Everything published from now on is pushed. Raises Rejected."""
+        """Subscribe to channels or patterns. Everything published after this returns is delivered. Raises Rejected."""
         if self.login is not None:
             for name in names:
                 self._principals.add(self.login.check_channel(name, is_pattern=are_patterns))
@@ -68,36 +70,36 @@ class Subscriber:
         self.broker.subscriptions_changed()
 
     def unsubscribe(self, name: bytes, *, is_pattern: bool) -> None:
-        """Nothing happens unless it was subscribed."""
+        """Remove a subscription, if it exists."""
         (self.patterns if is_pattern else self.channels).pop(name, None)
         self.broker.subscriptions_changed()
 
     def close(self) -> None:
-        """The connection is over."""
+        """Remove all subscriptions for good, because the connection has closed."""
         self.is_closed = True
         self.unsubscribe_all()
 
     def unsubscribe_all(self) -> None:
-        """All channels and patterns. Idempotent."""
+        """Remove all subscriptions to channels and patterns. Idempotent."""
         self.channels.clear()
         self.patterns.clear()
         self._principals.clear()
         self.broker.remove_subscriber(self)
 
     async def is_authorized(self) -> bool:
-        """Every token by which it has subscribed is still valid."""
+        """Return whether every token that the connection has subscribed with is still valid."""
         return self.login is None or all(
             [await self.login.authenticator.revalidate(one) for one in list(self._principals)]
         )
 
     @property
     def wants_notifications(self) -> bool:
-        """Notifications."""
+        """Whether any subscription is to keyspace notifications."""
         prefixes = [pattern.prefix for pattern, _ in self.patterns.values()]
         return any(name.startswith(NOTIFICATION_PREFIX) for name in (*self.channels, *prefixes))
 
     def matches(self, channel: bytes) -> list[_Match]:
-        """In each way in which it was asked for."""
+        """Return one match for each subscription, by name or by pattern, that covers the channel."""
         after_revision = self.channels.get(channel)
         found = [] if after_revision is None else [_Match(self, after_revision, [b"message", channel])]
         for name, (pattern, after_revision) in self.patterns.items():
@@ -118,35 +120,39 @@ class Subscriber:
 
 
 class _Match(NamedTuple):
-    """A channel by a subscriber."""
+    """A subscription that matches a channel."""
 
     subscriber: Subscriber
     after_revision: int
-    """The revision behind which it is."""
+    """Only messages with a later revision are delivered."""
     header: list[bytes]
-    """The message."""
+    """The elements of the pushed message that precede its payload."""
 
 
 class PubSubBroker:
-    """Owns the reader."""
+    """Follows the history of changes, and pushes messages and notifications to the subscribers at this node."""
 
     def __init__(
         self,
         current_revision: Callable[[], Awaitable[int]],
         read_changes: Callable[[int], Awaitable[ChangesReply | None]],
     ) -> None:
-        """`revision` tells the present one. `read_changes`: as History.ask."""
+        """`current_revision` returns the store's revision. `read_changes` waits for the changes from a revision on, and
+        returns None if they cannot be read now.
+        """
         self._current_revision = current_revision
         self._read_changes = read_changes
         self._subscribers: dict[Subscriber, None] = {}
         self._reader: asyncio.Task[None] | None = None
         self._position = 0
         self._matches: dict[bytes, list[_Match]] = {}
-        """Channels of messages that were looked up since the last change of subscriptions."""
+        """A cache of the matches for each channel. It is cleared when subscriptions change."""
         self._notification_subscribers: list[Subscriber] | None = None
-        """The subscribers to notifications; None: to be found out."""
+        """A cache of the subscribers to keyspace notifications, or None if it must be rebuilt."""
         self.pending_subscriptions: set[asyncio.Future[int]] = set()
-        """Subscriptions that are not told of changes yet. Writes that come to this port behind them wait."""
+        """Subscriptions that are still waiting for their start revision. Writes that reach this port after them wait
+        too.
+        """
         self.on_change: Callable[[], None] = lambda: None
         """Called when subscriptions have changed."""
 
@@ -155,7 +161,7 @@ class PubSubBroker:
         return bool(self._subscribers)
 
     async def add_subscriber(self, subscriber: Subscriber) -> int:
-        """The present revision: all behind it is pushed. Raises Rejected."""
+        """Register a subscriber, and return the current revision. All later changes are delivered. Raises Rejected."""
         pending = asyncio.ensure_future(self._current_revision())
         self.pending_subscriptions.add(pending)
         pending.add_done_callback(self.pending_subscriptions.discard)
@@ -169,7 +175,7 @@ class PubSubBroker:
         return revision
 
     async def wait_for_subscriptions(self) -> None:
-        """Returns when each subscription that has come before hears what is written from now on."""
+        """Wait until all pending subscriptions are active, so that they see what is written from now on."""
         if self.pending_subscriptions:
             await asyncio.wait(self.pending_subscriptions)
 
@@ -185,18 +191,20 @@ class PubSubBroker:
             self._reader = None
 
     def subscriptions_changed(self) -> None:
-        """Somebody wants something else."""
+        """Clear the cached matches and call `on_change`."""
         self._matches.clear()
         self._notification_subscribers = None
         self.on_change()
 
     def subscriptions(self) -> tuple[Counter[bytes], set[bytes]]:
-        """The channels, each with its number of subscribers at this node, and the patterns."""
+        """Return the subscribed channels, each with its number of subscribers at this node, and the subscribed
+        patterns.
+        """
         channels = Counter(name for subscriber in self._subscribers for name in subscriber.channels)
         return channels, {name for subscriber in self._subscribers for name in subscriber.patterns}
 
     def matches(self, channel: bytes) -> list[_Match]:
-        """A message on this channel, at this node."""
+        """Return the subscriptions at this node that receive a message on this channel."""
         found = self._matches.get(channel)
         if found is None:
             if len(self._matches) >= _CACHED_CHANNELS_MAX:

@@ -1,7 +1,8 @@
-"""How many subscribers a channel has on all nodes, for PUBSUB NUMSUB.
+"""Counts the subscribers of a channel on all nodes, for PUBSUB NUMSUB.
 
-Each node keeps the numbers of its own subscribers in the replicated state, behind every key that a client can name. The
-channels are divided into groups, so that a change rewrites few of them. The numbers expire if their node dies.
+Each node stores the counts of its own subscribers in the replicated state, under keys that no client can name. The
+channels are hashed into groups with one key each, so that a change rewrites few counts. The keys expire if their node
+dies.
 """
 
 from __future__ import annotations
@@ -25,17 +26,19 @@ from vaultdb.wire.codec import pack, unpack
 _KEY = limits.KEYS_END + b"subscribers:"
 _GROUPS = 64
 _DEBOUNCE_S = 0.05
-"""Changes of this time are written together."""
+"""Subscription changes within this time are written together."""
 _TTL_MS = 60_000
 _RENEWAL_MS = 20_000
 _RETRY_S = 1.0
 
 
 class SubscriberCounts:
-    """Owns the task that tells the cluster about the subscribers of this node, while there are any."""
+    """Publishes this node's subscriber counts to the cluster, in a task that runs while there are subscribers, and
+    reads those of the other nodes.
+    """
 
     def __init__(self, node: Node, name: str, broker: PubSubBroker) -> None:
-        """`node`: without the restrictions of a token. `name`: that of the node."""
+        """`node` must not be restricted by a token. `name` is the name of this node."""
         self._node = node
         self._name = name.encode()
         self._broker = broker
@@ -44,7 +47,9 @@ class SubscriberCounts:
         broker.on_change = self._on_change
 
     async def count(self, channels: Iterable[bytes]) -> Counter[bytes]:
-        """Of all nodes; those of other nodes may be some moments old. Raises Rejected."""
+        """Return the subscriber counts summed over all nodes. Those of other nodes may be slightly stale. Raises
+        Rejected.
+        """
         found = Counter(self._broker.subscriptions()[0])
         for group in {_group_of(channel) for channel in channels}:
             async for rows in self._node.scans.rows(ScanSpec(Range.of_prefix(_key(group, b"")))):
@@ -63,6 +68,7 @@ class SubscriberCounts:
             self._task = asyncio.ensure_future(self._publish_counts())
 
     async def _publish_counts(self) -> None:
+        """Keep the stored counts up to date and renew their ttl, until this node has no subscribers."""
         published: dict[int, bytes] = {}
         renewal_ns = monotonic_ns() + _RENEWAL_MS * NS_PER_MS
         while published or self._change.is_set():
@@ -90,13 +96,16 @@ class SubscriberCounts:
         self._task = None
 
     def _local_counts(self) -> dict[int, bytes]:
+        """Return the packed subscriber counts of this node, by group."""
         groups: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
         for channel, count in sorted(self._broker.subscriptions()[0].items()):
             groups[_group_of(channel)][channel] = count
         return {group: pack(counts) for group, counts in groups.items()}
 
     def _command(self, group: int, counts: bytes | None) -> commands.Command:
-        """Made by hand, since the functions of `commands` refuse keys that no client can name."""
+        """Return the command that stores a group's counts, or deletes them if there are none. It is built by hand,
+        because the functions of `commands` refuse internal keys.
+        """
         key = _key(group, self._name)
         return [commands.DELETE, [key]] if counts is None else [commands.PUT, [key, counts], _TTL_MS, 0]
 

@@ -1,4 +1,6 @@
-"""A transaction that must look before it writes, with all that it knows until it ends. It asks no node."""
+"""The state of an optimistic transaction across its attempts, and the commands that commit it. This module does
+no I/O.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ from vaultdb.runtime.clock import wall_ms
 
 
 class RedisTxn(NamedTuple):
-    """What one client has carried out as one step."""
+    """The commands that one client wants executed atomically, and the settings that they run with."""
 
     node: Node
     calls: Sequence[CommandCall]
@@ -31,23 +33,25 @@ class RedisTxn(NamedTuple):
     level: ConsistencyLevel
     protocol: int
     idempotency_key: IdempotencyKey | None = None
-    """Its name, if it is carried out once, however often it is sent. It has one call then."""
+    """If set, the transaction has one call, and is executed only once, however often it is sent."""
     rights: Rights | None = None
-    """The rights of its token, which `node` enforces."""
+    """The rights of the client's token. `node` enforces them."""
 
 
 class TxnResult(NamedTuple):
     replies: list[Reply] | None
-    """None: a watched key has changed."""
+    """One reply for each call, or None if a watched key has changed."""
     revision: int = 0
 
 
 TxnCallback = Callable[[TxnResult | Exception], None]
-"""Called once, later. Rejected or Refusal: nothing was done."""
+"""Called once, asynchronously, with a transaction's result or error. Rejected and CommandError mean that nothing was
+done.
+"""
 
 
 class TxnAttempt:
-    """A transaction under way."""
+    """The mutable state of a transaction in flight. It is reset for each new attempt."""
 
     __slots__ = (
         "attempt", "found", "fresh", "is_alone", "is_script", "keys", "listed", "log_ms", "now_ms", "replies",
@@ -60,28 +64,33 @@ class TxnAttempt:
         self.keys = transaction.keys
         self.is_script = any(call.is_script for call in transaction.calls)
         self.requests: list[Sequence[bytes]] = []
-        """The calls, for the process of scripts."""
+        """The calls as requests for the script process."""
         self.attempt = 0
-        # A write fails if what it was computed from was old, so a look at this node's own state will do at first.
+        # A commit fails if it was computed from stale values, so the first attempt of a write can read this node's
+        # local state.
         self.fresh = STALE if transaction.writes and not transaction.watched else transaction.level
         self.is_alone = False
-        """It shares no messages, since it could not be read together with others."""
+        """Whether it needs a round of its own, because a read shared with other transactions has failed."""
         self.found: dict[bytes, Versioned | None] = {}
         self.seed = random.getrandbits(31)
         self.reset()
 
     def reset(self) -> None:
-        """Before each attempt. While a script only learns more keys, its time stands still, and its random numbers are
-        the same: otherwise a key that is named by them would be another one in each run.
+        """Reset the state for a new attempt.
+
+        Reruns of a script within one attempt keep the same time and random numbers. Otherwise a key whose name depends
+        on them would differ in each run.
         """
         self.now_ms = wall_ms()
         self.log_ms: int | None = None
         self.listed: dict[bytes, list[bytes]] = {}
         self.subscribers: dict[bytes, int] = {}
         self.runs = 0
-        """The number of times that something was missing."""
+        """The number of reruns in this attempt that missing data has caused."""
         self.replies: list[Reply] | None = None
-        """Those of a transaction that has changed nothing, until it is certain that it has read the latest state."""
+        """The replies of an attempt that changed nothing. They are held until a fresh read confirms the values that it
+        used.
+        """
 
     def job(self, *, has_subscribers: bool) -> ScriptJob:
         transaction = self.transaction
@@ -92,7 +101,9 @@ class TxnAttempt:
         )  # fmt: skip
 
     def execute(self, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
-        """The same as the process of scripts does with the job. Raises Rejected."""
+        """Execute the calls on a buffer in this process, as the script process does for a job with scripts. Raises
+        Rejected.
+        """
         buffer = TxnBuffer(self.found, self.now_ms, self.log_ms, self.transaction.node.commands_in_use)
         buffer.count_subscribers = count_subscribers
         try:
@@ -107,7 +118,9 @@ def _execute_call(call: CommandCall, buffer: TxnBuffer) -> Reply:
 
 
 def reply_or_error(handler: Callable[..., Reply], *arguments: TxnBuffer) -> Reply:
-    """A command that is refused is no reason to refuse the others."""
+    """Call `handler` and return its reply or its error reply. One failed command does not fail the rest of a
+    transaction.
+    """
     try:
         return handler(*arguments)
     except (CommandError, Rejected) as refusal:
@@ -115,7 +128,7 @@ def reply_or_error(handler: Callable[..., Reply], *arguments: TxnBuffer) -> Repl
 
 
 def validation_command(attempt: TxnAttempt) -> commands.Command:
-    """Changes nothing, and tells whether every key is as it was read."""
+    """Return a command that changes nothing, and succeeds if every key is still as it was read."""
     return [
         commands.TXN,
         TxnBuffer(attempt.found, 0, None, attempt.transaction.node.commands_in_use).compares(),
@@ -124,28 +137,32 @@ def validation_command(attempt: TxnAttempt) -> commands.Command:
     ]
 
 
-# Transactions with a name.
+# Transactions with an idempotency key.
 
 
 def attempt_key(idempotency_key: IdempotencyKey, attempt: int) -> IdempotencyKey:
-    """Each attempt is a write of its own, since one that came too late is remembered as well."""
+    """Return the idempotency key of one attempt. Each needs its own, because the result of a conflicting attempt is
+    remembered too.
+    """
     return idempotency_key.nth(attempt) if attempt else idempotency_key
 
 
 def with_stored_reply(command: commands.Command, reply: bytes) -> commands.Command:
-    """The same transaction, whose result also has the answer to the client."""
+    """Return the transaction extended so that its result, which is remembered, contains the client's reply."""
     kind, compares, operations, otherwise = command
     return [kind, compares, [*operations, *_reply_operations(reply)], otherwise]
 
 
 def refusal_command(reply: bytes) -> commands.Command:
-    """Changes nothing. Its name then stands for this answer, also for a transaction that is still under way."""
+    """Return a command that changes nothing and has `reply` in its result. Its idempotency key then yields this reply,
+    even to a transaction that is still in flight.
+    """
     never = [limits.ANSWER_KEY, commands.EXISTS, commands.EQUAL, True]
     return [commands.TXN, [never], [], _reply_operations(reply)]
 
 
 def stored_reply(result: WriteResult) -> EncodedReply | None:
-    """None: the keys had changed, and nothing was done."""
+    """Return the reply contained in a result, or None if the attempt had a conflict and did nothing."""
     if not result.body[1]:
         return None
     *_, (reply, _), _ = result.body[1]
@@ -153,5 +170,6 @@ def stored_reply(result: WriteResult) -> EncodedReply | None:
 
 
 def _reply_operations(reply: bytes) -> list[list[Any]]:
+    """Return operations that put `reply` into a transaction's results without leaving a key behind."""
     key = limits.ANSWER_KEY
     return [[commands.PUT, key, reply], [commands.GET, key], [commands.DELETE, key]]

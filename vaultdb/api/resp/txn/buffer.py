@@ -1,7 +1,7 @@
-"""The keys of a command, or of a transaction: as they were read, and as the commands so far have left them. Pure.
+"""The buffer on which key handlers run: the values that were read, overlaid with the changes made so far.
 
-Commands that have no equal in the state machine are carried out on a view. Their changes then become a transaction that
-holds only if every key is still as it was read.
+Commands without an equivalent in the state machine are executed on a buffer. Its changes then become a transaction that
+succeeds only if every key is still as it was read. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -23,23 +23,27 @@ TOO_LONG = f"ERR string exceeds maximum allowed size ({limits.VALUE_BYTES_MAX} b
 
 
 class LogTimeNeeded(Exception):
-    """The command can only be carried out on a view that knows the log time."""
+    """The command needs the log time, so it must be executed again on a buffer that has it."""
 
 
 class BufferedValue(NamedTuple):
     value: bytes
     ttl_ms: int = 0
-    """From now on; 0: see the others."""
+    """A new ttl, counted from the commit. If it is 0, `deadline_ms` and `lease` apply."""
     deadline_ms: int = 0
-    """The log time at which it expires, as it was read."""
+    """The log time at which the key expires, as it was read, or 0."""
     lease: int = 0
 
 
 KeyState = tuple[int, ...]
-"""What changes whenever a key does: its revision, 0 if there is none, and deadline and lease if it is bound to one."""
+"""The version of a key for conflict detection: its revision (0 if it is missing), followed by deadline and lease if it
+has them.
+"""
 
 
 class TxnBuffer:
+    """The keys of one transaction. Reads see earlier writes, and `commit_command` turns the writes into a command."""
+
     count_subscribers: Callable[[bytes], int] = staticmethod(lambda _: 0)
 
     def __init__(
@@ -49,8 +53,8 @@ class TxnBuffer:
         log_ms: int | None = None,
         commands_version: int = FIRST.commands,
     ) -> None:
-        """`log_ms`: the log time, or less; it is only needed where a key that was read has a ttl. `commands_version`:
-        the version of the commands.
+        """`found` holds the values that were read. `log_ms` is the log time or slightly less, and is needed only if one
+        of them has a ttl. `commands_version` is the version of the commands that the cluster uses.
         """
         self.wall_ms = wall_ms
         self._found = found
@@ -58,16 +62,16 @@ class TxnBuffer:
         self._commands_version = commands_version
         self._changes: dict[bytes, BufferedValue | None] = {}
         self._renewed: set[bytes] = set()
-        """Those of them whose value is as it was, and was not written."""
+        """The changed keys that only have a new ttl, and whose value was not written."""
         self._published: dict[bytes, int] = {}
-        """The number of messages on each channel."""
+        """The number of messages published on each channel."""
         self._hashes: dict[bytes, hashes.RedisHash | None] = {}
-        """The values that were decoded; None if one is not a hash."""
+        """A cache of decoded hashes, with None for values that are not hashes."""
         self._unencoded: dict[bytes, hashes.RedisHash] = {}
         """Changed hashes, whose values in `_changes` are out of date. They are encoded when the value is needed."""
 
     def has_key(self, key: bytes) -> bool:
-        """Whether the key was read or written. Any other key can only be overwritten."""
+        """Return whether the key was read or written. Any other key can only be overwritten."""
         return key in self._found or key in self._changes
 
     def get(self, key: bytes) -> BufferedValue | None:
@@ -77,7 +81,7 @@ class TxnBuffer:
         return item
 
     def peek(self, key: bytes) -> BufferedValue | None:
-        """Like `get`, for callers that do not use the value: that of a hash may be out of date."""
+        """Like `get`, but cheaper, for callers that do not use the value: that of a changed hash may be out of date."""
         if key in self._changes:
             return self._changes[key]
         found = self._found[key]
@@ -88,8 +92,8 @@ class TxnBuffer:
         return None if item is None else item[0]
 
     def hash(self, key: bytes) -> hashes.RedisHash | None:
-        """The hash, which is empty if the key is missing, or None if the value is not a hash. Call `put_hash` after
-        changing it.
+        """Return the key's hash, which is empty if the key is missing, or None if the value is not a hash. Call
+        `put_hash` after changing it.
         """
         if key not in self._hashes:
             value = self.value(key)
@@ -101,7 +105,7 @@ class TxnBuffer:
         return self._hashes[key]
 
     def put_hash(self, key: bytes, changed: hashes.RedisHash) -> None:
-        """The key keeps its ttl, and is deleted with its last field."""
+        """Store a changed hash. The key keeps its ttl, and is deleted if no field is left."""
         if changed.fields:
             self._record_change(key, self.peek(key) or BufferedValue(b""))
             self._hashes[key] = self._unencoded[key] = changed
@@ -109,7 +113,7 @@ class TxnBuffer:
             self.delete(key)
 
     def ttl_ms(self, item: BufferedValue) -> int | None:
-        """The time that it has left; None: it does not expire by itself. Raises LogTimeNeeded."""
+        """Return the remaining ttl, or None if the key has none. Raises LogTimeNeeded."""
         if item.ttl_ms or not item.deadline_ms:
             return item.ttl_ms or None
         if self._log_ms is None:
@@ -117,7 +121,7 @@ class TxnBuffer:
         return max(1, item.deadline_ms - self._log_ms)
 
     def put(self, key: bytes, item: BufferedValue) -> None:
-        """Raises Refusal for a value that is too long, BadRequest or TooLarge for a key."""
+        """Set a key. Raises CommandError if the value is too long, and BadRequest or TooLarge for an invalid key."""
         check_key_and_value(key, item.value)
         self._record_change(key, item)
 
@@ -128,20 +132,20 @@ class TxnBuffer:
         self._unencoded.pop(key, None)
 
     def expire(self, key: bytes, item: BufferedValue, ttl_ms: int) -> None:
-        """Let a key that is there live for so long from now on; 0: until it is deleted."""
+        """Give an existing key a new ttl. 0 removes its ttl."""
         if key not in self._changes:
             self._renewed.add(key)
         self._changes[key] = BufferedValue(item.value, ttl_ms)
 
     def delete(self, key: bytes) -> bool:
-        """Whether it was there."""
+        """Delete a key, and return whether it existed."""
         if self.peek(key) is None:
             return False
         self._record_change(key, None)
         return True
 
     def increment(self, key: bytes, delta: int) -> int:
-        """The sum of a number and `delta`. The key keeps its ttl. Raises Refusal."""
+        """Add `delta` to the key's integer value, and return the sum. The key keeps its ttl. Raises CommandError."""
         item = self.get(key) or BufferedValue(b"0")
         total = parse_integer(item.value) + delta
         if not commands.INTEGER_MIN <= total <= commands.INTEGER_MAX:
@@ -150,7 +154,9 @@ class TxnBuffer:
         return total
 
     def execute_plan(self, plan: CommandPlan) -> Reply:
-        """Do here, and answer, what the state machine would. Raises Refusal, BadRequest or TooLarge."""
+        """Execute a plan on this buffer as the state machine would, and return its reply. Raises CommandError,
+        BadRequest or TooLarge.
+        """
         if isinstance(plan, ReadPlan):
             return plan.reply_from_results([self._execute_operation(commands.GET, key) for key in plan.keys])
         if plan.is_conditional:
@@ -162,7 +168,7 @@ class TxnBuffer:
         return plan.reply_from_results([self._execute_operation(*op) for op in plan.operations()])
 
     def _execute_operation(self, kind: int, key: bytes, *operands: Any) -> Any:
-        """The result of one operation of a transaction."""
+        """Execute one operation of a transaction, and return its result."""
         if kind == commands.GET:
             value = self.value(key)
             return None if value is None else [value, 0]
@@ -174,15 +180,17 @@ class TxnBuffer:
         return self.put(key, BufferedValue(*operands[:2]))
 
     def publish(self, channel: bytes, message: bytes) -> int:
-        """Send a message with the changes. Returns the number of subscribers at this node. Raises as `put`."""
+        """Buffer a pub/sub message, which is sent on commit. Return the number of subscribers at this node. Raises the
+        same errors as `put`.
+        """
         number = self._published.get(channel, 0)
         self.put(message_key(channel, number), BufferedValue(message))
         self._published[channel] = number + 1
         return self.count_subscribers(channel)
 
     def commit_command(self) -> commands.Command | None:
-        """A command that makes the changes if no key that was read has changed since; None: there are none. Raises
-        LogTimeNeeded, or TooLarge.
+        """Return a command that applies the changes if no key that was read has changed since, or None if there are no
+        changes. Raises LogTimeNeeded or TooLarge.
         """
         ops = []
         for key in self._changes:
@@ -196,29 +204,29 @@ class TxnBuffer:
         return commands.txn(self.compares(), ops) if ops else None
 
     def compares(self) -> list[commands.Compare]:
-        """Hold if every key is as it was read."""
+        """Return comparisons that hold if every key is still as it was read."""
         return [compare_state(key, state_of(found), self._commands_version) for key, found in self._found.items()]
 
 
 class CommandCall(NamedTuple):
-    """A command with its arguments, ready to be carried out together with others."""
+    """A command bound to its arguments, ready to be executed in a transaction."""
 
     keys: Sequence[bytes]
     writes: bool
     plan: Callable[[], CommandPlan | None]
-    """Raises Refusal or Rejected. None: it must look first."""
+    """Returns the call's plan, or None if it needs a buffer. Raises CommandError or Rejected."""
     execute: Callable[[TxnBuffer], Reply] | None
-    """Carries it out. Raises Refusal, Rejected or LogTimeNeeded."""
+    """Executes the call on a buffer. Raises CommandError, Rejected or LogTimeNeeded."""
     request: Sequence[bytes] = ()
-    """The command as it was sent, for the process of scripts."""
+    """The command name and arguments, for the script process."""
     is_script: bool = False
-    """Only that process can carry it out."""
+    """Whether the call is a script, which only the script process can execute."""
     is_resolved: bool = False
-    """The request has the text of its script, which the cluster has stored."""
+    """Whether `request` contains the script's source, and the cluster has stored it."""
     before: Callable[[Node], Awaitable[Reply]] | None = None
     after: Callable[[], Reply] | None = None
-    """A command in MULTI that concerns no keys has one of these instead of `execute`. EXEC calls it before the
-    transaction, or once that has succeeded. Both raise Refusal or Rejected.
+    """A command in MULTI that uses no keys has `before` or `after` instead of `execute`. EXEC calls `before` ahead of
+    the transaction, and `after` once it has succeeded. Both raise CommandError or Rejected.
     """
 
 
@@ -227,8 +235,8 @@ def state_of(found: Versioned | None) -> KeyState:
 
 
 def compare_state(key: bytes, state: KeyState, commands_version: int) -> commands.Compare:
-    """Holds if the key is in this state. `commands_version`: the version of the commands; before the fourth, a new
-    deadline came with a new revision.
+    """Return a comparison that holds if the key is in this state. Before version 4 of the commands, a new deadline came
+    with a new revision, so comparing the revision suffices.
     """
     if commands_version < COMMANDS_WITH_AUTHORS or not state[0]:
         return [key, commands.REVISION, commands.EQUAL, state[0]]
@@ -236,15 +244,17 @@ def compare_state(key: bytes, state: KeyState, commands_version: int) -> command
 
 
 def check_key_and_value(key: bytes, value: bytes) -> None:
-    """Raises Refusal for a value that is too long, BadRequest or TooLarge for a key."""
+    """Raise CommandError if the value is too long, and BadRequest or TooLarge for an invalid key."""
     commands.check_key(key)
     if len(value) > limits.VALUE_BYTES_MAX:
         raise CommandError(TOO_LONG)
 
 
 def is_consistent_snapshot(parts: Sequence[ReadValues]) -> bool:
-    """Whether keys that were read in several parts have these values at one instant: that of the earliest part. A value
-    that is not younger than that was there then; of a key that is missing nobody knows.
+    """Return whether values that were read in several parts all existed at one instant, that of the earliest part.
+
+    A value that was written no later than that instant existed then. For a key that is missing in a later part, this
+    cannot be known.
     """
     earliest = min((part.revision for part in parts), default=0)
     return all(

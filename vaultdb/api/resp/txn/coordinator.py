@@ -1,9 +1,9 @@
-"""Commands carried out together, as one atomic step.
+"""Executes one or more Redis commands as an atomic transaction, by the cheapest method that works.
 
-Most transactions that clients make of their pipelines need not look before they write: one command of the state machine
-carries them out, and nobody else's writes can make it try again. All others, and scripts, take one or more rounds
-(optimistic.py). Those that wait at this node for the same keys share one view and one write, so that many clients of
-one key do not make each other try again.
+Most MULTI blocks that clients build from their pipelines need not read before they write. They become a single command
+of the state machine, which cannot conflict with other writes. All other transactions, and scripts, run optimistically
+(optimistic.py). Those that wait at this node for the same keys are merged into one buffer and one write, so that many
+clients of one key do not force each other to retry.
 """
 
 from __future__ import annotations
@@ -43,26 +43,29 @@ if TYPE_CHECKING:
     from vaultdb.api.resp.session import RedisSession
 
 _MERGED_MAX = 100
-"""Transactions that share one write."""
+"""The maximum number of waiting transactions that are merged into one write."""
 
 _Waiting = list[tuple[RedisTxn, TxnCallback]]
 
 
 class TxnCoordinator:
-    """Those of all connections of a node."""
+    """The entry point for the transactions of all connections of a node."""
 
     def __init__(self, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess) -> None:
         self.script_store = script_store
         self.script_process = script_process
         self._executor = OptimisticExecutor(broker, script_store, script_process)
         self._waiting: dict[Any, _Waiting] = {}
-        """Behind a transaction that is under way, by what they must have in common with it."""
+        """The transactions that wait behind one in flight, by the node, keys and protocol version that they share with
+        it.
+        """
 
     async def execute(
         self, node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
     ) -> list[Reply] | None:
-        """The answers to `calls`, carried out as one; None: a watched key is in another state than that. Raises
-        Rejected or Refusal, and then nothing was done, or Unknown.
+        """Execute `calls` atomically and return their replies, or None if a watched key has changed.
+
+        Raises Rejected or CommandError if nothing was done, or Unknown.
         """
         calls = [await self._prepare(node, call) if call.is_script or call.before else call for call in calls]
         replies = await self._execute(node, session, [call for call in calls if call.after is None], watched)
@@ -72,7 +75,9 @@ class TxnCoordinator:
         return [next(rest) if call.after is None else reply_or_error(call.after) for call in calls]
 
     async def _prepare(self, node: Node, call: CommandCall) -> CommandCall:
-        """Find the text of a script, or answer SCRIPT. An unknown or invalid script fails only its own command."""
+        """Resolve the source of a script, or execute SCRIPT. An unknown or invalid script fails only its own
+        command.
+        """
         try:
             if call.before is None:
                 return await self.script_store.resolve(call)
@@ -91,7 +96,8 @@ class TxnCoordinator:
             and (whole := _as_one_command(calls, watched, node.commands_in_use)) is not None
         ):
             command, replies_from = whole
-            # The state machine refuses all where Redis would refuse one, such as INCR of a word: then a view is needed.
+            # The state machine fails the whole transaction where Redis fails only one command, such as INCR of a
+            # non-number. Such transactions fall back to a buffer.
             with contextlib.suppress(NotANumber, OutOfRange, AnswerTooLarge, TooMuchAtOnce):
                 result = await write(node, command)
                 session.revision = max(session.revision, result.revision)
@@ -109,40 +115,42 @@ class TxnCoordinator:
         watched: Mapping[bytes, KeyState],
         callback: TxnCallback,
     ) -> None:
-        """Carry out `calls` as one, on a view. Raises BadRequest or TooLarge for a key."""
+        """Begin to execute `calls` atomically on a buffer. Raises BadRequest or TooLarge for an invalid key."""
         self._begin_or_wait(_make_transaction(node, session, calls, watched), partial(_finish, session, callback))
 
     async def execute_idempotent(
         self, node: Node, session: RedisSession, call: CommandCall, idempotency_key: IdempotencyKey
     ) -> Reply:
-        """The answer to a call that writes, which is that of the first time if it was carried out before. Raises as
-        `execute`.
+        """Execute a write at most once and return its reply. A repeated request gets the reply of the first. Raises the
+        same errors as `execute`.
         """
         call = await self.script_store.resolve(call)
         idempotency_key = idempotency_key._replace(request=pack(call.request))
-        idempotency_key.nth(ATTEMPTS_MAX)  # the longest name of all
+        idempotency_key.nth(ATTEMPTS_MAX)  # raises if the longest derived key is too long
         transaction = _make_transaction(node, session, [call], {})._replace(idempotency_key=idempotency_key)
         future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
         self._executor.begin(transaction, partial(_finish, session, partial(_resolve_future, future)))
         try:
             replies = (await future).replies
         except CommandError as refused:
-            if str(refused).startswith(TRY_AGAIN):  # under the same name
+            if str(refused).startswith(TRY_AGAIN):  # the client may retry with the same key
                 raise
             return await self._record_refusal(node, idempotency_key, encode(error_reply(refused), session.protocol))
         assert replies is not None, "nothing was watched"
         return replies[0]
 
     async def _record_refusal(self, node: Node, idempotency_key: IdempotencyKey, reply: bytes) -> EncodedReply:
-        """Answer a named call with a refusal, unless it has another answer already."""
+        """Store an error as the reply for an idempotency key, unless a reply is stored already. Return the stored
+        reply.
+        """
         for attempt in range(ATTEMPTS_MAX):
             stored = stored_reply(await write(node, refusal_command(reply), attempt_key(idempotency_key, attempt)))
             if stored is not None:
                 return stored
-        return EncodedReply(reply)  # no attempt is left that could still do it
+        return EncodedReply(reply)  # every attempt's key is used up, so the write cannot happen any more
 
     def _begin_or_wait(self, transaction: RedisTxn, callback: TxnCallback) -> None:
-        """Carry a transaction out, together with others that wait for the same keys."""
+        """Begin a transaction, or queue it if another write to the same keys is in flight."""
         if transaction.watched or not transaction.writes:
             self._executor.begin(transaction, callback)
             return
@@ -155,7 +163,7 @@ class TxnCoordinator:
             waiting.append((transaction, callback))
 
     def _begin_waiting(self, place: Any, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
-        """The transaction at a place has ended: carry out those that wait, as many at once as may go together."""
+        """Finish the transaction in flight, and begin those that waited behind it as one merged transaction."""
         waiting = self._waiting[place]
         if waiting:
             merged, self._waiting[place] = waiting[:_MERGED_MAX], waiting[_MERGED_MAX:]
@@ -166,7 +174,9 @@ class TxnCoordinator:
         callback(outcome)
 
     def _split_outcome(self, merged: _Waiting, outcome: TxnResult | Exception) -> None:
-        """End transactions that went together. If they were refused, nothing was done, and each goes alone."""
+        """Give each merged transaction its replies. If the merged one was rejected, nothing was done, and each is
+        retried alone.
+        """
         if isinstance(outcome, TxnResult):
             rest = iter(outcome.replies or ())
             for transaction, callback in merged:
@@ -178,7 +188,7 @@ class TxnCoordinator:
                 callback(outcome)
 
     def _execute_serially(self, rest: deque[tuple[RedisTxn, TxnCallback]]) -> None:
-        """At once, they would change the same keys and make each other try again."""
+        """Execute transactions one after another. Concurrently, they would conflict on their keys and have to retry."""
         transaction, callback = rest.popleft()
 
         def end(outcome: TxnResult | Exception) -> None:
@@ -192,7 +202,9 @@ class TxnCoordinator:
 def _make_transaction(
     node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
 ) -> RedisTxn:
-    """Raises BadRequest or TooLarge for a key."""
+    """Build a transaction with the session's read level and rights. Raises BadRequest or TooLarge for an invalid
+    key.
+    """
     keys = list(dict.fromkeys([*watched, *[key for call in calls for key in call.keys]]))
     for key in keys:
         commands.check_key(key)
@@ -210,7 +222,7 @@ def _finish(session: RedisSession, callback: TxnCallback, outcome: TxnResult | E
 
 
 def _resolve_future(future: asyncio.Future[TxnResult], outcome: TxnResult | Exception) -> None:
-    """Unless the client has gone."""
+    """Pass the outcome to the future, unless it was cancelled because the client has disconnected."""
     if future.done():
         return
     if isinstance(outcome, Exception):
@@ -222,8 +234,9 @@ def _resolve_future(future: asyncio.Future[TxnResult], outcome: TxnResult | Exce
 def _as_one_command(
     calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState], commands_version: int
 ) -> tuple[commands.Command, Callable[[list[Any]], list[Reply]]] | None:
-    """With what makes the answers of its results. None: a call must look first, or is refused, which the others must
-    survive.
+    """Combine the calls into one state-machine command. Return it with a function that turns its results into replies.
+
+    Return None if a call must read before it writes, or is invalid: the other calls must then still be executed.
     """
     try:
         plans = [plan for call in calls if (plan := call.plan()) is not None and not plan.is_conditional]
@@ -236,7 +249,7 @@ def _as_one_command(
         return None
 
     def replies_from(results: list[Any]) -> list[Reply]:
-        buffers: dict[tuple[int, ...], TxnBuffer] = {}  # commands that read the same hash decode it once
+        buffers: dict[tuple[int, ...], TxnBuffer] = {}  # commands that read the same hash decode it only once
         replies = []
         for call, plan, positions in zip(calls, plans, positions_by_call, strict=True):
             found = [results[place] for place in positions]
@@ -252,8 +265,8 @@ def _as_one_command(
 
 
 def _without_repeated_reads(parts: list[list[commands.Op]]) -> tuple[list[commands.Op], list[tuple[int, ...]]]:
-    """The operations of all parts, in which a key is not read again unless it was changed, and for each part the
-    positions of its results.
+    """Concatenate the operations of all parts, leaving out reads of keys that were read before and not changed since.
+    Also return, for each part, the positions of its results.
     """
     operations: list[commands.Op] = []
     reads: dict[bytes, int] = {}

@@ -1,10 +1,14 @@
-"""Transactions that must look before they write: read, compute, and write if nothing has changed meanwhile, else again.
+"""Optimistic execution of transactions that must read before they write.
 
-Those that begin at the same moment share their messages: one reads the keys of all, one gives all scripts to their
-process, and one command makes the changes of all that share no keys. If that fails, each has a command of its own.
+An attempt reads the keys, executes the commands on a buffer, and commits the changes on condition that no key has
+changed meanwhile. After a conflict, the transaction is retried.
 
-A script that reads a key which it has not declared runs again with that key. If that happens several times, it is
-explored (api/resp/lua/executor.py), so that the number of runs does not grow with the number of keys.
+Attempts that begin at the same moment form a *round* and share their messages: one read fetches all keys, one message
+passes all scripts to the script process, and one command commits all attempts whose keys are disjoint. If that command
+fails, each attempt commits separately.
+
+A script that reads an undeclared key runs again with that key. If that happens several times, the script is explored
+(lua/executor.py), so that the number of runs does not grow with the number of keys.
 """
 
 from __future__ import annotations
@@ -44,23 +48,29 @@ from vaultdb.errors import Rejected, Unknown, VaultError
 from vaultdb.kv import commands
 
 TRY_AGAIN = "TRYAGAIN"
-"""The first word of refusals that may not come another time. Redis has it too."""
+"""The code of errors that may not recur on a retry. Redis uses it too."""
 ATTEMPTS_MAX = 64
 _IMMEDIATE_ATTEMPTS = 4
-"""So many follow at once; later ones wait for a moment, a longer one each time, so that one of many gets through."""
+"""The number of retries without a pause. Later ones back off exponentially, so that one of many competing transactions
+gets through.
+"""
 _BACKOFF_S = 0.001
 _BACKOFF_DOUBLINGS_MAX = 5
 _MERGED_MAX = 64
-"""Transactions that share a command."""
+"""The maximum number of transactions that commit with one command."""
 _RUNS_PER_EXPLORATION = 5
-"""Other runs share their messages with the whole round, so they are cheaper for scripts that miss only a few keys."""
+"""Every n-th run of a script is an exploration. Ordinary runs share their messages with the whole round, so they are
+cheaper for scripts that miss only a few keys.
+"""
 _RUNS_BEFORE_WAITING = 20
-"""Only one script is explored at a time. Others continue with ordinary runs, and wait for it only after this many."""
+"""Only one script is explored at a time. The others continue with ordinary runs, and queue for exploration only after
+this many.
+"""
 _TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
 
 
 class _PendingCommit(NamedTuple):
-    """What a transaction has come to."""
+    """An executed attempt, with its replies and the command that commits it."""
 
     attempt: TxnAttempt
     replies: list[Reply]
@@ -68,7 +78,7 @@ class _PendingCommit(NamedTuple):
 
 
 class OptimisticExecutor:
-    """Owns the transactions under way."""
+    """Runs transactions in rounds, and retries them until they commit or fail."""
 
     def __init__(self, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess) -> None:
         self._broker = broker
@@ -77,14 +87,15 @@ class OptimisticExecutor:
         self._batcher: TickBatcher | None = None
         self._next_round: list[TxnAttempt] = []
         self._commits: list[_PendingCommit] = []
-        """Those of one round that are still to be proposed."""
+        """The commits of the current round that have not been proposed yet."""
         self._merged_max = _MERGED_MAX
-        """Less while others often change the same keys."""
+        """The current limit of transactions per commit command. It shrinks while conflicts are frequent."""
         self._explorations = 0
-        """The number that are running or waiting."""
+        """The number of explorations that are running or waiting."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, transaction: RedisTxn, callback: TxnCallback) -> None:
+        """Begin a transaction in the next round. `callback` gets its result or error."""
         self._schedule(TxnAttempt(transaction, callback))
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -93,7 +104,7 @@ class OptimisticExecutor:
         task.add_done_callback(self._tasks.discard)
 
     def _schedule(self, attempt: TxnAttempt) -> None:
-        """To the next round."""
+        """Add an attempt to the next round."""
         if self._batcher is None:
             self._batcher = TickBatcher(asyncio.get_running_loop(), self._begin_round)
         self._next_round.append(attempt)
@@ -110,7 +121,9 @@ class OptimisticExecutor:
             self._spawn(self._run_round(attempts))
 
     async def _run_round(self, attempts: list[TxnAttempt]) -> None:
-        """One attempt of each. They read from the same node, at one level."""
+        """Read the keys of all attempts, execute them, and propose their commits. All use the same node and read
+        level.
+        """
         if self._broker.pending_subscriptions:
             await self._broker.wait_for_subscriptions()
         node, read_level, is_script = attempts[0].transaction.node, attempts[0].fresh, attempts[0].is_script
@@ -118,7 +131,7 @@ class OptimisticExecutor:
             attempts = [attempt for attempt in attempts if attempt.requests or await self._resolve_scripts(attempt)]
         try:
             parts = await read_all(node, [key for attempt in attempts for key in attempt.keys], read_level)
-        except Exception as error:  # noqa: BLE001  the clients must hear of it
+        except Exception as error:  # noqa: BLE001  it is passed to the client
             for attempt in attempts:
                 if len(attempts) == 1:
                     attempt.then(error)
@@ -141,20 +154,24 @@ class OptimisticExecutor:
         self._propose_commits()
 
     def _store_values(self, attempt: TxnAttempt, values: Iterable[Versioned | None], parts: list[ReadValues]) -> bool:
-        """Whether the transaction has nothing more to compute."""
+        """Give an attempt the values that were read for it. Return True if it need not be executed, because a watched
+        key has changed or its earlier replies are still valid.
+        """
         before, attempt.found = attempt.found, dict(zip(attempt.keys, values, strict=False))
         watched = attempt.transaction.watched
         if watched and any(state_of(attempt.found[key]) != state for key, state in watched.items()):
             attempt.then(TxnResult(None))
             return True
         if attempt.replies is None or any(state_of(before[key]) != state_of(attempt.found[key]) for key in before):
-            attempt.replies = None  # they are of an older state
+            attempt.replies = None  # they were computed from older values
             return False
         self._handle_outcome(attempt, JobDone(attempt.replies, None), parts)
         return True
 
     def _handle_outcome(self, attempt: TxnAttempt, outcome: JobOutcome, parts: list[ReadValues]) -> None:
-        """`parts`: what was read."""
+        """Take the next step after an attempt was executed: fail, fetch missing data, commit, or reply. `parts` are the
+        reads of its round.
+        """
         assert not isinstance(outcome, ExploredKeys), "rounds do not explore"
         if isinstance(outcome, JobRefused):
             attempt.then(CommandError(outcome.reason))
@@ -169,14 +186,14 @@ class OptimisticExecutor:
             self._schedule(attempt)
         elif attempt.fresh is not LINEARIZABLE or is_consistent_snapshot(parts):
             attempt.then(TxnResult(outcome.replies))
-        else:  # the keys may never have been like this together
+        else:  # the values may come from different instants, so validate them through the log
             self._commits.append(_PendingCommit(attempt, outcome.replies, validation_command(attempt)))
 
     def _job(self, attempt: TxnAttempt) -> ScriptJob:
         return attempt.job(has_subscribers=self._broker.has_subscribers)
 
     async def _fetch_and_rerun(self, attempt: TxnAttempt, missing: MissingData) -> None:
-        """Find out what was missing, and try again."""
+        """Fetch the data that an attempt was missing, and schedule it again."""
         attempt.runs += 1
         may_explore = not self._explorations or attempt.runs >= _RUNS_BEFORE_WAITING
         explores = may_explore and not attempt.runs % _RUNS_PER_EXPLORATION
@@ -190,7 +207,7 @@ class OptimisticExecutor:
                 await self._explore(attempt)
             else:
                 attempt.keys = [*attempt.keys, *await self._resolve_missing(attempt, missing)]
-        except Exception as error:  # noqa: BLE001  the client must hear of it
+        except Exception as error:  # noqa: BLE001  it is passed to the client
             attempt.then(error)
         else:
             self._schedule(attempt)
@@ -198,7 +215,7 @@ class OptimisticExecutor:
             self._explorations -= explores
 
     async def _resolve_missing(self, attempt: TxnAttempt, missing: MissingData) -> list[bytes]:
-        """List the wanted patterns, count the wanted subscribers, and return the keys that must be read in addition."""
+        """List the missing patterns, count the missing subscribers, and return the additional keys to read."""
         keys = _with_read_ahead(attempt, missing.keys)
         if len(attempt.found) + len(keys) + len(attempt.listed) > limits.COMMAND_OPERATIONS_MAX:
             raise CommandError(f"ERR the script uses over {limits.COMMAND_OPERATIONS_MAX} keys")
@@ -208,7 +225,7 @@ class OptimisticExecutor:
         return keys
 
     async def _explore(self, attempt: TxnAttempt) -> None:
-        """Find all keys that the scripts read. This node's own state will do, since the next round reads them again."""
+        """Find all keys that the scripts read. Stale reads suffice, because the next round reads the keys again."""
         job = self._job(attempt)
         remaining_bytes = limits.REDIS_ANSWER_BYTES_MAX
 
@@ -229,7 +246,7 @@ class OptimisticExecutor:
         attempt.keys = list(dict.fromkeys([*attempt.transaction.keys, *(attempt.found if read is None else read)]))
 
     def _propose_commits(self) -> None:
-        """Make all changes of a round."""
+        """Propose the commits of a round, merging those of first attempts with disjoint keys into one command."""
         commits, self._commits = self._commits, []
         merged: list[_PendingCommit] = []
         keys: set[bytes] = set()
@@ -243,7 +260,7 @@ class OptimisticExecutor:
             used_keys = [
                 *attempt.keys,
                 *[operation[1] for operation in commit.command[2]],
-            ]  # not all written keys were read
+            ]  # includes blind writes
             if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
                 merged.append(commit)
                 keys.update(used_keys)
@@ -254,7 +271,7 @@ class OptimisticExecutor:
                 [compare for commit in merged for compare in commit.command[1]],
                 [operation for commit in merged for operation in commit.command[2]],
             )
-        except Rejected:  # there are none, or they are too large together
+        except Rejected:  # there is nothing to merge, or the command is too large
             self._commit_each(merged)
         else:
             merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
@@ -272,12 +289,14 @@ class OptimisticExecutor:
         elif len(commits) == 1 or isinstance(outcome, Unknown):
             for attempt, replies, _ in commits:
                 self._on_commit(attempt, replies, outcomes)
-        else:  # nothing was done
+        else:  # the merged command had no effect
             self._merged_max = max(1, self._merged_max // 2)
             self._commit_each(commits)
 
     def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Command) -> None:
-        """Make the changes of one. Messages are keys that are deleted at once, so that no read finds them."""
+        """Propose the commit of one attempt. The keys of its pub/sub messages are deleted in the same proposal, so that
+        no read finds them.
+        """
         transaction, idempotency_key = attempt.transaction, None
         if transaction.idempotency_key is not None:
             idempotency_key = attempt_key(transaction.idempotency_key, attempt.attempt)
@@ -306,7 +325,7 @@ class OptimisticExecutor:
             self._retry(attempt)
 
     def _retry(self, attempt: TxnAttempt) -> None:
-        """Others have changed the keys."""
+        """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
         attempt.attempt += 1
         if attempt.attempt == ATTEMPTS_MAX:
             reason = f"others changed the same keys {ATTEMPTS_MAX} times meanwhile; nothing was done"
@@ -325,17 +344,19 @@ class OptimisticExecutor:
         return len(self._broker.matches(channel))
 
     async def _resolve_scripts(self, attempt: TxnAttempt) -> bool:
-        """Whether the scripts of a transaction are known."""
+        """Resolve the sources of a transaction's scripts. If that fails, fail the transaction and return False."""
         try:
             attempt.requests = [(await self._script_store.resolve(call)).request for call in attempt.transaction.calls]
-        except Exception as error:  # noqa: BLE001  the client must hear of it
+        except Exception as error:  # noqa: BLE001  it is passed to the client
             attempt.then(error)
         return bool(attempt.requests)
 
 
 def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[bytes]:
-    """The keys that a script wants. If it has them from a list, it will want the next ones of that list too, so as many
-    of these are added as have been read so far.
+    """Return the missing keys of a script, plus keys to read ahead.
+
+    A script that took a key from the result of KEYS will probably want the following ones too, so as many of these are
+    added as it has read so far.
     """
     count = len(attempt.found) + len(missing)
     count_max = min(count, limits.COMMAND_OPERATIONS_MAX - count - len(attempt.listed))
@@ -352,7 +373,9 @@ def _message_keys(command: commands.Command) -> list[bytes]:
 
 
 async def read_all(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> list[ReadValues]:
-    """All keys, in one or more parts. Raises Rejected, or Refusal when the values are too much for one answer."""
+    """Read all keys, in one or more parts. Raises Rejected, or CommandError if the values are too large for one
+    reply.
+    """
     parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX)
     sizes_bytes = [0 if found is None else len(found[0]) for part in parts for found in part.found]
     if len(sizes_bytes) < len(keys) or sum(sizes_bytes) > limits.REDIS_ANSWER_BYTES_MAX:
