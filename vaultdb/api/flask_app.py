@@ -36,8 +36,8 @@ from vaultdb.runtime.logs import logger
 
 
 class Service(Protocol):
-    """A node, as programs may hand it to `create_app`: the methods of `Node` that HTTP needs, but blocking. They raise
-    VaultError, and may be called from many threads.
+    """The backend that a program passes to `create_app`. Its methods block, raise VaultError, and may be called from
+    many threads.
     """
 
     def write(self, command: Command, *, queued: bool, once: IdempotencyKey | None = None) -> WriteResult: ...
@@ -64,8 +64,8 @@ class Service(Protocol):
 
 
 Authenticate = Callable[[Headers, str], tuple[Service, Headers]]
-"""Called with the headers of a request and its client's address. Returns the node as that client may use it, and the
-headers to use for the request. Raises VaultError.
+"""A function that takes a request's headers and its client's address. It returns the service restricted to that
+client's rights, and the headers to use for the request. Raises VaultError.
 """
 
 
@@ -78,12 +78,14 @@ class _RestOfPath(BaseConverter):
 
 class _UntypedResponse(flask.Response):
     default_mimetype = None
-    """A response without a body has no type."""
+    """None, so that a response without a body gets no Content-Type."""
 
 
 def create_app(service: Service | None, enter: Authenticate | None = None) -> flask.Flask:
-    """Create the application for `service`. Without it, only the pages about the API work, which ask no node. With
-    `enter`, `service` is used for public routes only. The application keeps no state of its own.
+    """Create the Flask application for `service`.
+
+    If `service` is None, only the documentation pages work. If `enter` is given, it authenticates each request and
+    supplies the service for it, and `service` is used for public routes only. The application keeps no state.
     """
     app = flask.Flask("vaultdb.api", static_folder=None)
     app.response_class = _UntypedResponse
@@ -94,7 +96,7 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
     log = logger("api.flask")
 
     def answer(**_parts: str) -> flask.Response:
-        """Handle every route. The plan reads the parts of the path."""
+        """Handle any route. The URL variables are ignored, because the planner parses the path itself."""
         method, path, headers = flask.request.method, _path(), _headers()
         admitted = service
         if enter is not None and not routes.is_public(method, path):
@@ -111,7 +113,8 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
         return response
 
     for route in routes.ROUTES:
-        rule = route.path.removesuffix("/increment").replace("<key>", "<everything:key>")  # such a path is a key's, too
+        # the rule for keys also matches paths that end in /increment
+        rule = route.path.removesuffix("/increment").replace("<key>", "<everything:key>")
         methods = route.methods.split(", ")
         app.add_url_rule(rule, route.path, answer, methods=methods, provide_automatic_options=False)
 
@@ -121,7 +124,7 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
 
     @app.errorhandler(HTTPException)
     def foreign(error: HTTPException) -> flask.Response:
-        """Describe Werkzeug's own refusals in the form that this API uses."""
+        """Convert Werkzeug's own errors to this API's error format."""
         try:
             if error.code in (404, 405):
                 return answer()
@@ -142,7 +145,7 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
 
 
 class _AsyncService:
-    """Makes a blocking service usable where an awaitable one is expected."""
+    """Wraps a blocking `Service` in coroutines that never suspend, so that `dispatch.execute` can use it."""
 
     def __init__(self, service: Service | None) -> None:
         self._service = service
@@ -177,7 +180,7 @@ def _headers() -> Headers:
 
 
 def _body(plan: BodyLimit, headers: Headers) -> bytes:
-    """Read the whole body. Raises BadRequest if it is incomplete, so that a part is never taken for the whole."""
+    """Read the whole body. Raises BadRequest if it is truncated, so that a partial value is never written."""
     checks.check_body_bytes(plan, headers)
     announced = flask.request.content_length
     environ = flask.request.environ

@@ -1,4 +1,4 @@
-"""The node of this api process, with everything that `Node` requires."""
+"""The complete implementation of `Node` in an api process."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.lease import SharedLeaderLease
 
 _HEALTH_CHECKS_MAX = 4
-"""Each asks every member."""
+"""The maximum number of concurrent cluster health checks. Each contacts every member."""
 
 
 class LocalNode(Gateway):
-    """Implements `Node` with the gateway to the other processes and with what this process has itself."""
+    """Extends the gateway with status, health checks, backups, the log level and the write audit."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class LocalNode(Gateway):
         counters: ApiCounters,
         process_stats: Callable[[], Fields],
     ) -> None:
-        """`process_stats` returns what the process knows about itself."""
+        """`process_stats` returns the `api` section of the status page."""
         super().__init__(
             loop,
             consensus,
@@ -94,13 +94,13 @@ class LocalNode(Gateway):
         return {"level": request.argument, "configured": self._config.config.logging.level}
 
     async def health(self, token: str) -> Fields:
-        """Raises Busy."""
+        """Return the findings for the whole cluster. Raises Busy if too many checks are running."""
         with self._health_check_limit:
             return await cluster_health.check_cluster(self._config, await self.status(), token)
 
     async def tokens(self, _plan: TokenRequest, _body: bytes) -> tuple[int, Fields]:
-        """Raises Unavailable: without authentication, anybody who reaches this node could take any rights. Another node
-        may require tokens.
+        """Always raises Unavailable. This is only reached if the node requires no tokens, and then any client could
+        give itself any rights. Another node of the cluster may require tokens.
         """
         raise Unavailable("this node takes requests without tokens; `tokens = true` in [security] changes that")
 

@@ -1,5 +1,5 @@
-"""The api process: an event loop that runs the gateway, the servers of HTTP and Redis' protocol, and a tick that sends
-heartbeats, sweeps, and watches for the order to stop.
+"""The api process: one event loop that runs the gateway, the HTTP and Redis servers, and a periodic tick for
+heartbeats, timeouts and shutdown.
 """
 
 from __future__ import annotations
@@ -37,20 +37,20 @@ from vaultdb.wire.applied_table import AppliedTable
 TICK_S = 0.05
 IDLE_TICK_S = 0.2
 READY_WAIT_MS = 3_000
-"""A starting node refuses connections for at most this long, unless it can serve sooner, because its clients can ask
-other nodes. After that it accepts them, and says itself what it is waiting for.
+"""How long a starting node refuses connections while it cannot serve, so that clients try other nodes. After this time
+it accepts them, and its errors say what it is waiting for.
 """
 STOP_GRACE_MS = 1_000
-"""The time that requests under way have to end after the order to stop."""
+"""How long requests in flight may take to finish once the process has been asked to stop."""
 STOP_LAST_MS = 200
-"""The time that answers then have to leave. Together with the tick before and after, it fits this process's share of
-stop_deadline_ms.
+"""The additional time for sending the last responses. With STOP_GRACE_MS and two ticks, it fits into this process's
+share of stop_deadline_ms.
 """
 
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Serve HTTP, and Redis' protocol where its port is free, until told to stop. Raises ConfigInvalid, AddressTaken,
-    IoFailed or BrokenInvariant.
+    """Serve HTTP, and the Redis protocol if its port is free, until the supervisor stops the process. Raises
+    ConfigInvalid, AddressTaken, IoFailed or BrokenInvariant.
     """
     addresses = listen_address.addresses(node, supervision)
     if not addresses:
@@ -79,9 +79,9 @@ class ApiProcess:
     def __init__(
         self, node: NodeConfig, supervision: SupervisorLink, loop: asyncio.AbstractEventLoop, addresses: list[str]
     ) -> None:
-        """`addresses` are those at which the node listens."""
+        """`addresses` are the local addresses to listen on."""
         self.fatal: Fatal | None = None
-        """The reason why the process had to end, if it had to."""
+        """The error that made the process stop, or None."""
         self._node = node
         self._supervision = supervision
         self._loop = loop
@@ -123,7 +123,9 @@ class ApiProcess:
         self._redis = RedisServer(self._redis_connections, addresses, self._certificates)
 
     async def serve(self, listeners: list[socket.socket]) -> None:
-        """Serve until some time after the order to stop, or after `fatal` was set. Raises AddressTaken."""
+        """Serve until the process is asked to stop or `fatal` is set, then shut down gracefully. Raises
+        AddressTaken.
+        """
         self._loop.set_exception_handler(self._on_loop_exception)
         self._tick()
         await self._gateway.wait_until_serving(READY_WAIT_MS)
@@ -149,14 +151,16 @@ class ApiProcess:
         await self._redis.close()
 
     def close(self) -> None:
-        """End what is under way and close what was opened. The loop must not be running any more."""
+        """Fail the remaining requests and release all resources. The event loop must have stopped."""
         self._ticker.cancel()
         self._end_requests()
         self._gateway.backups.close()
         self._context.destroy(linger=0)
 
     def _tick(self) -> None:
-        """Runs every 50 ms, or every 200 ms when nothing is under way: heartbeats must not be further apart."""
+        """Send a heartbeat, check deadlines and advance the shutdown. Runs every 50 ms, or every 200 ms when idle,
+        which is the longest allowed interval between heartbeats.
+        """
         is_idle = not self._gateway.operations and self._stop_deadline_ns is None
         self._ticker = self._loop.call_later(IDLE_TICK_S if is_idle else TICK_S, self._tick)
         now_ns = monotonic_ns()
@@ -185,7 +189,7 @@ class ApiProcess:
             self._end_requests()
 
     def _end_requests(self) -> None:
-        """Answer everything that is still under way now. Idempotent."""
+        """Fail all requests that are still in flight. Idempotent."""
         if not self._gateway.closed:
             self._gateway.close()
 
@@ -217,8 +221,8 @@ class ApiProcess:
         }
 
     def _on_loop_exception(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Only log an error that concerns one connection. An error in one of our own callbacks is a bug, and ends the
-        process.
+        """Handle an uncaught exception. One that concerns a single connection is only logged. One from our own
+        callbacks is a bug, and stops the process.
         """
         error = context.get("exception")
         is_internal = isinstance(error, Exception) and not any(

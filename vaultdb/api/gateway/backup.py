@@ -1,12 +1,11 @@
-"""Backups over HTTP: a checkpoint of this node's storage, sent as an uncompressed tar while all else goes on.
+"""Online backups: a checkpoint of this node's storage, streamed as an uncompressed tar while the node keeps serving.
 
-    POST /cluster/backup    manifest.json, then the files that it names, in its order
+The tar contains manifest.json, followed by the files that the manifest lists, in that order.
 
-The index of a linearizable read is confirmed before the checkpoint is made, so the backup includes everything that was
-acknowledged before the request began. With `?consistency=stale` no other node is asked, and the backup has what this
-node has applied. A checkpoint is a directory of hard links, checkpoints/backup-<random>-<number>: it belongs to one
-request and is deleted with it, however that ends. The disk is read in threads, and the event loop sends, so a slow
-client holds no thread.
+A linearizable read precedes the checkpoint, so the backup includes every write that was acknowledged before the request
+began. A stale backup contacts no other node, and contains whatever this node has applied. A checkpoint is a directory
+of hard links, checkpoints/backup-<random>-<number>. It belongs to one request, and is deleted when that request ends or
+fails. Threads read the disk and the event loop sends, so a slow client does not occupy a thread.
 """
 
 from __future__ import annotations
@@ -42,28 +41,27 @@ T = TypeVar("T")
 
 PREFIX = "backup-"
 BACKUPS_MAX = 2
-"""The most backups under way on one node. Each uses a thread, and keeps files that RocksDB no longer needs."""
+"""The maximum number of concurrent backups on one node. Each uses a thread, and pins files that RocksDB no longer
+needs.
+"""
 CHECKPOINT_TIMEOUT_MS = 600_000
-"""The time for a checkpoint: storage flushes, and reads all its files to compute their checksums."""
+"""The timeout for creating a checkpoint. Storage has to flush, and to read all its files to compute their checksums."""
 CHUNK_BYTES = 256 * limits.KIB
 SLOW_CLIENT_GRACE_S = 60
-"""How long to tolerate a client that takes less than limits.BACKUP_RATE_BYTES_MIN a second."""
+"""How long a client may download more slowly than limits.BACKUP_RATE_BYTES_MIN a second before it is cut off."""
 SWEEP_INTERVAL_S = 30
-"""The longest time that a checkpoint remains if it is finished after its request was given up."""
+"""How often to delete checkpoints that storage finished after their requests had timed out."""
 
 _BLOCK_BYTES = tarfile.BLOCKSIZE
 _END_BLOCKS = 2
 
 
-# The question to storage.
-
-
 class CheckpointQuery(IpcQuery[CheckpointInfo]):
-    """CHECKPOINT. If the storage process is replaced, the new one is asked for a checkpoint with another name."""
+    """Asks storage for a checkpoint. If the storage process restarts, the query is repeated with a new name."""
 
     def __init__(self, name: str, deadline_ns: int) -> None:
-        """Asks for a checkpoint in a directory called `name` followed by a number. Parts of it may be left behind if
-        the future ends with Unavailable.
+        """The checkpoint's directory is called `name` followed by a number. Parts of it may be left behind if the
+        future fails with Unavailable.
         """
         super().__init__(deadline_ns, ipc.CHECKPOINT, (name,), _parse_checkpoint, _checkpoint_timed_out)
 
@@ -82,11 +80,8 @@ def _checkpoint_timed_out(sent: bool) -> CheckpointInfo:
     raise Unavailable(f"the storage process of this node {what}")
 
 
-# The answer to the client.
-
-
 class Backup:
-    """A backup that is being sent to a client. Its holder must `close` it."""
+    """A backup that is being sent to a client. The caller must `close` it."""
 
     def __init__(
         self,
@@ -96,8 +91,8 @@ class Backup:
         reserve_bytes: int = 0,
         threads: Executor | None = None,
     ) -> None:
-        """`manifest` has the bytes to send. `release` is called once, by `close`, in any thread. The backup is aborted
-        if less than `reserve_bytes` are free on the disk. `threads` may wait for the disk.
+        """`manifest` lists the files to send. `close` calls `release` once, in any thread. The backup is aborted if
+        less than `reserve_bytes` are free on the disk. `threads` is the executor for blocking reads.
         """
         self._threads = threads
         self.manifest = manifest
@@ -126,9 +121,10 @@ class Backup:
         ]
 
     def chunks(self) -> Iterator[bytes]:
-        """The tar in pieces, which are read from the disk on demand. Raises IoFailed or OSError if a file does not
-        match the manifest, and Unavailable if the backup is no longer worth its room on the disk. The pieces sent until
-        then are not a valid backup.
+        """Yield the tar in chunks, reading the disk on demand.
+
+        Raises IoFailed or OSError if a file does not match the manifest, and Unavailable if the client is too slow or
+        the disk is nearly full. The chunks sent until then are not a valid backup.
         """
         started_ns = monotonic_ns()
         sent_bytes = 0
@@ -138,7 +134,7 @@ class Backup:
             sent_bytes += len(chunk)
 
     async def chunks_from_thread(self) -> AsyncIterator[bytes]:
-        """Like `chunks`, for an event loop."""
+        """Like `chunks`, but read in a thread, so that the event loop does not block."""
         loop, chunks = asyncio.get_running_loop(), self.chunks()
         while chunk := await loop.run_in_executor(self._threads, next, chunks, b""):
             yield chunk
@@ -183,8 +179,8 @@ class BackupSource(Protocol):
 
 
 class BackupManager:
-    """Owns the directories backup-* of a node. Use it from the event loop. It reads and deletes files in threads of its
-    own.
+    """Creates backups, and owns a node's backup-* directories. Use it from the event loop; it reads and deletes files
+    in its own threads.
     """
 
     def __init__(self, source: BackupSource, directory: Path, reserve_bytes: int) -> None:
@@ -193,8 +189,8 @@ class BackupManager:
         self._directory = directory
         self._reserve_bytes = reserve_bytes
         self._names: set[str] = set()
-        """The names of the backups under way. Threads may share the set, because only single operations on it
-        are used.
+        """The names of the running backups. Threads can share this set because they only use atomic operations on
+        it.
         """
         self._threads = ThreadPoolExecutor(BACKUPS_MAX, "backup")
         self._log = logger("api.backup")
@@ -202,15 +198,16 @@ class BackupManager:
         self._sweep_ns = monotonic_ns() + SWEEP_INTERVAL_S * NS_PER_S
 
     def sweep(self, now_ns: int) -> None:
-        """Must be called now and then. Deletes checkpoints that were finished after their requests were given up."""
+        """Delete checkpoints that were finished after their requests had timed out. Call this periodically."""
         if now_ns >= self._sweep_ns and self._sweeping.done():
             self._sweep_ns = now_ns + SWEEP_INTERVAL_S * NS_PER_S
             self._sweeping = self._threads.submit(self._delete_leftovers)
 
     async def begin(self, *, is_stale: bool = False) -> Backup:
-        """Make a checkpoint for a backup. With `is_stale`, it has whatever this node has applied, and needs no leader.
+        """Create a checkpoint and return its backup. With `is_stale` no leader is needed, and the backup contains
+        whatever this node has applied.
 
-        Raises Busy while BACKUPS_MAX are under way, Unavailable, or another Rejected.
+        Raises Busy while BACKUPS_MAX backups are running, Unavailable, or another Rejected.
         """
         if len(self._names) >= BACKUPS_MAX:
             raise Busy(f"{BACKUPS_MAX} backups are under way on this node already")
@@ -226,11 +223,11 @@ class BackupManager:
             raise
 
     async def run(self, read: Callable[[], T]) -> T:
-        """Call a function in one of the threads that may wait for the disk."""
+        """Call a function that blocks on the disk in a worker thread."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, read)
 
     def close(self) -> None:
-        """Wait for deletions under way. Backups that are released later are left to the next process."""
+        """Wait for pending deletions. Backups that are released after this are deleted by the next api process."""
         self._threads.shutdown(wait=True)
 
     def _load(self, name: str, created_checkpoint: CheckpointInfo, cluster_id: str) -> Backup:
@@ -244,7 +241,7 @@ class BackupManager:
         return Backup(directory, described, partial(self._release, name), self._reserve_bytes, self._threads)
 
     def _release(self, name: str) -> None:
-        """Delete the directories of a backup, and then allow another one in its place."""
+        """Delete the directories of a backup, and then free its slot."""
 
         def delete() -> None:
             self._delete(lambda found: found.startswith(name))
@@ -254,8 +251,8 @@ class BackupManager:
             self._threads.submit(delete)
 
     def _delete_leftovers(self) -> None:
-        """Delete backups of an earlier process, and checkpoints that were made too late. A name is registered before
-        its directory can exist.
+        """Delete all checkpoints that belong to no running backup. This is safe because a backup's name is registered
+        before its directory is created.
         """
         self._delete(lambda found: found.rpartition("-")[0] not in self._names)
 
@@ -264,7 +261,7 @@ class BackupManager:
             for path in self._directory.iterdir():
                 if path.name.startswith(PREFIX) and matches(path.name):
                     shutil.rmtree(path)
-        except FileNotFoundError:  # no checkpoint was ever made here, or storage has just taken its own back
+        except FileNotFoundError:  # no checkpoint was ever made here, or storage has just deleted an unfinished one
             return
         except OSError as error:
             self._log.warning("a checkpoint cannot be deleted", error=str(error))

@@ -1,4 +1,4 @@
-"""Bounds how many requests of one kind are under way."""
+"""Limits the number of concurrent requests of one kind."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from vaultdb.errors import Busy
 
 
 class ConcurrencyLimit:
-    """A context for each of them, which raises Busy while there are `limit` already."""
+    """A context manager that each request enters. Entering raises Busy while `limit` requests are inside."""
 
     def __init__(self, limit: int, description: str) -> None:
-        """`description` says in the refusal what there are so many of: "streams are under way"."""
+        """`description` follows the number in the error message, as in "24 pages are being read already"."""
         self.in_flight = 0
         self._limit = limit
         self._description = description

@@ -1,8 +1,9 @@
-"""Passes requests from the front ends to the node's other processes, and their answers back. Requests of one turn of
-the event loop travel together.
+"""The gateway passes requests from the front ends to the consensus and storage processes, and routes their replies
+back. Requests from one iteration of the event loop are batched.
 
-A write ends in one of three ways. Done: its RESULTS came. Rejected: consensus refused the batch, or it was never sent.
-Unknown: it was sent, and its deadline passed or consensus died; it may still happen, and it is never sent again.
+A write has three possible outcomes. It is done if its RESULTS arrived. It is rejected if consensus refused the batch,
+or if it was never sent. It is unknown if it was sent and then timed out, or consensus died. An unknown write may still
+happen, and is never sent again.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ T = TypeVar("T")
 STATUS_TIMEOUT_MS = 500
 DIGEST_TIMEOUT_MS = 60_000
 ADMIN_REQUESTS_MAX = 4
-"""The number of requests about the members under way. The leader makes one change at a time, so more of them would only
+"""The maximum number of membership requests in flight. The leader makes one change at a time, so more would only
 wait.
 """
 DIGESTS_MAX = 2
@@ -63,9 +64,9 @@ REVISION_KEY = b"\x00watch"
 
 
 class Gateway(AwaitableKeys):
-    """Owns both links and every request under way.
+    """Owns the channels to both sibling processes, and every request in flight.
 
-    Belongs to the event loop's thread; `sweep` must be called some ten times a second.
+    Use it from the event loop's thread only, and call `sweep` about ten times a second.
     """
 
     reveals_leases = True
@@ -83,16 +84,16 @@ class Gateway(AwaitableKeys):
         lease: SharedLeaderLease | None = None,
         commands_in_use: Callable[[], int] = lambda: FIRST.commands,
     ) -> None:
-        """With `applied`, values can be cached; with `lease`, linearizable reads need not ask consensus.
-        `commands_in_use` tells the version of the commands.
+        """`applied` enables the read cache. `lease` lets linearizable reads skip consensus while this node holds the
+        leader's lease. `commands_in_use` returns the version of the command format that the cluster uses.
         """
         self._commands_in_use = commands_in_use
         self.instance_id = instance_id
         self._applied = applied
         self._reads_seen = 0
-        """The number of reads counted at the last sweep, or -1 if something else was read since."""
+        """The value of the read counter at the last sweep, or -1 if there was a scan, watch or history read since."""
         self._operations_max = limits.API_REQUESTS_MAX
-        """New operations are refused while this many are under way, since they would wait too long."""
+        """The current limit on operations in flight. It drops when writes are slow (`_adapt_limits`)."""
         self._loop = loop
         self._counters = counters
         self._timeout_ns = settings.request_timeout_ms * NS_PER_MS
@@ -105,7 +106,7 @@ class Gateway(AwaitableKeys):
             loop, self._consensus, self._storage, counters, settings, applied, lease, self._flush_soon
         )
         self.read_cached = self._reads.read_cached
-        """See api/model/node.py. Most reads need nothing else, so callers get the method itself and no wrapper."""
+        """Implements `KeyAccess.read_cached`. It is the bound method itself, to save a call on the hottest path."""
         self.readiness = self._reads.readiness
         views = ViewRegistry(self._storage, self._reads, counters)
         self._history = HistoryClient(self._storage, self._reads, settings.request_timeout_ms)
@@ -160,13 +161,11 @@ class Gateway(AwaitableKeys):
             self._loop.call_soon(callback, outcomes)
 
     async def revision(self) -> int:
-        """The current revision or a higher one: no write that was acknowledged before the call is above it. Raises
-        Rejected.
-        """
+        """Return a revision at least as high as that of every write acknowledged before the call. Raises Rejected."""
         return (await read(self, (REVISION_KEY,), LINEARIZABLE)).revision
 
     async def changes(self, from_revision: int) -> ChangesReply | None:
-        """See History.ask."""
+        """Fetch the changes from `from_revision` on. See `ChangeReader.fetch`."""
         self._reads_seen = -1
         return await self.watches.changes.fetch(from_revision)
 
@@ -185,18 +184,18 @@ class Gateway(AwaitableKeys):
         return HttpResponse(200, opened.headers, b"")
 
     async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> WatchStream:
-        """Watch a range of keys, told in this form. Raises Rejected."""
+        """Open a watch whose events are encoded by `encoder`. Raises Rejected."""
         self._check_open()
         self._reads_seen = -1
         return await self.watches.open(plan, encoder)
 
     async def wait_until_serving(self, timeout_ms: int) -> None:
-        """Wait until a linearizable read has been answered or refused, for at most `timeout_ms`."""
+        """Wait until a linearizable read has succeeded or failed, for at most `timeout_ms`."""
         with contextlib.suppress(Rejected):
             await self._reads.probe(deadline_after_ms(timeout_ms))
 
     async def ready(self) -> None:
-        """Raises Unavailable, with the reason, if a linearizable read cannot be served within a second."""
+        """Check that a linearizable read succeeds within a second. Raises Unavailable, with the reason, if not."""
         self._check_open()
         with in_stage(CONSENSUS):
             await asyncio.wait((self.readiness.probe(),))
@@ -204,7 +203,7 @@ class Gateway(AwaitableKeys):
             raise Unavailable(unready.reason)
 
     async def process_statuses(self) -> ProcessStatuses:
-        """Ask both processes to describe themselves; None for one that does not answer soon."""
+        """Fetch the status of consensus and storage. The status of a process that does not reply in time is None."""
         consensus_reply = self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields)
         storage = self._query_process(self._storage, ipc.STATUS, STATUS_TIMEOUT_MS, Fields)
         with in_stage(CONSENSUS):
@@ -213,7 +212,7 @@ class Gateway(AwaitableKeys):
             return ProcessStatuses(consensus, await storage)
 
     async def log_time_ms(self) -> int:
-        """The log time or slightly less, never more. Raises Unavailable."""
+        """Return the log time, or a slightly earlier time. Raises Unavailable."""
         time_ms = (await self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields) or {}).get(
             "log_time_ms"
         )
@@ -222,8 +221,8 @@ class Gateway(AwaitableKeys):
         return int(time_ms)
 
     async def digest(self) -> Digest:
-        """The hash of this node's state. Raises Busy while DIGESTS_MAX are being computed, and Unavailable if no answer
-        comes in time.
+        """Return the hash of this node's state. Raises Busy while DIGESTS_MAX are being computed, and Unavailable on a
+        timeout.
         """
         with self._digest_limit, in_stage(STORAGE):
             answer = await self._query_process(self._storage, ipc.DIGEST, DIGEST_TIMEOUT_MS, Digest)
@@ -232,8 +231,8 @@ class Gateway(AwaitableKeys):
         return answer
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:
-        """Have storage make a checkpoint that holds every write acknowledged before the call, or, if `is_stale`, those
-        that it has applied. Raises Unavailable; files whose names begin with `name` may then be left behind.
+        """Have storage create a checkpoint with every write acknowledged before the call or, if `is_stale`, with the
+        writes that it has applied. Raises Unavailable; files whose names begin with `name` may then be left behind.
         """
         self._check_open()
         newest = 0
@@ -247,8 +246,9 @@ class Gateway(AwaitableKeys):
         return made
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Answer a question, or carry out an order. Those about the members go to consensus. Raises Rejected, or
-        Unknown for an order that may have been carried out.
+        """Execute an admin request. Retention requests are executed here, and all others by consensus.
+
+        Raises Rejected, or Unknown for a change that may have taken effect.
         """
         self._check_open()
         if request.operation in retention.OPERATIONS:
@@ -275,7 +275,7 @@ class Gateway(AwaitableKeys):
         }
 
     def sweep(self, now_ns: int) -> None:
-        """End requests whose deadline has passed, and repeat questions that were not answered."""
+        """Time out expired requests, and resend unanswered queries."""
         if self._applied is not None and (self._counters.reads != self._reads_seen or len(self.watches)):
             self._reads_seen = self._counters.reads
             self._applied.record_read(now_ns)
@@ -285,13 +285,13 @@ class Gateway(AwaitableKeys):
         self._adapt_limits()
 
     def stop_streams(self) -> None:
-        """End all streams now, with a last event that says so."""
+        """End all scans and watches, each with a last message that says that the node is stopping."""
         self.scans.stop()
         self.watches.stop()
 
     def close(self) -> None:
-        """End everything under way as if its deadline had passed, then close the links. Later requests are refused."""
-        self.closed = True  # first: the flush may answer callers who then ask for more
+        """Fail all requests in flight as if they had timed out, then close the channels. Later requests are refused."""
+        self.closed = True  # set first, because the flush may run callbacks that submit new requests
         self._flush()
         self.scans.stop()
         self.watches.close()
@@ -304,7 +304,7 @@ class Gateway(AwaitableKeys):
             raise Unavailable("this node is stopping")
 
     def _admission_error(self, count: int = 1) -> Callable[[], Rejected] | None:
-        """The reason why `count` more operations cannot be accepted, or None if they can."""
+        """Return None if `count` more operations can be accepted, and otherwise a function that creates the error."""
         if self.closed:
             return partial(Unavailable, "this node is stopping")
         operations = self.operations
@@ -315,8 +315,9 @@ class Gateway(AwaitableKeys):
         return None
 
     def _adapt_limits(self) -> None:
-        """Adapt the limits to the time that the last write waited: if that was twice as long as allowed, only half as
-        many operations may be under way. Without a leader no write ends, and the limits stay as they are.
+        """Scale the limits on operations and bytes in flight to the latency of the last write. If that was twice the
+        target, the limits become half of the current load. Without a leader no write completes, so the limits do not
+        change.
         """
         operations, size_bytes = self.operations, self._writes.size_bytes
         wait_ms = self._writes.last_wait_ns // NS_PER_MS
@@ -329,7 +330,7 @@ class Gateway(AwaitableKeys):
             self._writes.bytes_max = max(limits.API_ADMITTED_BYTES_MIN, int(size_bytes * scale))
 
     def _flush(self) -> None:
-        """Send all gathered calls, in as few messages as possible."""
+        """Send all batched writes and reads, in as few messages as possible."""
         deadline_ns = monotonic_ns() + self._timeout_ns
         self._writes.flush(deadline_ns)
         self._reads.flush(deadline_ns)
@@ -337,7 +338,7 @@ class Gateway(AwaitableKeys):
     def _query_process(
         self, channel: IpcChannel, kind: int, timeout_ms: int, parse_reply: Callable[..., T]
     ) -> asyncio.Future[T | None]:
-        """Have a process describe itself. None if no answer comes in time."""
+        """Send a query without arguments to a sibling process. The future's result is None if it times out."""
         query: IpcQuery[T | None] = IpcQuery(deadline_after_ms(timeout_ms), kind, (), parse_reply, lambda _: None)
         if self.closed:
             query.expire(sent=False)
@@ -346,7 +347,9 @@ class Gateway(AwaitableKeys):
         return query.future
 
     def _on_message(self, frame: bytes) -> None:
-        """Raises BrokenInvariant if the frame is no valid ipc message, since the sibling processes run our own code."""
+        """Dispatch a message from a sibling process. Raises BrokenInvariant if it is malformed, which can only be a
+        bug.
+        """
         try:
             kind, instance_id, *fields = unpack(frame)
             handler = self._handlers[kind]
@@ -360,7 +363,7 @@ class Gateway(AwaitableKeys):
             self._counters.stray += 1
 
     def _take_pending(self, number: int) -> PendingMessage | None:
-        """The open batch with this number, which ends."""
+        """Remove and return the pending message with this number, or None if there is none."""
         batch = self._consensus.take(number) or self._storage.take(number)
         self._counters.stray += batch is None
         return batch
@@ -370,7 +373,9 @@ class Gateway(AwaitableKeys):
             batch.on_reply(*fields)
 
     def _on_queued(self, number: int, accepted: bool) -> None:
-        """The RESULTS of a proposal that was not accepted are still to come."""
+        """Handle QUEUED. The proposal stays pending, because its RESULTS will follow if it was not accepted as
+        queued.
+        """
         proposal = self._consensus.peek(number)
         self._counters.stray += proposal is None
         if proposal is not None:
@@ -391,11 +396,11 @@ _REPLY_KINDS = (
     ipc.CHECKPOINT_REPLY,
     ipc.ADMIN_DONE,
 )
-"""The messages that answer the batch whose number they have."""
+"""The kinds of messages that reply to the pending message with the same number."""
 
 
 def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
-    """A request about the members has had no answer."""
+    """Raise the error for a membership request that got no reply."""
     if not sent:
         raise Unavailable("the consensus process of this node is not there; the request was not sent")
     if is_change:
@@ -404,7 +409,7 @@ def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
 
 
 def _decode_rejection(code: str, message: str, retry_after_s: int | None) -> VaultError:
-    """The error as it was raised on the other side of the process boundary."""
+    """Recreate the error that the sibling process reported in a REJECTED message."""
     error = Unknown(message) if code == Unknown.code else REJECTIONS.get(code, Unavailable)(message)
     error.retry_after_s = retry_after_s
     return error

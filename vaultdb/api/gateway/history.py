@@ -1,4 +1,6 @@
-"""Answers questions about earlier revisions, for which storage searches its history (storage/history/reader.py)."""
+"""Reads earlier revisions: old values, the versions of a key, and differences. Storage does the search
+(storage/history/reader.py).
+"""
 
 from __future__ import annotations
 
@@ -22,9 +24,9 @@ from vaultdb.runtime.clock import deadline_after_ms, wall_ms
 from vaultdb.wire import ipc
 
 QUERIES_MAX = 8
-"""The most questions under way. Each may read the whole history."""
+"""The maximum number of history queries in flight. Each may read the whole history."""
 _CLOCK_SKEW_MS_MAX = 30_000
-"""A time that is at most this far in the future means "now" by a clock that is ahead."""
+"""A requested time up to this far in the future is treated as "now", because the client's clock may be ahead."""
 
 State = Sequence[Any] | int | None
 """See storage/history/search.py."""
@@ -42,7 +44,7 @@ class HistoryReply(NamedTuple):
 
 
 class HistoryClient:
-    """Its methods raise Rejected."""
+    """Sends history queries to storage. Its methods raise Rejected."""
 
     def __init__(self, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int) -> None:
         self._storage = storage
@@ -56,12 +58,14 @@ class HistoryClient:
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
             if spec.what == ipc.VERSIONS and spec.revision >= 0 and not found.rows:
-                # There was no such key, or its value was older than the history and is not kept.
+                # No versions: the key did not exist, or its value predates the history. The latter raises Compacted.
                 _state_at(spec, (await self._query(spec._replace(what=ipc.VALUE)))[0])
             return _ANSWERS[spec.what](spec, found, index)
 
     async def keys(self, spec: HistorySpec) -> tuple[int, HistoryReply, ReadIndex]:
-        """Keys as they were, and the revision of that state. There may be none, and more behind them."""
+        """Read one page of the keys at an earlier revision. Returns that revision, the reply and the read index. The
+        page may be empty although more keys follow.
+        """
         with self._limit:
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
@@ -72,7 +76,7 @@ class HistoryClient:
         return spec.revision, found, index
 
     async def _resolve_times(self, spec: HistorySpec) -> HistorySpec:
-        """The plan with revisions in the place of times."""
+        """Return `spec` with its times replaced by the corresponding revisions."""
         if spec.moment_ms is not None:
             spec = spec._replace(revision=(await self._revisions_at(spec, spec.moment_ms))[0])
         if spec.until_ms is not None:
@@ -83,7 +87,9 @@ class HistoryClient:
         return spec
 
     async def _revisions_at(self, spec: HistorySpec, time_ms: int) -> range:
-        """Revisions at which the keys of the plan were as they were at the time. The first is never after the time."""
+        """Return the revisions at which the keys of `spec` had the same state as at `time_ms`. The first of them was
+        not written after that time.
+        """
         lookup = spec._replace(what=ipc.REVISION_AT_TIME, revision=max(0, time_ms), until=ipc.NOW)
         found, _ = await self._query(lookup)
         now_ms = max(wall_ms(), found.rows[0][2] if found.rows else 0)
@@ -99,8 +105,8 @@ class HistoryClient:
         oldest, oldest_ms = found.next
         if oldest == ipc.AMBIGUOUS_TIME:
             raise Compacted(
-                f"it is not certain what was at {params.format_time(time_ms)}, because the clocks of two leaders differed by"
-                " more than 5 s; ask for a revision, which the history of a key has"
+                f"it is not certain what was at {params.format_time(time_ms)}, because the clocks of two leaders"
+                " differed by more than 5 s; ask for a revision, which the history of a key has"
             )
         error = _compacted(f"what was at {params.format_time(time_ms)} is not kept on this node", oldest)
         raise error.naming(oldest_time=params.format_time(oldest_ms))
@@ -128,7 +134,9 @@ class HistoryClient:
 
 
 def _check(spec: HistorySpec, found: HistoryReply) -> None:
-    """Raises the reason why there is no answer."""
+    """Raise the appropriate error if storage was busy, or if the requested revision is in the future or was
+    discarded.
+    """
     if found.oldest < 0:
         raise Busy("too many questions about the past are under way on this node already")
     if spec.what == ipc.REVISION_AT_TIME:
@@ -146,7 +154,7 @@ def _compacted(message: str, oldest_revision: int) -> Compacted:
 
 
 def _state_at(spec: HistorySpec, found: HistoryReply) -> Sequence[Any] | None:
-    """The state in the answer to a VALUE. Raises Compacted."""
+    """Return the key's state from the reply to a VALUE query, or None if it did not exist. Raises Compacted."""
     state: State = found.rows[0][1] if found.rows else None
     if isinstance(state, int):
         reason = "is no longer kept on this node"

@@ -1,9 +1,9 @@
-"""Whether this node serves: it answers a linearizable read within a second.
+"""Tracks whether this node is ready, which means that it answers a linearizable read within a second.
 
-That is the one meaning of "ready" and "up" in /health/ready, /status, the commands and the monitor. A node may well
-answer HTTP, know a leader and yet be cut off or far behind: only a read that goes the whole way tells. So one is made
-now and then, and at once when there is reason to doubt. While it fails the next one follows soon, and it waits in the
-node's other processes, so that it succeeds in the moment in which the node serves again.
+This is the only meaning of "ready" and "up" in /health/ready, /status, the commands and the monitor. A node can answer
+HTTP and know a leader, and still be partitioned or far behind, so only a real read shows whether it works. A probe is
+sent periodically, and immediately when there is a sign of trouble. While probes fail they are repeated quickly, and
+each waits in the other processes, so it succeeds as soon as the node recovers.
 """
 
 from __future__ import annotations
@@ -15,29 +15,29 @@ from typing import Any, NamedTuple
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 _INTERVAL_NS = 20_000 * NS_PER_MS
-"""Seldom: a read makes the leader ask for lease promises for a while, which costs an idle cluster heartbeats. Most
-troubles raise a doubt before.
+"""The interval between probes on a healthy node. It is long because a read makes the leader renew its lease for a
+while, which costs an idle cluster extra heartbeats. Most failures trigger a probe earlier.
 """
 _RETRY_NS = 250 * NS_PER_MS
 
 
 class NotReady(NamedTuple):
-    """The reason why the node does not serve, and for how long it has not."""
+    """The reason why the node is not ready, and for how long it has not been."""
 
     reason: str
     for_ms: int
     rebuild: str | None = None
-    """The node has lost data, and this is why it is not rebuilt by itself; empty while it is. None if all data is
-    there.
+    """None if the node has all its data. If it has lost data, this is empty while it is being rebuilt, and otherwise
+    says why it is not rebuilt automatically.
     """
 
 
 class Readiness:
-    """Tells whether the node serves. Use it from the event loop only."""
+    """Probes the node with linearizable reads, and remembers the result. Use it from the event loop only."""
 
     def __init__(self, start_read: Callable[[], asyncio.Future[Any]], failures: Callable[[], int]) -> None:
-        """`start_read` begins a read, which ends within its own deadline. `failures` returns how many reads of clients
-        have failed so far.
+        """`start_read` starts a probe, which has its own deadline. `failures` returns how many client reads have failed
+        so far.
         """
         self._start_read = start_read
         self._failures = failures
@@ -47,14 +47,14 @@ class Readiness:
         self._reason: str | None = "this node has just started"
         self._since_ns = monotonic_ns()
         self.rebuild: Callable[[], str | None] = lambda: None
-        """Returns what `NotReady.rebuild` says. Called only while the node does not serve."""
+        """Returns the value for `NotReady.rebuild`. Called only while the node is not ready."""
         self.has_result = False
-        """Whether any read has ended yet."""
+        """Whether any probe has finished yet."""
         self.confirmed_ns = -(1 << 62)
-        """A read that began at this time was answered."""
+        """The start time of the last successful probe."""
 
     def probe(self) -> asyncio.Future[Any]:
-        """Return the read under way, or begin one. When it is done, `not_ready` has the result."""
+        """Return the probe in flight, or start one. When it is done, `not_ready` has the result."""
         if self._running is None:
             self._started_ns = monotonic_ns()
             self._running = self._start_read()
@@ -62,7 +62,7 @@ class Readiness:
         return self._running
 
     def sweep(self, now_ns: int) -> None:
-        """Must be called several times a second."""
+        """Start a probe if one is due, or if client reads have failed. Call this several times a second."""
         if (failures := self._failures()) != self._failures_seen:
             self._failures_seen = failures
             self._next_ns = min(self._next_ns, self._ended_ns + _RETRY_NS)
@@ -70,13 +70,13 @@ class Readiness:
             self.probe()
 
     def mark_not_ready(self, reason: str) -> None:
-        """Assume that the node does not serve, for this reason, until a read has shown that it does."""
+        """Treat the node as not ready, for this reason, until a probe succeeds."""
         if self._reason is None:
             self._set_state(reason, monotonic_ns())
         self._next_ns = 0
 
     def not_ready(self) -> NotReady | None:
-        """The reason why the node does not serve, or None if it does."""
+        """Return why the node is not ready, or None if it is."""
         if self._reason is None:
             return None
         reason, rebuild = self._reason, self.rebuild()

@@ -1,10 +1,10 @@
-"""Reads of keys. A linearizable or bounded read asks consensus for an index, then storage for the keys at that index; a
-session or stale one asks storage alone. At the leader the index is mostly known without a question (wire/lease.py), and
-values that were read lately are known without asking storage.
+"""Reads keys. A linearizable or bounded read gets a read index from consensus, and then the values at that index from
+storage. A session or stale read only needs storage. On the leader the lease usually supplies the index (wire/lease.py),
+and recently read values come from the cache.
 
-One question serves all reads that wait for the same staleness, and only those: every read that uses an index arrived
-before it was asked for (thesis §6.4). Reads that come while a question is under way wait for its answer, for a moment,
-and then share the next one. A read did nothing when it fails, so questions and fetches may be repeated.
+Reads with the same staleness bound share one index query. A read only uses an index that was requested after it arrived
+(Raft thesis §6.4), so reads that arrive while a query is in flight wait briefly for it to finish, and then share the
+next one. Reads have no side effects, so all queries can be retried.
 """
 
 from __future__ import annotations
@@ -35,33 +35,35 @@ from vaultdb.wire.codec import pack
 from vaultdb.wire.lease import SharedLeaderLease
 
 FETCH_KEYS_MAX = 500
-"""The number of keys, of different reads, that may share a READ."""
+"""The maximum number of keys from different reads that are combined into one READ message."""
 FETCH_RESEND_MS = 1_000
-"""A storage process that is running and does not lag answers sooner. One that waits for a revision does not, and would
-keep every copy of the question, so such a question is only repeated if the process was lost.
+"""A READ is resent after this time without a reply; a healthy storage process replies sooner. A READ that waits for a
+revision is only resent if storage dies, because storage would keep every copy.
 """
 INDEX_QUERY_WAIT_NS = 2 * NS_PER_MS
-"""The longest time that reads wait for the answer to the question about earlier ones."""
+"""The longest time that new reads wait for the index query of earlier reads before they send their own."""
 LEASE_RENEWAL_NS = 100 * NS_PER_MS
-"""How often a linearizable read asks consensus although there is a lease: the lease is renewed only while reads come
-in.
+"""How often a linearizable read asks consensus even though the lease is valid. Consensus only renews the lease while it
+sees reads.
 """
 READY_KEY = b"\x00ready"
 """A key that is read, and never written, to check that reads work."""
 READY_TIMEOUT_MS = 1_000
 REJECTION_MARGIN_NS = 200 * NS_PER_MS
-"""The time in which consensus notices that a question has expired, and says why there was no answer."""
+"""Consensus gets a deadline this much earlier than the probe's, so that its rejection, which has the reason, arrives in
+time.
+"""
 
 _UNCONFIRMED = "no leader confirmed the read in time"
 
 OnValues = Callable[[ReadValues | None, Exception | None], None]
-"""Called with the values, or with the reason why they are not known."""
+"""The callback of a read. It gets either the values and None, or None and the error."""
 _ErrorFactory = Callable[[], Exception]
-"""Makes a new error for each read, because a raised exception collects a traceback."""
+"""Creates a new error for each read, because a shared exception would accumulate tracebacks."""
 
 
 class ClientRead(NamedTuple):
-    """Keys that one caller reads together, as they are at one moment."""
+    """One caller's read of one or more keys from a consistent state."""
 
     keys: Sequence[bytes]
     level: ConsistencyLevel
@@ -78,7 +80,9 @@ class ClientRead(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class ReadQuery:
-    """A question for many reads, which a lane sends (lane.Batch). It has callbacks, which are quicker than a future."""
+    """A `PendingMessage` that serves many reads. Unlike `IpcQuery` it uses callbacks, which are faster than a
+    future.
+    """
 
     deadline_ns: int
     kind: int
@@ -86,10 +90,10 @@ class ReadQuery:
     """The fields that follow the number of the message."""
     resend_after_ns: int | None
     on_reply: Callable[..., None]
-    """Called with the fields of the answer."""
+    """Called with the fields of the reply."""
     on_rejected: Callable[[_ErrorFactory], None]
     timeout_message: Callable[[bool], str]
-    """Returns the reason why there was no answer. Its argument is the `sent` of lane.Batch."""
+    """Returns the error message for a timeout, given whether the query was sent."""
     sent_ns: int = 0
 
     def frame(self, instance_id: int, number: int) -> bytes:
@@ -103,16 +107,16 @@ class ReadQuery:
 
 
 class StorageFetch(NamedTuple):
-    """The part of a read that storage is asked for."""
+    """The keys of a read that must be fetched from storage."""
 
     read: ClientRead
     keys: Sequence[bytes]
     cached: CacheLookup[Versioned | None] | None
-    """The rest, unless all keys are asked for."""
+    """The values of the read's other keys, which were cached, or None if all keys are fetched."""
 
 
 class ReadBatcher:
-    """Owns every read from its arrival to its end."""
+    """Batches reads, and tracks each from its submission to its callback."""
 
     def __init__(
         self,
@@ -125,38 +129,42 @@ class ReadBatcher:
         lease: SharedLeaderLease | None,
         flush_soon: Callable[[], None],
     ) -> None:
-        """`flush_soon` causes a call of `flush` at the end of this turn. For `applied` and `lease` see Gateway."""
+        """`flush_soon` schedules a call of `flush` for the end of this iteration. For `applied` and `lease`, see
+        `Gateway`.
+        """
         self._loop = loop
         self._consensus = consensus
         self._storage = storage
         self._counters = counters
         self._index_resend_ns = (settings.leader_wait_ms + 1_000) * NS_PER_MS
-        """By then, consensus has refused a question for which it found no leader."""
+        """When to resend an index query. By this time, consensus would have rejected it for lack of a leader."""
         self._applied = applied
         self._cache = None if applied is None or not settings.cache_bytes else ReadCache(applied, settings.cache_bytes)
         self._lease = lease
         self._flush_soon = flush_soon
         self.readiness = Readiness(lambda: self.probe(deadline_after_ms(READY_TIMEOUT_MS)), lambda: self.failed)
         self._renew_lease_at_ns = 0
-        """Until this time, on the clock of `boot_ns`, reads may rely on a lease."""
+        """The time, on the `boot_ns` clock, from which the next linearizable read asks consensus instead of using the
+        lease.
+        """
         self._local: list[ClientRead] = []
-        """Reads of this turn that need storage only."""
+        """The session and stale reads of this iteration, which only need storage."""
         self._waiting: defaultdict[int, list[ClientRead]] = defaultdict(list)
-        """Reads that need an index, by the staleness that they allow."""
+        """The reads that need a read index, by their staleness bound."""
         self._wait_until_ns: dict[int, int] = {}
-        """By staleness, the time until which other reads wait for the question under way, unless its answer comes
-        sooner. So the more reads there are, the more of them share a question.
+        """For each staleness bound, the time until which new reads wait for the index query in flight. So the higher
+        the load, the more reads share a query.
         """
         self._retry_is_scheduled = False
         self.in_flight = 0
         self.failed = 0
         self.cached = 0
-        """The number of keys that storage was not asked for."""
+        """The number of keys that were served from the cache."""
 
-    # For callers.
+    # Called by front ends, scans and history reads.
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """The values, if they are known without asking another process."""
+        """Return the values if the lease and the cache suffice for this level, and otherwise None."""
         name, _, min_revision = level
         index: int | None = 0
         staleness_ms = None
@@ -172,7 +180,7 @@ class ReadBatcher:
         return values
 
     def submit(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
-        """Ask for the values at the end of this turn. `callback` is called once, later."""
+        """Add a read to the current batch. `callback` is called once, after this method has returned."""
         self._counters.reads += len(keys)
         self.in_flight += 1
         read = ClientRead(
@@ -181,8 +189,8 @@ class ReadBatcher:
         (self._waiting[level.max_staleness_ms] if level.needs_consensus else self._local).append(read)
 
     def probe(self, deadline_ns: int) -> asyncio.Future[ReadValues]:
-        """Make one linearizable read with a deadline of its own, which storage always answers. It is not a client's
-        read, and is not counted.
+        """Start a linearizable read that bypasses the cache, to check that the node works. It is not counted as a
+        client's read.
         """
         future: asyncio.Future[ReadValues] = self._loop.create_future()
         self.in_flight += 1
@@ -192,7 +200,7 @@ class ReadBatcher:
         return future
 
     def index(self, level: ConsistencyLevel, deadline_ns: int) -> asyncio.Future[ReadIndex]:
-        """The index that a read of this level must wait for. The future ends with it or with a Rejected."""
+        """Return a future for the log index that a read at this level must wait for. It may fail with a Rejected."""
         future: asyncio.Future[ReadIndex] = self._loop.create_future()
         if level.needs_consensus:
             self._query_consensus(
@@ -206,14 +214,16 @@ class ReadBatcher:
         return future
 
     def no_state_error(self) -> Unavailable:
-        """The error for a read of a node that has applied nothing: a key that it does not find may well exist."""
+        """Return the error for a read on a node that has applied nothing yet, and so cannot know whether a key
+        exists.
+        """
         unready = self.readiness.not_ready()
         why = "" if unready is None else f": {unready.reason}"
         return Unavailable(f"this node has no state yet{why}; ask another node")
 
     def timeout_message(self, sent: bool, min_revision: int) -> str:
-        """The reason why storage did not answer a question in time. It must wait for entries until they are on the
-        disk.
+        """Return the error message for a storage query that timed out. It blames the disk if syncs are slow, because
+        storage has to wait for them.
         """
         if sent and self._applied is not None and (sync_ms := self._applied.slow_sync_ms):
             return slow_disk_message("this node", sync_ms)
@@ -222,7 +232,7 @@ class ReadBatcher:
     # Called by the gateway.
 
     def flush(self, deadline_ns: int) -> None:
-        """Send the questions of the turn that has ended."""
+        """Send the queries for the reads of this iteration."""
         if self._local:
             reads, self._local = self._local, []
             self._serve(reads, ReadIndex(0, None), deadline_ns)
@@ -244,7 +254,7 @@ class ReadBatcher:
     # The steps of a read.
 
     def _leased_index(self) -> int | None:
-        """The index that a read arriving now must find applied, or None if consensus must be asked."""
+        """Return the read index from the leader's lease, or None if consensus must be asked."""
         if self._lease is None:
             return None
         now_ns = boot_ns()
@@ -267,13 +277,13 @@ class ReadBatcher:
         self._query_consensus(staleness_ms, deadline_ns, callback, fail)
 
     def _release_waiting(self, staleness_ms: int) -> None:
-        """Let the reads that waited for a question, which has now ended, ask the next one."""
+        """Let the reads that waited for the finished index query send the next one."""
         self._wait_until_ns.pop(staleness_ms, None)
         if staleness_ms in self._waiting:
             self._flush_soon()
 
     def _flush_waiting(self) -> None:
-        """Send reads that have waited long enough for the answer to an earlier question."""
+        """Flush the reads that have waited INDEX_QUERY_WAIT_NS for an earlier index query."""
         self._retry_is_scheduled = False
         if self._waiting:
             self._flush_soon()
@@ -286,12 +296,12 @@ class ReadBatcher:
         fail: Callable[[_ErrorFactory], None],
         margin_ns: int = 0,
     ) -> None:
-        """Call `callback` with the index that reads must wait for which arrived before this, or `fail`. Consensus is to
-        refuse `margin_ns` before the deadline, because it knows the reason.
+        """Get a read index that is valid for all reads that have arrived so far, and call `callback` with it, or call
+        `fail`. Consensus times out `margin_ns` before the deadline, so that it can report the reason.
         """
         if staleness_ms == NO_BOUND:
-            # For a bounded read, consensus may know an older index. The lease has the newest, which storage may not
-            # have reached yet.
+            # Bounded reads do not use the lease. It has the newest index, which storage may not have reached yet,
+            # whereas consensus may know an older one that is fresh enough.
             index = self._leased_index()
             if index is not None:
                 callback(ReadIndex(index, 0))
@@ -312,8 +322,8 @@ class ReadBatcher:
     def _serve(
         self, reads: Sequence[ClientRead], index: ReadIndex, deadline_ns: int, *, is_retry: bool = False
     ) -> None:
-        """Answer the reads whose values are known at that index, and ask storage for what is missing of the others. If
-        that was done before, ask for all of their keys, so that this does not go on for ever.
+        """Complete the reads that the cache can serve at `index`, and fetch the missing keys of the others. A retry
+        fetches all keys of a read, so that it cannot be invalidated again.
         """
         hits: list[tuple[ClientRead, ReadValues]] = []
         fetches = []
@@ -337,7 +347,7 @@ class ReadBatcher:
         """Ask storage for the values, in as few messages as they fit into."""
         now_ns = monotonic_ns()
         by_revision: dict[int, list[StorageFetch]] = {}
-        """By the revision that storage must have reached."""
+        """The fetches for the next messages, by the revision that storage must have reached."""
         free_keys: dict[int, int] = {}
         for fetch in fetches:
             if fetch.read.stages is not None:
@@ -377,8 +387,8 @@ class ReadBatcher:
         revision: int,
         values: Sequence[Versioned | None],
     ) -> None:
-        """Take the values of the first keys, as many as fit into a message. The rest is asked for again, and so are
-        reads of which a part was known, but has changed since.
+        """Handle VALUES, which may cover only the first keys if the message was full. Reads that got no values are
+        retried, and so are reads whose cached keys have changed in the meantime.
         """
         if not applied_index and index.age_ms is None:  # consensus was not asked for an index
             self._fail([fetch.read for fetch in fetches], self.no_state_error)

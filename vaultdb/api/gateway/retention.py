@@ -1,5 +1,5 @@
-"""Changes the rules of retention, and purges keys. Both are writes of the cluster's own keys, which every storage
-process acts upon (storage/db/retention.py, storage/db/purge.py).
+"""Lists and changes retention rules, and purges keys. Changes and purges are writes to internal keys, which every
+storage process acts on (storage/db/retention.py, storage/db/purge.py).
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ class KeysAndAdmin(KeyAccess, Protocol):
 
 
 async def execute(node: KeysAndAdmin, request: AdminRequest, by: str = "") -> Fields:
-    """Carry out one of OPERATIONS, and return the document to answer with. Raises Rejected, or Unknown for an order
-    that may have been carried out. `by` is the name of the token that a purge is recorded with.
+    """Execute one of OPERATIONS and return its result. `by` is the token name that is recorded with a purge.
+
+    Raises Rejected, or Unknown for a change that may have taken effect.
     """
     if request.operation == RETENTION:
         found = (await read(node, (limits.RETENTION_KEY,), LINEARIZABLE)).result()

@@ -1,7 +1,7 @@
-"""Where a request spends its time: in the api process, or waiting for one of the other two.
+"""Measures where a request spends its time: in the api process, waiting for consensus, or waiting for storage.
 
-Whoever asks another process finds the request in `CURRENT_TIMER`, through which everything that a request causes
-belongs to it, also in tasks. While several of its operations are under way, the last change of any of them counts.
+Code that queries another process finds the request's timer in the context variable CURRENT_TIMER, which tasks inherit.
+If several operations of a request are in flight, the most recent change of stage counts.
 """
 
 from __future__ import annotations
@@ -16,16 +16,18 @@ API, CONSENSUS, STORAGE = range(3)
 
 
 class StageTimer:
+    """Accumulates the time that one request spends in each stage."""
+
     __slots__ = ("_since_ns", "_stage", "spent_ns")
 
     def __init__(self) -> None:
         self.spent_ns = [0, 0, 0]
-        """In each of the stages that have ended."""
+        """The time spent in API, CONSENSUS and STORAGE, not counting the current stage."""
         self._stage = API
         self._since_ns = monotonic_ns()
 
     def enter(self, stage: int, now_ns: int) -> None:
-        """A time before the last one counts as that."""
+        """Switch to `stage` at `now_ns`. A time before the previous switch is treated as the time of that switch."""
         if now_ns > self._since_ns:
             self.spent_ns[self._stage] += now_ns - self._since_ns
             self._since_ns = now_ns
@@ -33,12 +35,12 @@ class StageTimer:
 
 
 CURRENT_TIMER: ContextVar[StageTimer | None] = ContextVar("stages", default=None)
-"""None if nobody wants to know, or if no request of a client is carried out."""
+"""The timer of the current client request, or None if there is none or slow requests are not logged."""
 
 
 @contextmanager
 def in_stage(stage: int) -> Iterator[None]:
-    """For a question to another process that a coroutine waits for."""
+    """Count the time inside the `with` block as `stage` of the current request."""
     stages = CURRENT_TIMER.get()
     if stages is None:
         yield

@@ -1,5 +1,5 @@
-"""Writes under way. Those of one turn are proposed in one message, and end by a result, a rejection or their
-deadline.
+"""Writes keys. The writes of one iteration of the event loop are proposed in one message. Each completes with a result,
+a rejection or a timeout.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import array_of, pack, packer
 
 _packed = packer()
-"""For the event loop only."""
+"""A reusable msgpack encoder. It is not thread-safe, so only the event loop may use it."""
 _ARRAY_BYTES = 5
-"""The most that the head of an array needs."""
+"""The maximum size of a msgpack array header."""
 _AUTHOR_BYTES = 40
-"""The most that the name of a token needs."""
+"""The maximum encoded size of a token's name."""
 _REQUESTS_BYTES_MAX = limits.BATCH_BYTES_MAX - _ARRAY_BYTES - _AUTHOR_BYTES
 _FRAMING_BYTES = 6
-"""The most that a packed command needs for one key or value besides its bytes."""
+"""The maximum msgpack overhead for one key or value in a command."""
 _COMMAND_BYTES = 32
-"""The most that the rest of a packed command needs."""
+"""The maximum encoded size of a command, not counting its keys and values."""
 _IDEMPOTENCY_KEY_BYTES = 384
-"""The most that the name of a write needs."""
+"""The maximum encoded size of an idempotency key with its fingerprint."""
 
 WriteOutcome = WriteResult | VaultError
 """The outcome of one command."""
 OnOutcomes = Callable[[list[WriteOutcome]], None]
 """Called with the outcomes of all commands, in their order."""
 IdempotencyKeys = Sequence[IdempotencyKey | None] | None
-"""The names of commands that are to be carried out only once, however often they are proposed. None if no command has
-one.
+"""The idempotency key of each command, or None if no command has one. A command with a key is executed at most once,
+however often it is proposed.
 """
 
 
 @dataclass(slots=True, eq=False)
 class ProposeMessage:
-    """PROPOSE: writes of one turn."""
+    """A `PendingMessage` of kind PROPOSE, which carries a batch of commands."""
 
     deadline_ns: int
     queued: bool
@@ -55,7 +55,7 @@ class ProposeMessage:
     requests: list[int]
     open_requests: int
     complete: Callable[[list[int], Callable[[], WriteOutcome]], None]
-    """Ends those of the requests that are still open, each with an outcome of its own."""
+    """Completes the given requests that are still in flight, each with a new outcome from the factory."""
     started_ns: int
     number: int = 0
     sent_ns: int = 0
@@ -69,8 +69,8 @@ class ProposeMessage:
         return self.open_requests > 0
 
     def on_reply(self, accepted: bool) -> None:
-        """Take the answer to a queued proposal. If `accepted` is false the queue is full, and the RESULTS of the commit
-        will answer.
+        """Handle QUEUED. If `accepted` is false the leader's queue was full, and the writes complete with their RESULTS
+        after the commit.
         """
         if accepted:
             self.complete(self.requests, lambda: WriteResult(0, 0, queued=True))
@@ -89,31 +89,33 @@ class ProposeMessage:
 
 @dataclass(slots=True, eq=False)
 class _PendingWrite:
-    """Commands that one caller proposes together. If they fit into one message, they share its fate."""
+    """The commands of one call of `propose`. If they fit into one message, they are all committed or none is."""
 
     first: int
-    """The number of the first request. The others are numbered from there on."""
+    """The request number of the first command. The others have the following numbers."""
     requests: list[bytes]
-    """The commands as they stand in a PROPOSAL, until the turn of the loop has ended."""
+    """The encoded commands. The list is emptied once they have been put into a proposal."""
     size_bytes: int
     callback: OnOutcomes
     outcomes: list[Any]
     remaining: int
-    """The number of commands that have not ended."""
+    """The number of commands that have not completed yet."""
     stages: StageTimer | None
     by: str
     """The name of the token that they came with, or "" if this node requires none."""
 
 
 class WriteBatcher:
-    """Owns every write from its arrival to its end. The total size of the writes stays within `bytes_max`."""
+    """Batches writes, and tracks each from its submission to its callback. Their total size stays within
+    `bytes_max`.
+    """
 
     def __init__(self, channel: IpcChannel, counters: ApiCounters) -> None:
         self._channel = channel
         self._counters = counters
         self._last_request = 0
         self.in_flight: dict[int, _PendingWrite] = {}
-        """Commands under way, by the number of their request."""
+        """The write of each command in flight, by request number."""
         self._proposals: dict[int, ProposeMessage] = {}
         """The proposals that have been sent, by the number of each of their requests."""
         self._batch: list[_PendingWrite] = []
@@ -121,7 +123,7 @@ class WriteBatcher:
         self.size_bytes = 0
         self.bytes_max = limits.API_OUTBOX_BYTES_MAX
         self.last_wait_ns = 0
-        """The duration of the proposal that ended last."""
+        """The latency of the most recently completed proposal."""
 
     def add(
         self,
@@ -132,7 +134,9 @@ class WriteBatcher:
         queued: bool = False,
         by: str = "",
     ) -> Callable[[], Busy] | None:
-        """Add commands to this turn. Returns None, or what makes the error if they cannot be accepted."""
+        """Add commands to the current batch. Returns None or, if too many bytes are in flight, a function that creates
+        the error.
+        """
         count, first = len(commands), self._last_request + 1
         numbers = range(first, first + count)
         if idempotency_keys is None:
@@ -156,7 +160,7 @@ class WriteBatcher:
         return None
 
     def flush(self, deadline_ns: int) -> None:
-        """Propose the writes of the turn that has ended."""
+        """Propose the writes of this iteration."""
         if self._batch:
             batch, self._batch = self._batch, []
             self._propose(batch, False, deadline_ns)
@@ -165,14 +169,14 @@ class WriteBatcher:
             self._propose(batch, True, deadline_ns)
 
     def on_results(self, results: Sequence[Sequence[Any]], storage_started_ns: int = 0) -> None:
-        """Each result is [request, outcome, revision, count], possibly followed by body and replayed.
-        `storage_started_ns`: since when storage had the commands.
+        """Handle RESULTS. Each result is [request, outcome, revision, count], optionally followed by body and replayed.
+        `storage_started_ns` is when storage received the commands.
         """
         self._complete([(request, _outcome_of(*result)) for request, *result in results], storage_started_ns)
 
     def _propose(self, batch: list[_PendingWrite], queued: bool, deadline_ns: int) -> None:
-        """Send the writes of a turn in one message, or in several if it would exceed BATCH_BYTES_MAX. Only a write that
-        is larger by itself is divided.
+        """Send a batch in one message, or in several if it exceeds BATCH_BYTES_MAX. A write is only split if it exceeds
+        that size by itself.
         """
         numbers: list[int] = []
         requests: list[bytes] = []
@@ -235,12 +239,12 @@ class WriteBatcher:
         run_callbacks(results)
 
     def _complete_all(self, requests: list[int], outcome: Callable[[], WriteOutcome]) -> None:
-        """End requests, each with an outcome of its own, because a raised exception collects a traceback."""
+        """Complete requests, each with a new outcome, because a shared exception would accumulate tracebacks."""
         self._complete([(request, outcome()) for request in requests if request in self.in_flight])
 
 
 def _outcome_of(outcome: int, revision: int, keys: int, body: Any = None, replayed: bool = False) -> WriteOutcome:
-    """The outcome in a result that storage sent."""
+    """Convert a result from storage to a WriteResult or an error."""
     if outcome == ipc.DONE:
         return WriteResult(revision, keys, False, body, replayed)
     if outcome == ipc.FAILED:
@@ -253,7 +257,7 @@ def _outcome_of(outcome: int, revision: int, keys: int, body: Any = None, replay
 
 
 def message_bytes(command: Command, idempotency_key: IdempotencyKey | None = None) -> int:
-    """The most that a command needs in its message."""
+    """Return an upper bound of a command's size in a proposal."""
     rest_bytes = _COMMAND_BYTES if idempotency_key is None else _COMMAND_BYTES + _IDEMPOTENCY_KEY_BYTES
     parts = command[1]
     if type(parts) is list and len(command) == 2:
@@ -262,7 +266,7 @@ def message_bytes(command: Command, idempotency_key: IdempotencyKey | None = Non
 
 
 def decode_failure(failure: Sequence[Any], revision: int, replayed: bool) -> VaultError:
-    """The error for a command that the state machine refused. Nothing was changed."""
+    """Return the error for a command that the state machine refused without changing anything."""
     code, message, about = failure
     named = {
         name: results.decode(errors="replace") if type(results) is bytes else results for name, results in about.items()

@@ -1,6 +1,4 @@
-"""One key, one write or one batch, for callers that await. `Gateway` and `AuthorizedNode` inherit these methods of
-`Node`.
-"""
+"""A mixin that adds the coroutines `read` and `write` of `Node` to any class that implements `KeyAccess`."""
 
 from __future__ import annotations
 

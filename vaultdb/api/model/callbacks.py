@@ -1,4 +1,4 @@
-"""Passes answers to the callers that asked for them."""
+"""Helpers for callbacks, futures and tasks."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ T = TypeVar("T")
 
 
 def run_callbacks(calls: Iterable[tuple[Any, ...]]) -> None:
-    """Call each callback with its arguments. If one raises, the others are still called, and the loop gets the
-    exception in its next turn.
+    """Run each (callback, *arguments) tuple. If a callback raises, the others still run, and the exception is raised
+    again in the next iteration of the event loop.
     """
     for callback, *arguments in calls:
         try:
@@ -25,7 +25,7 @@ def _raise(error: Exception) -> None:
 
 
 def critical_task(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Begin a task without which others would wait for good. If it fails, the loop gets the exception, which ends the
+    """Start a task that others depend on. If it fails, its exception reaches the event loop's handler, which stops the
     process.
     """
     task = asyncio.ensure_future(coroutine)
@@ -34,7 +34,9 @@ def critical_task(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
 
 
 def resolve(future: asyncio.Future[T], result: T | None, error: Exception | None) -> None:
-    """End a future with a result or an error, unless it is done already. This can serve as a callback."""
+    """Set a future's result or exception, unless it is already done. With `partial`, this serves as the callback of a
+    read.
+    """
     if future.done():
         return
     if error is not None:

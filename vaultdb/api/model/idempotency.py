@@ -1,13 +1,13 @@
-"""Exactly-once writes: a request names its write, so that a second try gets the answer to the first. Pure, except for
-`derive_id`.
+"""Exactly-once writes. A client identifies a write, so that a retry gets the result of the first attempt. There are two
+forms, which HTTP sends as headers:
 
     Idempotency-Key: <1 to 255 visible ASCII characters, no comma>
     Vaultdb-Session: <session, in hex>; seq=7; lowest=5
 
-A key is remembered for limits.IDEMPOTENCY_TTL_MS. A session's answers are kept until `lowest`, the lowest sequence
-number whose answer the client has not seen yet, passes them. The state machine compares a fingerprint of the command,
-so that one name is never answered for two different writes. Header lines of one name are joined by commas: neither form
-has one, so a request with two names is refused.
+A key is remembered for limits.IDEMPOTENCY_TTL_MS. A session's results are kept until `lowest`, the lowest sequence
+number whose result the client has not seen yet, passes them. The state machine also compares a fingerprint of the
+command, so that a reused key never returns the result of a different write. Neither form may contain a comma, so a
+repeated header, whose lines are joined by commas, is refused.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ HEADERS: frozenset[bytes] = frozenset((KEY_HEADER, SESSION_HEADER))
 SEQUENCE_MAX = 2**63 - 1
 
 _packed = packer()
-"""For the event loop only, where all proposals are made."""
+"""A reusable msgpack encoder. It is not thread-safe, so only the event loop may use it."""
 
 _BY_KEY = 0
 _BY_SESSION = 1
@@ -39,18 +39,20 @@ _SESSION = re.compile(rb"([0-9A-Fa-f]+)[ \t]*;[ \t]*seq=([0-9]{1,19})[ \t]*;[ \t
 
 
 class IdempotencyKey(NamedTuple):
-    """The name of a write: a key, or a session and a number in it."""
+    """Identifies a write across retries, either by `key` or by `session` and `sequence`."""
 
     key: bytes = b""
     session: bytes = b""
     sequence: int = 0
     lowest: int = 0
     request: bytes = b""
-    """What was asked for, if each try may make another command of it."""
+    """The bytes to fingerprint instead of the command, for requests that may produce a different command on each
+    retry.
+    """
 
     def nth(self, position: int) -> IdempotencyKey:
-        """The name of one operation of a batch, or of one try. No header can contain such a name. Raises BadRequest if
-        it exceeds the limits.
+        """Derive the key for one operation of a batch, or for one of several attempts. Clients cannot send a derived
+        key themselves, because it contains a NUL byte. Raises BadRequest if it exceeds the limits.
         """
         if self.session:
             return self._replace(sequence=_checked_sequence(self.sequence + position))
@@ -61,9 +63,10 @@ class IdempotencyKey(NamedTuple):
         return self._replace(key=key)
 
     def encode(self, command: Command) -> list[Any]:
-        """The name as it stands in a PROPOSAL beside its command."""
+        """Return the key and the command's fingerprint in the format of a PROPOSAL (wire/ipc.py)."""
         if command[0] == DELETE_RANGE and command[2] == limits.KEYS_END:
-            command = [DELETE_RANGE, command[1], b"", command[3]]  # so is one without an end known since `ac90281`
+            # open ranges keep the fingerprint of release `ac90281`
+            command = [DELETE_RANGE, command[1], b"", command[3]]
         request = self.request or _packed(command)
         fingerprint = hashlib.blake2b(request, digest_size=limits.FINGERPRINT_BYTES).digest()
         if self.session:
@@ -72,12 +75,14 @@ class IdempotencyKey(NamedTuple):
 
 
 def is_valid_key(value: bytes) -> bool:
-    """Whether it can be the value of Idempotency-Key."""
+    """Return whether `value` is a valid idempotency key."""
     return 1 <= len(value) <= limits.IDEMPOTENCY_KEY_BYTES_MAX and _KEY.fullmatch(value) is not None
 
 
 def parse_idempotency(headers: Mapping[bytes, bytes]) -> IdempotencyKey | None:
-    """The name that a request gives its write, or None. Raises BadRequest, naming the header."""
+    """Return the idempotency key or session number from a request's headers, or None. Raises BadRequest, naming the
+    header.
+    """
     if HEADERS.isdisjoint(headers):
         return None
     key, session = headers.get(KEY_HEADER), headers.get(SESSION_HEADER)
@@ -94,7 +99,7 @@ def parse_idempotency(headers: Mapping[bytes, bytes]) -> IdempotencyKey | None:
 
 
 def parse_session(text: bytes) -> bytes:
-    """The session in hexadecimal digits. Raises BadRequest."""
+    """Parse a session id from hexadecimal digits. Raises BadRequest."""
     try:
         session = bytes.fromhex(text.decode("ascii"))
     except ValueError:
@@ -106,7 +111,9 @@ def parse_session(text: bytes) -> bytes:
 
 
 def derive_id(idempotency_key: IdempotencyKey | None, purpose: bytes, size_bytes: int) -> bytes:
-    """A new name for a lease or session. It is random, but the same at every try of a write that may be repeated."""
+    """Return an id for a new lease or session. It is random, or derived from the idempotency key if there is one, so
+    that every retry gets the same id.
+    """
     if idempotency_key is None:
         return secrets.token_bytes(size_bytes)
     name = pack([purpose, idempotency_key.key, idempotency_key.session, idempotency_key.sequence])
@@ -114,7 +121,9 @@ def derive_id(idempotency_key: IdempotencyKey | None, purpose: bytes, size_bytes
 
 
 def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
-    """The name of a write by its number in a session, which is given in hexadecimal digits. Raises BadRequest."""
+    """Identify a write by its sequence number in a session, whose id is given in hexadecimal digits. Raises
+    BadRequest.
+    """
     _checked_sequence(sequence)
     if not 1 <= lowest <= sequence:
         raise BadRequest(f"Vaultdb-Session: lowest is {lowest}; it must be from 1 to seq, which is {sequence}")
@@ -122,7 +131,7 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
 
 
 def from_key(key: bytes) -> IdempotencyKey:
-    """The name of a write by its key. Raises BadRequest."""
+    """Identify a write by a key that the client chose. Raises BadRequest."""
     if not is_valid_key(key):
         what = f"one of 1 to {limits.IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters, no comma among them"
         raise BadRequest(f"Idempotency-Key is {shown(key.decode('latin-1'))}; it must be {what}")

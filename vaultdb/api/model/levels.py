@@ -1,11 +1,11 @@
-"""How fresh a read must be. Pure; the same parameters for a key and for a range.
+"""Consistency levels, which say how fresh a read of a key or a range must be.
 
-    linearizable   every write acknowledged before the read began is in it (the default)
-    bounded        as of a moment at most `max_staleness_ms` ago
-    session        the store has reached `min_revision`
-    stale          whatever this node has applied
+    linearizable   the read sees every write acknowledged before it began (the default)
+    bounded        the state is at most `max_staleness_ms` old
+    session        the state has reached `min_revision`
+    stale          the state is whatever this node has applied
 
-`min_revision` may come with each of them: the answer then waits for that revision too.
+Every level may have a `min_revision`. The read then also waits for that revision.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ REVISION_MAX = (1 << 56) - 1
 
 LEVELS = ("linearizable", "bounded", "session", "stale")
 CONSENSUS_LEVELS = ("linearizable", "bounded")
-"""The levels for which consensus must be asked."""
+"""The levels that need a read index from consensus."""
 
 PARAMETERS: Mapping[str, tuple[str, ...] | None] = {
     "consistency": LEVELS,
@@ -35,7 +35,9 @@ PARAMETERS: Mapping[str, tuple[str, ...] | None] = {
 
 
 class ConsistencyLevel(NamedTuple):
-    """A read waits until its level is reached, and is refused if that takes too long."""
+    """The freshness that a read requires. The read waits until the node can provide it, and fails if that takes too
+    long.
+    """
 
     name: str = DEFAULT
     max_staleness_ms: int = NO_BOUND
@@ -52,8 +54,8 @@ STALE = ConsistencyLevel("stale")
 
 
 def parse_level(parameters: Mapping[str, str]) -> ConsistencyLevel:
-    """The level that the parameters ask for. Raises BadRequest if a parameter is missing, or does not apply to the
-    level.
+    """Return the consistency level that the query parameters request. Raises BadRequest if a parameter is missing, or
+    does not apply to the level.
     """
     name = parameters.get("consistency", DEFAULT)
     if name == "bounded" and "max_staleness_ms" not in parameters:

@@ -1,7 +1,8 @@
-"""The interface of a node for HTTP, for Redis' protocol, and for the users of tokens (api/auth/authorized_node.py).
+"""The interface through which the HTTP and Redis front ends use a node. The gateway implements it, and `AuthorizedNode`
+restricts it to the rights of a token.
 
-Keys are read and written with callbacks, since most requests are answered without a task of their own; `read`, `write`
-and `write_all` are the same for coroutines.
+Keys are read and written with callbacks, so that most requests need no asyncio task. The functions `read`, `write` and
+`write_all` wrap the callbacks in futures.
 """
 
 from __future__ import annotations
@@ -38,34 +39,36 @@ T = TypeVar("T")
 _ATTEMPTS_MAX = 16
 
 PART_KEYS_MAX = limits.BATCH_OPERATIONS_MAX
-"""The number of keys that storage reads for one question. It does nothing else meanwhile."""
+"""The maximum number of keys in one query to storage, which can do nothing else while it reads them."""
 
 
 class KeyAccess(Protocol):
-    """The part of a node that most callers need. No method raises: a refusal is passed to the callback, like any other
-    outcome.
-    """
+    """Reads and writes keys. No method raises: errors are passed to the callback."""
 
     reveals_leases: bool
-    """Whether clients may see which lease a key is bound to. With the name of a lease they can end it, and delete keys
-    of others with it. `ReadValues` always include the lease.
+    """Whether clients may see which lease a key is bound to. A client that knows a lease's id can revoke it, and so
+    delete other clients' keys. `ReadValues` always include the lease.
     """
 
     @property
     def commands_in_use(self) -> int:
-        """The version of the commands that the cluster uses (versions.py), or an earlier one shortly after a change."""
+        """The version of the command format that the cluster uses (versions.py). It may lag briefly after an
+        upgrade.
+        """
         ...
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """The values of all keys if they are known without asking another process. Otherwise None: use
-        `submit_read`.
+        """Return the values of all keys if no other process has to be asked. Otherwise return None; use `submit_read`
+        then.
         """
         ...
 
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
-        """Read keys as they are at one moment. `callback` is called once, after this has returned. It gets the values
-        of all keys, or only those of the first ones if a message has no room for more or the next key may not be read;
-        or it gets a Rejected. Forbidden refers to the first key only.
+        """Read keys from one consistent state. `callback` is called once, after this method has returned, with the
+        values or a Rejected.
+
+        The values may cover only the first keys, if the rest does not fit into a message or the next key may not be
+        read. Forbidden refers to the first key only.
         """
         ...
 
@@ -78,16 +81,17 @@ class KeyAccess(Protocol):
         queued: bool = False,
         by: str = "",
     ) -> None:
-        """Carry out commands in order, each atomically by itself. `callback` is called once, after this has returned,
-        with the result or error of each. They share their fate if they have at most BATCH_BYTES_MAX together, which
-        `writes.message_bytes` tells. With `queued` they end as soon as the leader has them. `by` is the name of the
-        token that they came with.
+        """Execute commands in order, each atomically. `callback` is called once, after this method has returned, with
+        the result or error of each.
+
+        Commands of at most BATCH_BYTES_MAX in total (see `message_bytes`) share a proposal, so they are all committed
+        or none is. With `queued`, they complete as soon as the leader has them. `by` is the name of the client's token.
         """
         ...
 
 
 class RangeReader(Protocol):
-    """Reads ranges of keys. See api/gateway/scans/scanner.py."""
+    """Reads ranges of keys. `Scanner` implements it, and documents the methods."""
 
     def range_of(self, plan: ScanSpec) -> Range: ...
 
@@ -101,8 +105,8 @@ class RangeReader(Protocol):
 
 
 class Node(KeyAccess, Protocol):
-    """The whole node. The methods that are not in `KeyAccess` may raise Rejected, or Unknown for an order that may have
-    been carried out.
+    """All operations of a node. The methods that are not in `KeyAccess` may raise Rejected, or Unknown for a change
+    that may have taken effect.
     """
 
     async def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult: ...
@@ -121,11 +125,11 @@ class Node(KeyAccess, Protocol):
         ...
 
     async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> OpenWatch:
-        """Watch a range of keys, told in this form."""
+        """Open a watch whose events are encoded by `encoder`."""
         ...
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Send a question or an order about the members."""
+        """Execute an admin request, such as a change of members or of a retention rule."""
         ...
 
     async def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
@@ -135,17 +139,19 @@ class Node(KeyAccess, Protocol):
     async def status(self) -> Fields: ...
 
     async def health(self, token: str) -> Fields:
-        """The findings of the whole cluster. The other members are asked with this token; empty: with none."""
+        """Return the health findings of the whole cluster. `token`, which may be empty, is forwarded to the other
+        members.
+        """
         ...
 
     async def ready(self) -> None:
-        """Raises Unavailable, with the reason, if a linearizable read cannot be served within a second."""
+        """Check that a linearizable read succeeds within a second. Raises Unavailable, with the reason, if not."""
         ...
 
     async def digest(self) -> Digest: ...
 
     async def log_time_ms(self) -> int:
-        """The log time or slightly less, never more."""
+        """Return the log time, or a slightly earlier time."""
         ...
 
     async def backup(self, *, is_stale: bool) -> Backup: ...
@@ -161,12 +167,12 @@ class OpenWatch(ResponseStream, Protocol):
 
     @property
     def is_mid_change(self) -> bool:
-        """Whether more of the same change follows."""
+        """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
         ...
 
 
 def read(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> asyncio.Future[ReadValues]:
-    """Read keys by `read_cached` or, if that is not enough, by `submit_read`."""
+    """Read keys from the cache if possible, and otherwise with `submit_read`."""
     future: asyncio.Future[ReadValues] = asyncio.get_running_loop().create_future()
     if (values := node.read_cached(keys, level)) is not None:
         future.set_result(values)
@@ -183,7 +189,7 @@ def write(
     queued: bool = False,
     by: str = "",
 ) -> asyncio.Future[WriteResult]:
-    """Propose one command. The future ends with its result or error."""
+    """Propose one command, and return a future for its result."""
     future: asyncio.Future[WriteResult] = asyncio.get_running_loop().create_future()
 
     def callback(outcomes: list[WriteOutcome]) -> None:
@@ -198,12 +204,14 @@ def write(
 
 
 async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[bytes | None], bytes]) -> int:
-    """Change the value of one of the cluster's own keys, and return the revision. Raises Busy if others do the same all
-    the time, and what `update` and the node raise.
+    """Read, modify and write an internal key, retrying on conflicts, and return the new revision.
+
+    `update` maps the old value to the new one. Raises Busy if all attempts conflict, and whatever `update` or the node
+    raises.
     """
     for _ in range(_ATTEMPTS_MAX):
         found = (await read(node, (key,), LINEARIZABLE)).result()
-        # Made by hand, since commands.txn refuses keys that no client can name.
+        # Built by hand, because commands.txn refuses internal keys.
         unchanged = [key, commands.REVISION, commands.EQUAL, found.value_revision]
         result = await write(node, [commands.TXN, [unchanged], [[commands.PUT, key, update(found.value)]], []])
         if result.body[0]:
@@ -214,7 +222,7 @@ async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[byt
 def write_all(
     node: KeyAccess, commands: Sequence[Command], idempotency_keys: IdempotencyKeys = None
 ) -> asyncio.Future[list[WriteOutcome]]:
-    """Propose several commands. The future ends with the result or error of each."""
+    """Propose several commands, and return a future for the list of their results and errors."""
     future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
     node.propose(commands, lambda outcomes: resolve(future, outcomes, None), idempotency_keys)
     return future
@@ -223,8 +231,8 @@ def write_all(
 async def read_parts(
     node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel, bytes_max: int
 ) -> list[ReadValues]:
-    """Read any number of keys, but stop once the values exceed `bytes_max` together. Each part shows one moment, and
-    later parts are at least as fresh as the first. Raises Rejected.
+    """Read any number of keys in several queries, and stop once the values exceed `bytes_max` in total. Each part is a
+    consistent state, and later parts are at least as fresh as the first. Raises Rejected.
     """
     parts: list[ReadValues] = []
     count = size_bytes = 0

@@ -1,9 +1,11 @@
-"""One operation on one key as JSON, in a transaction or a batch:
+"""Builds operations and commands for both front ends. A transaction or batch describes an operation by these fields:
 
-{"put": k, "value": v | "value_base64": b, "ttl_ms": n, "lease": id}    ttl_ms or lease, or neither
-{"delete": k}
-{"get": k}
-{"increment": k, "by": 1, "min": n, "max": n}
+    {"put": k, "value": v | "value_base64": b, "ttl_ms": n, "lease": id}    ttl_ms or lease, or neither
+    {"delete": k}
+    {"get": k}
+    {"increment": k, "by": 1, "min": n, "max": n}
+
+A conditional write becomes a transaction, so that the state machine checks the condition and writes in one step.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ FIELDS: dict[str, json_body.FieldParser] = {
     "min": json_body.integer,
     "max": json_body.integer,
 }
-"""The fields of all operations. `parse_operation` checks which of them belong together."""
+"""The parsers for the JSON fields of any operation. `parse_operation` checks which of them belong together."""
 
 _FIELDS_BY_VERB = {
     "put": frozenset(("put", "value", "value_base64", "ttl_ms", "lease")),
@@ -41,9 +43,7 @@ _FIELDS_BY_VERB = {
 
 
 def parse_operation(fields: dict[str, Any]) -> Op:
-    """The operation in the fields of an object that was read with FIELDS. Raises BadRequest, naming the field, or
-    TooLarge.
-    """
+    """Build an operation from its decoded fields. Raises BadRequest, naming the field, or TooLarge."""
     verbs = [verb for verb in _FIELDS_BY_VERB if verb in fields]
     if len(verbs) != 1:
         given = f"{' and '.join(verbs)} are given" if verbs else "none is given"
@@ -66,7 +66,7 @@ def parse_operation(fields: dict[str, Any]) -> Op:
 
 
 def as_command(operation: Op) -> Command:
-    """The same as a command of its own. Not for a get."""
+    """Convert a put, delete or increment operation to a standalone command."""
     match operation:
         case [commands.PUT, key, value, *bound]:
             return [commands.PUT, [key, value], *bound]
@@ -85,7 +85,7 @@ def value_of(fields: dict[str, Any]) -> bytes:
 
 
 def parse_lease(text: str) -> int:
-    """The lease in hexadecimal digits. Raises BadRequest."""
+    """Parse a lease id from hexadecimal digits. Raises BadRequest."""
     lease = int(text, 16) if re.fullmatch("[0-9A-Fa-f]{1,16}", text) else 0
     if not 1 <= lease < 2**63:
         raise BadRequest(f"the lease {shown(text)} is not 1 to 16 hexadecimal digits as POST /lease gives")

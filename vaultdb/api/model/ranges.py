@@ -1,8 +1,4 @@
-"""A range of keys as the parameters of a query string name it. Pure.
-
-prefix=p             every key that begins with p; an empty prefix is every key
-start=a&end=b        from a on, and before b; one of the two may be missing
-"""
+"""Ranges of keys."""
 
 from __future__ import annotations
 
@@ -31,14 +27,18 @@ class Range(NamedTuple):
 
 
 def parse_range(given: Mapping[str, str]) -> Range | None:
-    """None if no parameter names a range. Raises BadRequest, naming the parameter, or TooLarge."""
+    """Return the range that the parameters `prefix`, `start` and `end` select, or None if they are all missing. Raises
+    BadRequest, naming the parameter, or TooLarge.
+    """
     return range_from_bounds(
         {name: parse_key(name, given[name], may_be_empty=True) for name in PARAMETERS if name in given}
     )
 
 
 def range_from_bounds(bounds: Mapping[str, bytes]) -> Range | None:
-    """Like `parse_range`, but from keys. Raises BadRequest."""
+    """Return the range for a "prefix", or for a "start" and an exclusive "end", either of which may be missing. An
+    empty prefix selects every key. Returns None if `bounds` is empty. Raises BadRequest.
+    """
     if not bounds:
         return None
     if "prefix" in bounds:

@@ -1,4 +1,4 @@
-"""The answers of a node as plain values. The gateway makes them, and `responses` turns them into responses."""
+"""The results that a node returns to the front ends, as plain values."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vaultdb.errors import Busy, InsufficientStorage, Unavailable
 from vaultdb.runtime.histograms import Histogram
 
 Fields = dict[str, Any]
-"""The fields with which a process describes itself (STATUS_REPLY)."""
+"""A JSON object, such as the status of a process or the result of an admin request."""
 
 
 class WriteResult(NamedTuple):
@@ -25,7 +25,7 @@ class WriteResult(NamedTuple):
     body: Any = None
     """Further results, depending on the kind of command (kv.commands)."""
     replayed: bool = False
-    """Whether this is the stored answer to an earlier try of the same write."""
+    """Whether this is the stored result of an earlier attempt of the same write."""
 
 
 class ReadResult(NamedTuple):
@@ -39,7 +39,7 @@ class ReadResult(NamedTuple):
     revision: int
     """The store's revision at `applied_index`."""
     staleness_ms: int | None = None
-    """The greatest age that the result could have when the read was let through. None if it is not known."""
+    """The maximum age of the state when the read was admitted, or None if it is unknown."""
     deadline_ms: int = 0
     """The log time from which the key may expire, or 0 if it does not expire by itself."""
     lease: int = 0
@@ -54,14 +54,14 @@ class ReadValues(NamedTuple):
     """Several keys, as storage had them at one moment, in the order in which they were asked for."""
 
     found: Sequence[Versioned | None]
-    """None stands for a key that does not exist. There are fewer than were asked for if a message has no room
-    for all.
+    """The value of each key, or None for a key that does not exist. The list is shorter than requested if the values
+    did not fit into one message.
     """
     revision: int
     """The store's revision at `applied_index`."""
     applied_index: int
     staleness_ms: int | None = None
-    """As in ReadResult."""
+    """The maximum age of the state when the read was admitted, or None if it is unknown."""
 
     def result(self, position: int = 0, *, with_lease: bool = True) -> ReadResult:
         """The result for one of the keys, with or without its lease."""
@@ -73,11 +73,11 @@ class ReadValues(NamedTuple):
 
 
 class ReadIndex(NamedTuple):
-    """The index that a read must wait for, as consensus named it."""
+    """The log index that storage must have applied before it can answer a read."""
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
     age_ms: int | None
-    """The time since the leader was last heard from about the index. None if nobody was asked."""
+    """The time since the leader confirmed the index, or None if the read did not involve consensus."""
 
 
 class Digest(NamedTuple):
@@ -93,14 +93,12 @@ class CheckpointInfo(NamedTuple):
     """A checkpoint of this node's storage: the name of its directory, and the position of its state."""
 
     name: str
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
     revision: int
 
 
 class ProcessStatuses(NamedTuple):
-    """The descriptions that consensus and storage gave of themselves. None for a process that did not answer
-    in time.
-    """
+    """The status of the consensus and storage processes. Each is None if the process did not reply in time."""
 
     consensus: Fields | None
     storage: Fields | None
@@ -116,23 +114,23 @@ class ApiCounters:
     writes: int = 0
     reads: int = 0
     done: int = 0
-    """HTTP requests answered with a status below 400."""
+    """The number of HTTP requests answered with a status below 400."""
     rejected: int = 0
     unserved: int = 0
-    """Those of the rejected ones that were in order, but came when this node could not serve them."""
+    """The number of rejected requests that were valid, but that this node could not serve at the time."""
     unknown: int = 0
     failed: int = 0
-    """HTTP requests answered with 500, because of an internal error."""
+    """The number of HTTP requests answered with 500, because of an internal error."""
     refused: int = 0
-    """HTTP requests refused by the parser or its limits, before they reached a route."""
+    """The number of HTTP requests that the parser or its limits refused before they reached a route."""
     resent: int = 0
-    """Questions that were repeated after a sibling process was lost or fell silent."""
+    """The number of queries that were resent because a sibling process died or did not reply."""
     stray: int = 0
-    """Messages for an earlier instance of this process, or for requests that had been answered already."""
+    """The number of messages for an earlier instance of this process, or for requests that had already completed."""
     write_times: Histogram = field(default_factory=Histogram)
-    """The time from a write's arrival to its end, whatever that was."""
+    """The latency of writes, including failed ones."""
     read_times: dict[str, Histogram] = field(default_factory=lambda: {name: Histogram() for name in LEVELS})
-    """The same for reads of keys, by level."""
+    """The latency of reads of keys, by consistency level."""
 
     @property
     def answered(self) -> int:

@@ -1,4 +1,4 @@
-"""The health of the whole cluster, as one of its nodes finds it. That works without a leader."""
+"""Checks the health of the whole cluster from this node, for GET /cluster/health. This needs no leader."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import wall_ms
 
 TIMEOUT_MS = 1_000
-"""For an answer of another node. One that is frozen must not hide how the others are."""
+"""The timeout for each member's status, so that a frozen node does not hide the state of the others."""
 
 
 async def check_cluster(node: NodeConfig, own_status: Fields, token: str) -> Fields:
-    """Ask the other members how they are, and judge all of them. `own_status` is the status of this node. `token` is
-    that of the client, so the others tell no more than it could ask them for itself. Where tokens are required and it
-    has none, because it presented a certificate, only this node is judged.
+    """Fetch the status of the other members, and return the findings for the whole cluster.
+
+    `own_status` is the status of this node. `token` is the client's token; it is forwarded so that the client learns no
+    more than it could fetch itself. If tokens are required and the client has none, because it used a certificate, only
+    this node is checked.
     """
     status = parse_status(own_status)
     members = node.config.nodes if status.membership is None else [one.address for one in status.membership.members]

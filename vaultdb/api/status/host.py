@@ -1,5 +1,6 @@
-"""What a node observes of its machine: whether its disk is filling, what is valid until a time, and the newest backup.
-`/status` shows it under `api.machine`; vaultdb/health judges it.
+"""Monitors the host: disk usage, write latency, expiring certificates and tokens, and the newest backup.
+
+`/status` shows the results under `api.machine`, and vaultdb/health evaluates them.
 """
 
 from __future__ import annotations
@@ -21,23 +22,25 @@ from vaultdb.runtime.histograms import BOUNDS_US, Histogram
 from vaultdb.runtime.verified_backups import NewestBackup
 
 DISK_SAMPLES = 360
-"""With one every 10 s, they cover an hour."""
+"""The number of samples of free disk space that are kept. At one every 10 s, they cover an hour."""
 DISK_SAMPLES_MIN = 6
 FORECAST_FACTOR = 20
-"""The forecast reaches so many times as far as the samples go back: a minute says nothing about tomorrow."""
+"""A forecast may reach this many times as far ahead as the samples reach back. One minute of samples says nothing about
+tomorrow.
+"""
 _HYSTERESIS_FACTOR = 2
-"""A forecast stays until the disk would last so many times longer than is told of."""
+"""An existing forecast is withdrawn only when it exceeds the horizon by this factor, so that it does not flap."""
 
 
 class DiskTrend:
-    """Tells when a disk will be full, if it goes on as lately."""
+    """Predicts when a disk will be full, by linear regression over its free space."""
 
     def __init__(self, reserve_bytes: int) -> None:
-        """`reserve_bytes`: a disk with less counts as full."""
+        """The disk counts as full when less than `reserve_bytes` are free."""
         self._reserve_bytes = reserve_bytes
         self._samples: deque[tuple[float, int]] = deque(maxlen=DISK_SAMPLES)
         self.full_in_s: float | None = None
-        """None: it is not filling, or not soon."""
+        """The predicted time until the disk is full, or None if it is not filling up soon."""
 
     def observe(self, free_bytes: int, now_ns: int) -> None:
         self._samples.append((now_ns / NS_PER_S, free_bytes))
@@ -46,31 +49,31 @@ class DiskTrend:
         times_s, free = zip(*self._samples, strict=True)
         bytes_per_s, _ = linear_regression(times_s, free)
         left_bytes = max(0, free_bytes - self._reserve_bytes)
-        is_filling = bytes_per_s < 0 and free_bytes < fmean(free)  # else somebody has made room since
+        is_filling = bytes_per_s < 0 and free_bytes < fmean(free)  # otherwise space was freed recently
         full_in_s = left_bytes / -bytes_per_s if is_filling else float("inf")
         horizon_s = FORECAST_FACTOR * (times_s[-1] - times_s[0]) * (1 if self.full_in_s is None else _HYSTERESIS_FACTOR)
         self.full_in_s = full_in_s if full_in_s <= horizon_s else None
 
 
 WRITE_SAMPLES = 7
-"""With one every 10 s, they cover a minute."""
+"""The number of samples of the latency histogram that are kept. At one every 10 s, they cover a minute."""
 WRITES_MIN = 100
-"""Fewer have no slowest hundredth."""
+"""The minimum number of writes for a meaningful 99th percentile."""
 SLOW_MS = 1_000
 
 
 class SlowWrites:
-    """Tells how long the slowest hundredth of the writes takes, and since when that is too long."""
+    """Tracks the 99th percentile of write latency over the last minute, and since when it has been too high."""
 
     def __init__(self) -> None:
         self.p99_ms: float | None = None
-        """They take at least as long; None: there were too few writes in the last minute."""
+        """A lower bound of the 99th percentile, or None if there were too few writes in the last minute."""
         self.since_ms: int | None = None
-        """Since when that is SLOW_MS or more; None: it is not."""
+        """The wall-clock time since which `p99_ms` has been at least SLOW_MS, or None if it is lower."""
         self._samples: deque[Sequence[int]] = deque(maxlen=WRITE_SAMPLES)
 
     def observe(self, counts: Sequence[int], now_ms: int) -> None:
-        """`counts` are those of the histogram of writes."""
+        """Add a sample. `counts` are the buckets of the write latency histogram, counted since the process started."""
         self._samples.append(tuple(counts))
         recent = [after - before for before, after in zip(self._samples[0], counts, strict=True)]
         total = sum(recent)
@@ -82,7 +85,7 @@ class SlowWrites:
 
 
 def _p99_ms(counts: Sequence[int], total: int) -> float:
-    """The lower bound of the bucket in which it is."""
+    """Return the lower bound of the bucket that contains the 99th percentile."""
     above = 0
     for bucket in range(len(counts) - 1, 0, -1):
         above += counts[bucket]
@@ -95,7 +98,7 @@ _BACKUP_INTERVAL_NS = 60 * NS_PER_S
 
 
 class LastBackup:
-    """Tells when the newest verified backup was made, if this machine has the directory where backups are kept."""
+    """Tracks the time of the newest verified backup, if this host has the backup directory."""
 
     def __init__(self, settings: BackupSettings, loop: asyncio.AbstractEventLoop) -> None:
         self._settings = settings
@@ -105,7 +108,7 @@ class LastBackup:
         self._newest: NewestBackup | None = None
 
     def sweep(self, now_ns: int) -> None:
-        """Look from time to time: in a thread, since the directory may be that of another machine, which hangs."""
+        """Search the backup directory once a minute. This runs in a thread, because a network file system may hang."""
         if not self._settings.target_dir or now_ns < self._next_ns or self._search is not None:
             return
         self._next_ns = now_ns + _BACKUP_INTERVAL_NS
@@ -113,7 +116,7 @@ class LastBackup:
         self._search.add_done_callback(self._on_searched)
 
     def stats(self) -> Fields | None:
-        """None if there is no such directory, or before it has been looked at."""
+        """Return the `backup` field of the status, or None if the directory is missing or has not been searched yet."""
         settings = self._settings
         if self._newest is None:
             return None
@@ -126,11 +129,11 @@ class LastBackup:
 
 
 _SAMPLE_INTERVAL_NS = 10 * NS_PER_S
-"""For the disk and the writes."""
+"""How often free disk space and write latency are sampled."""
 
 
 class HostMonitor:
-    """Looks at the machine every few seconds. Belongs to the event loop's thread; nothing here waits."""
+    """Samples the state of the host every few seconds. It runs in the event loop, and never blocks."""
 
     def __init__(
         self,
@@ -140,7 +143,7 @@ class HostMonitor:
         expiring_tokens: Callable[[], list[Fields]],
         writes: Histogram,
     ) -> None:
-        """`writes` has the times of the writes of this node's clients."""
+        """`writes` is the latency histogram of the writes that this node's clients sent."""
         self._node = node
         self._certificates = certificates
         self._expiring_tokens = expiring_tokens
@@ -155,7 +158,7 @@ class HostMonitor:
         if now_ns >= self._next_sample_ns:
             self._next_sample_ns = now_ns + _SAMPLE_INTERVAL_NS
             self._slow_writes.observe(self._writes.counts, wall_ms())
-            with contextlib.suppress(OSError):  # the node's other processes say what is wrong with it
+            with contextlib.suppress(OSError):  # the other processes report disk errors
                 disk = os.statvfs(self._node.data_dir)
                 self._disk.observe(disk.f_bavail * disk.f_frsize, now_ns)
 

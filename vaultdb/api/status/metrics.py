@@ -1,6 +1,6 @@
-"""The status page in Prometheus' text format. Pure: every figure is one that the page has, in Prometheus' base units.
+"""Converts the status page to Prometheus' text format, in Prometheus' base units. This module does no I/O.
 
-Unknown figures are left out. Alert rules rely on the names, so none is ever renamed.
+Unknown values are left out. Never rename a metric: users' alert rules rely on the names.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _BUCKETS = [*(str(bound_us / 1_000_000) for bound_us in BOUNDS_US), "+Inf"]
 
 
 class MetricField(NamedTuple):
-    """One number of the status page."""
+    """A metric whose value is one field of the status page."""
 
     name: str
     path: str
@@ -53,13 +53,15 @@ METRIC_FIELDS = (
     MetricField("vaultdb_proposals_resent_total", "consensus.counters.proposals_resent_total",
         "Proposals that went to another leader, because the one before had lost them."),
     MetricField("vaultdb_log_bytes", "consensus.log_bytes", "Bytes of the write-ahead log on the disk."),
-    MetricField("vaultdb_uncommitted_bytes", "consensus.uncommitted_bytes", "Bytes of entries that are not committed yet."),
+    MetricField("vaultdb_uncommitted_bytes", "consensus.uncommitted_bytes",
+        "Bytes of entries that are not committed yet."),
     MetricField("vaultdb_snapshots_received_total", "consensus.counters.snapshots_received_total",
         "Snapshots that other nodes brought, because this one was too far behind."),
     MetricField("vaultdb_snapshot_sent_bytes_total", "consensus.counters.snapshot_bytes_sent_total",
         "Bytes of snapshots that were sent to other nodes."),
     # Disk.
-    MetricField("vaultdb_disk_free_bytes", "consensus.disk_free_bytes", "Free bytes on the disk of the data directory."),
+    MetricField("vaultdb_disk_free_bytes", "consensus.disk_free_bytes",
+        "Free bytes on the disk of the data directory."),
     MetricField("vaultdb_disk_full", "consensus.disk_full",
         "1 while writes are refused because less than the reserve is free."),
     MetricField("vaultdb_log_sync_seconds", "consensus.sync.typical_ms",
@@ -67,7 +69,8 @@ METRIC_FIELDS = (
     # Storage.
     MetricField("vaultdb_applied_index", "applied_index", "The last log entry that this node has executed."),
     MetricField("vaultdb_revision", "revision", "The revision of this node's data."),
-    MetricField("vaultdb_log_time_seconds", "storage.clock_ms", "The log time, by which keys expire, in Unix time.", _MS),
+    MetricField("vaultdb_log_time_seconds", "storage.clock_ms",
+        "The log time, by which keys expire, in Unix time.", _MS),
     MetricField("vaultdb_keys", "storage.keys_estimate", "Keys in the database. With more than 16,384, an estimate."),
     MetricField("vaultdb_database_bytes", "storage.rocksdb.sst_bytes", "Bytes of the database's files."),
     MetricField("vaultdb_kept_changes", "storage.retention.rows", "Changes that are kept by rules of retention."),
@@ -95,7 +98,8 @@ METRIC_FIELDS = (
     # The api.
     MetricField("vaultdb_writes_total", "api.writes_total", "Writes that clients asked this node for."),
     MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),
-    MetricField("vaultdb_cached_reads_total", "api.cached_reads", "Reads of one key that the api answered from its cache."),
+    MetricField("vaultdb_cached_reads_total", "api.cached_reads",
+        "Reads of one key that the api answered from its cache."),
     MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are under way."),
     MetricField("vaultdb_watches", "api.watches", "Open watches."),
     MetricField("vaultdb_scans", "api.scans", "Scans that are being streamed."),
@@ -115,11 +119,11 @@ HISTOGRAMS = {
     "write_applied": "Execution of a write, until it is in the database: at the node asked.",
     "write_answered": "From a write's arrival until its answer, whatever that says: at the node asked.",
 }
-"""The histograms, by their names in `times` of the processes."""
+"""The help texts of the latency histograms, by their names in each process's `times`."""
 
 
 def exposition(status: Fields) -> bytes:
-    """The body of GET /metrics. `status` is the result of `status.compose`, in which anything may be missing."""
+    """Return the body of GET /metrics. `status` comes from `report.compose`; any of its fields may be missing."""
     return generate_latest(_StatusCollector(status))
 
 
@@ -143,11 +147,11 @@ class _StatusCollector(Collector):
 
 
 _Samples = Iterable[tuple[Mapping[str, str], float]]
-"""Labels and values."""
+"""The samples of a metric, as pairs of labels and value."""
 
 
 def _metric(name: str, description: str, samples: _Samples) -> Metric:
-    """A counter if its name ends with _total, and otherwise a gauge."""
+    """Return a counter if `name` ends with _total, and otherwise a gauge."""
     metric = CounterMetricFamily(name, description) if name.endswith("_total") else GaugeMetricFamily(name, description)
     for labels, value in samples:
         metric.add_sample(name, dict(labels), value)
@@ -194,7 +198,7 @@ def _findings(status: Fields) -> Iterator[Metric]:
 
 
 def _cluster(status: Fields) -> Iterator[Metric]:
-    """The leader and the members, from this node's point of view."""
+    """Yield the metrics about the leader and the members, as this node sees them."""
     role = status.get("role")
     if role is None:
         return
@@ -265,5 +269,5 @@ def _times(status: Fields) -> Iterator[Metric]:
 
 
 def _histogram(histogram: Fields) -> tuple[list[tuple[str, float]], float]:
-    """The buckets in Prometheus' form, each of which includes all quicker ones, and the sum in seconds."""
+    """Return the cumulative buckets that Prometheus expects, and the sum in seconds."""
     return list(zip(_BUCKETS, accumulate(histogram["counts"]), strict=True)), histogram["sum_ns"] * _NS

@@ -1,4 +1,4 @@
-"""The status page, composed of the descriptions from the node's processes. Pure, except for reading the supervisor's
+"""Builds the /status page from the status of the node's processes. Its only I/O is reading the supervisor's status
 file.
 """
 
@@ -17,9 +17,10 @@ from vaultdb.net import hosts
 def compose(
     node: NodeConfig, statuses: ProcessStatuses, api: Fields, supervisor: Fields, unready: NotReady | None = None
 ) -> Fields:
-    """Every field is always present; unknown ones are null. `degraded` names the processes that did not answer; if both
-    did, "reads" when the node does not serve; and "disk" when it is full. `supervisor` is the record of the node's
-    supervisor.
+    """Return the status page. Every field is always present, and unknown ones are null.
+
+    `supervisor` is the content of the supervisor's status file. The field `degraded` lists the processes that did not
+    reply or, if both replied, "reads" when the node is not ready. It also has "disk" when the disk is full.
     """
     consensus, storage = statuses
     raft = consensus or {}
@@ -59,7 +60,7 @@ def compose(
 
 
 def unready_reason(statuses: ProcessStatuses) -> str | None:
-    """The reason why no linearizable read can succeed, if the processes name one."""
+    """Return why linearizable reads must fail, if the status of the processes shows a reason, and otherwise None."""
     for name, fields in statuses._asdict().items():
         if fields is None:
             return f"the {name} process of this node does not answer"
@@ -75,12 +76,12 @@ def unready_reason(statuses: ProcessStatuses) -> str | None:
 
 
 def _leader_id(leader_id: int | None) -> int | None:
-    """The id of the leader, or None: consensus uses a negative number if it knows none."""
+    """Convert the negative id that consensus reports for an unknown leader to None."""
     return None if leader_id is None or leader_id < 0 else leader_id
 
 
 def read_supervisor(path: Path) -> Fields:
-    """The record of the supervisor, empty if its file cannot be read."""
+    """Return the content of the supervisor's status file, or an empty dict if it cannot be read."""
     try:
         record = json.loads(path.read_bytes())
     except (OSError, ValueError):
@@ -89,7 +90,7 @@ def read_supervisor(path: Path) -> Fields:
 
 
 def rebuild_state(path: Path) -> str | None:
-    """What `NotReady.rebuild` says, from the record of the supervisor."""
+    """Return the value for `NotReady.rebuild`, according to the supervisor's status file."""
     for process in read_supervisor(path).get("processes", []):
         if process.get("name") == "rebuild":
             return str(process.get("last_words") or "")
@@ -97,8 +98,8 @@ def rebuild_state(path: Path) -> str | None:
 
 
 def _members(node: NodeConfig, raft: Fields) -> dict[int, dict[str, str]]:
-    """The members of the cluster, as consensus has them from the log or, if it does not answer, as the configuration
-    does.
+    """Return the cluster's members by id. They come from the log or, if consensus does not reply, from the
+    configuration.
     """
     members = {address.id: _member(node.config, address) for address in node.config.nodes}
     rows = (raft.get("membership") or {}).get("members")

@@ -1,4 +1,4 @@
-"""What the connections of HTTP and of the Redis protocol have in common: deadlines, limits, and an end."""
+"""Tracks the open connections of a server, for their deadlines and for a graceful shutdown. HTTP and Redis share it."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Generic, Protocol, TypeVar
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 SHUTDOWN_GRACE_MS = 200
-"""When the server stops, connections without a request stay open for this long. If they were closed at once, requests
-that had just been sent would be lost, and their clients could not tell whether they were carried out.
+"""How long idle connections stay open when the server stops. If they were closed at once, requests that are already on
+the network would be lost, and their clients could not know whether they were executed.
 """
 
 
@@ -18,10 +18,10 @@ class ClientConnection(Protocol):
     deadline_ns: int
 
     def on_deadline(self) -> None:
-        """The deadline has passed."""
+        """Called when `deadline_ns` has passed."""
 
     def begin_shutdown(self) -> None:
-        """The server stops."""
+        """Called when the server begins to stop."""
 
 
 C = TypeVar("C", bound=ClientConnection)
@@ -33,30 +33,34 @@ class ConnectionSet(Generic[C]):
     """
 
     def __init__(self, connections_max: int, timeout_ms: int) -> None:
-        """`timeout_ms` is the time for a request to arrive completely, and for a client to take its response."""
+        """`timeout_ms` limits both the time to receive a complete request and the time for a client to read its
+        response.
+        """
         self.connections_max = connections_max
         self.timeout_ms = timeout_ms
         self.open: set[C] = set()
         self.is_stopping = False
-        """The server is stopping: the newest request of each connection is its last."""
+        """Whether the server is stopping. Each connection is then closed after its newest request."""
         self._all_closed = asyncio.Event()
 
     def deadline_ns(self) -> int:
         return monotonic_ns() + self.timeout_ms * NS_PER_MS
 
     def sweep(self, now_ns: int) -> None:
-        """Handle every connection whose deadline has passed."""
+        """Call `on_deadline` for every connection whose deadline has passed."""
         for connection in [connection for connection in self.open if now_ns >= connection.deadline_ns]:
             connection.on_deadline()
 
     def begin_shutdown(self) -> None:
-        """Stop the server. Requests that have arrived are still answered, and then the connections end."""
+        """Begin a graceful shutdown: requests that have arrived are still answered, and then their connections are
+        closed.
+        """
         self.is_stopping = True
         for connection in list(self.open):
             connection.begin_shutdown()
 
     async def wait_closed(self) -> None:
-        """Returns when no connection is open any more, after `begin_shutdown`."""
+        """Wait until all connections are closed. Call `begin_shutdown` first."""
         if self.open:
             self._all_closed.clear()
             await self._all_closed.wait()
@@ -67,6 +71,6 @@ class ConnectionSet(Generic[C]):
             self._all_closed.set()
 
     def abort_all(self) -> None:
-        """Cut off all connections, because the server ends now."""
+        """Abort all connections immediately, without sending pending responses."""
         for connection in list(self.open):
             connection.transport.abort()

@@ -16,8 +16,8 @@ from vaultdb.net.tls_listener import ProtocolFactory, TlsListener
 
 BACKLOG = 1024
 UNSENT_BYTES_MAX = 128 * limits.KIB
-"""The most unsent bytes of one connection in the kernel. With more, a slow client would receive outdated changes for
-minutes, and might need longer to make room than it is allowed.
+"""The maximum number of unsent bytes that the kernel buffers for a connection. With a larger buffer, a slow client
+would receive outdated changes for minutes, and might not drain it within the write timeout.
 """
 _HAS_UNSENT_BOUND = hasattr(socket, "TCP_NOTSENT_LOWAT")
 
@@ -25,8 +25,9 @@ _HAS_UNSENT_BOUND = hasattr(socket, "TCP_NOTSENT_LOWAT")
 def bind(
     addresses: list[str], port: int, scheme: str, options: Sequence[hosts.SocketOption] = ()
 ) -> list[socket.socket]:
-    """Sockets bound to all of these addresses, ready to listen. Every connection inherits `options`. Raises
-    AddressTaken, or IoFailed if none of the addresses exists any more.
+    """Return sockets bound to all of these addresses, but not yet listening. Every connection inherits `options`.
+
+    Raises AddressTaken, or IoFailed if none of the addresses exists any more.
     """
     unsent_limit = [(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)] if _HAS_UNSENT_BOUND else []
     endpoints = [place for address in addresses for place in hosts.addresses_of(address, port)]
@@ -40,6 +41,7 @@ def bind(
 
 
 def bind_error(address: str, error: OSError) -> Fatal:
+    """Return the fatal error for an address that cannot be bound."""
     kind = IoFailed if error.errno == errno.EADDRNOTAVAIL else AddressTaken
     return kind(f"{address} cannot be bound: {error.strerror}")
 
@@ -62,8 +64,8 @@ class Listeners:
         certificates: ServerCertificates | None,
         plaintext_refusal: Callable[[], bytes],
     ) -> None:
-        """`protocol_factory` creates the protocol of a connection. The other parameters are those of TlsListener;
-        without certificates, no TLS is spoken.
+        """`protocol_factory` creates the protocol of a connection. Without `certificates`, connections do not use TLS.
+        `plaintext_refusal` returns the reply to a client that connects to a TLS port without TLS.
         """
         self._protocol_factory = protocol_factory
         self._certificates = certificates
@@ -83,8 +85,8 @@ class Listeners:
                 )
 
     async def close(self) -> None:
-        """Accept no new clients, but take those that still wait for that. The kernel would reset them: they may have
-        sent a request, and would not learn what became of it.
+        """Stop listening, but accept the clients that are already in the backlog. Otherwise the kernel would reset
+        them, and those that have sent a request would not learn its outcome.
         """
         waiting = [listener.dup() for listener in self._sockets]
         for server in self._servers:
@@ -97,7 +99,7 @@ class Listeners:
                 await asyncio.get_running_loop().connect_accepted_socket(self._protocol_factory, client)
 
     async def abort_handshakes(self) -> None:
-        """Drop clients that do not finish their handshake in a moment."""
+        """Disconnect clients that do not finish their TLS handshake within a short grace period."""
         for server in self._servers:
             if isinstance(server, TlsListener):
                 await server.shutdown()

@@ -1,12 +1,12 @@
-"""Keeps values in one block of memory, at a third of the size that small ones take as Python objects.
+"""A cache that packs values into one block of memory, where small ones take a third of the space of Python objects.
 
-The records follow each other in a ring, so the newest overwrite the oldest. A record's *position* counts all bytes that
-were ever added, which tells whether it is still there. An index finds it: the checksum of a key chooses a set of _WAYS
-slots, and each slot has a position and one byte of the checksum. Keys are compared in full, so a collision can cost a
-miss, but never gives a wrong value. (The design is that of MICA's cache mode.)
+The records form a ring buffer, so the newest overwrite the oldest. A record's *position* is its offset among all bytes
+ever added, which shows whether it has been overwritten. A set-associative index finds records: a key's checksum selects
+a set of _WAYS slots, and each slot has a position and one byte of the checksum. Keys are compared in full, so a
+collision can cause a miss, but never a wrong value. (This is the design of MICA's cache mode.)
 
-A key that would push out another one is accepted only if it is its set's *candidate*, which it may have become when it
-was refused before. So a pass over all keys, each read once, does not replace those that are read all the time.
+A key that would evict another is admitted only if it is its set's *candidate*, which a refused key becomes by chance.
+So reading every key once does not evict the keys that are read all the time.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ from zlib import crc32
 from vaultdb.api.model.results import Versioned
 
 _HEAD = Struct("<HIIQQ")
-"""Begins each record: the size of the key, of the record's space and of the value, the revision of the value, and the
-index at which it was read. The key and the value follow.
+"""The header of a record: the sizes of the key, of the whole record's space and of the value, the value's revision, and
+the log index at which it was read. The key and the value follow.
 """
 _HEAD_BYTES = _HEAD.size
 _BINDING = Struct("<QQ")
-"""Deadline and lease."""
+"""The deadline and lease that follow the value of a key that expires."""
 _BOUND = 1 << 30
 """Added to the size of the value if a _BINDING follows it."""
 _MISSING = 1 << 31
 """Stands for the size of the value if there is no such key."""
 _WAYS = 8
 _BYTES_PER_SLOT = 96
-"""The index has a slot for so many bytes of the capacity. Values of 100 bytes then use two thirds of the slots."""
+"""The index has one slot for this many bytes of capacity. Values of 100 bytes then use two thirds of the slots."""
 _INDEX_BYTES_PER_SET = 9 * _WAYS + 4
 _TAGS = [bytes([tag]) for tag in range(256)]
 _NOT_FOUND = (-1, 0, 0, 0, 0, 0)
 
 
 class PackedValues:
-    """Takes memory from the system only as it is used."""
+    """Maps keys to packed values, within a fixed capacity. The operating system allocates its pages on first use."""
 
     def __init__(self, capacity_bytes: int) -> None:
         self._sets = sets = capacity_bytes // (_WAYS * _BYTES_PER_SLOT) + 1
@@ -50,16 +50,16 @@ class PackedValues:
         self._ring_bytes = max(capacity_bytes - sets * _INDEX_BYTES_PER_SET, 1)
         self._ring = _memory(self._ring_bytes)
         self._oldest = self._next = self._ring_bytes
-        """Positions. Those before `_oldest` are overwritten, or were never used."""
+        """The oldest position that is still valid, and the position of the next record."""
 
     @property
     def size_bytes(self) -> int:
-        """The most memory that it has taken so far."""
+        """An upper bound of the memory used so far."""
         return self._sets * _INDEX_BYTES_PER_SET + min(self._next - self._ring_bytes, self._ring_bytes)
 
     def get(self, key: bytes, checksum: int) -> tuple[int, Versioned | None] | None:
-        """The index at which the key was read, and what was found there; None if the key is not here. `checksum`: its
-        CRC-32.
+        """Return the log index at which the key was read and its value (None for a missing key), or None on a cache
+        miss. `checksum` is the key's CRC-32.
         """
         slot, at, _, value_bytes, revision, read_at = self._find(key, checksum)
         if slot < 0:
@@ -72,7 +72,7 @@ class PackedValues:
         return read_at, (self._ring[at:end], revision, *_BINDING.unpack_from(self._ring, end))
 
     def put(self, key: bytes, read_at: int, versioned: Versioned | None) -> None:
-        """Keep what was read, if there is room. Otherwise, what was read earlier may stay."""
+        """Cache a value that was read at the log index `read_at`. If it is not admitted, an older entry may remain."""
         if versioned is None:
             body, value_bytes, revision = key, _MISSING, 0
         else:
@@ -88,7 +88,7 @@ class PackedValues:
             self._ring[at : at + size_bytes] = _HEAD.pack(len(key), slot_bytes, value_bytes, revision, read_at) + body
 
     def _find(self, key: bytes, checksum: int) -> tuple[int, int, int, int, int, int]:
-        """The slot of the key, where its value begins, and the rest of its _HEAD; or _NOWHERE."""
+        """Return the key's slot, the offset of its value and the last four fields of its header, or _NOT_FOUND."""
         slot = checksum % self._sets * _WAYS
         end = slot + _WAYS
         while (slot := self._tags.find(_TAGS[checksum >> 24], slot, end)) >= 0:
@@ -103,18 +103,20 @@ class PackedValues:
         return _NOT_FOUND
 
     def _add(self, slot: int, checksum: int, size_bytes: int) -> int:
-        """Make room for a record, and return its slot, or -1 if it is not accepted. `slot`: the key's, or -1."""
+        """Allocate space for a record, and return its slot, or -1 if it is not admitted. `slot` is the key's current
+        slot, or -1.
+        """
         ring_bytes, position = self._ring_bytes, self._next
         if size_bytes > ring_bytes:
             return -1
-        if position % ring_bytes + size_bytes > ring_bytes:  # no record goes round the end
+        if position % ring_bytes + size_bytes > ring_bytes:  # records do not wrap around
             position += ring_bytes - position % ring_bytes
         oldest = position + size_bytes - ring_bytes
         if slot < 0:
             number = checksum % self._sets
             positions = self._positions[number * _WAYS : (number + 1) * _WAYS]
             if self._candidates[number] != checksum and (oldest > self._oldest or min(positions) >= self._oldest):
-                if self._random.getrandbits(1):  # if it always did, two keys that take turns would never get in
+                if self._random.getrandbits(1):  # random, because two alternating keys would otherwise never get in
                     self._candidates[number] = checksum
                 return -1
             slot = number * _WAYS + positions.tolist().index(min(positions))

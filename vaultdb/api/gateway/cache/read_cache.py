@@ -1,8 +1,8 @@
-"""Caches values that were read recently, so that storage need not be asked for them again. The table of what storage
-has applied tells whether they are still current (wire/applied_table.py).
+"""Caches recently read values, to save queries to storage. A table in shared memory shows whether storage has changed a
+key since (wire/applied_table.py).
 
-All values are kept packed (packed_values.py). Some are also kept as objects, which are several times as quick to read.
-These have a sixteenth of the memory, and borrow what the packed ones do not need yet, up to 64 MiB in all.
+All values are stored packed (packed_values.py). Some are also kept as Python objects, which are several times faster to
+read. Those get a sixteenth of the memory, plus whatever the packed values do not use yet, up to 64 MiB in total.
 """
 
 from __future__ import annotations
@@ -18,18 +18,24 @@ from vaultdb.wire.applied_table import AppliedTable, CacheLookup
 LARGEST_VALUE_FRACTION = 32
 _UNPACKED_FRACTION = 16
 _UNPACKED_BYTES_MAX = 64 * limits.MIB
-"""It takes some 20 ms to drop so many."""
+"""The memory limit of the unpacked entries. Dropping this much blocks the event loop for about 20 ms."""
 _UNPACKED_ENTRY_BYTES = 360
 """The approximate size of an unpacked entry, not counting its key and value."""
 _RESET_FACTOR = 32
-"""The unpacked entries are dropped, and so chosen anew, once reads have unpacked this many times their capacity."""
+"""The unpacked entries are dropped once reads have had to unpack this many times their capacity, so that currently
+popular keys can replace them.
+"""
 
 _Entry = tuple[int, Versioned | None, int]
-"""The index of the state that was read, what was found (None: no such key), and the place of the key's mark."""
+"""A cached key: the log index at which it was read, its value (None for a missing key), and its slot in the
+AppliedTable.
+"""
 
 
 class _UnpackedEntries(dict[bytes, _Entry | None]):
-    """Gives the entry of any key, or None. It keeps the first ones that are read, mostly those of popular keys."""
+    """A dict that unpacks missing entries on demand, and returns None on a cache miss. It keeps the entries that are
+    read first, which are mostly those of popular keys.
+    """
 
     __slots__ = ("_capacity_bytes", "_packed", "_size_bytes", "_table", "_uncached_bytes")
 
@@ -38,7 +44,7 @@ class _UnpackedEntries(dict[bytes, _Entry | None]):
         self._table = table
         self._capacity_bytes = self._size_bytes = 0
         self._uncached_bytes = 0
-        """The size of the entries that were unpacked for a read, and not kept."""
+        """The total size of the entries that were unpacked but did not fit, since the last reset."""
 
     def __missing__(self, key: bytes) -> _Entry | None:
         checksum = crc32(key)
@@ -63,8 +69,8 @@ class _UnpackedEntries(dict[bytes, _Entry | None]):
                 self._size_bytes -= _entry_bytes(key, entry[1])
 
     def resize(self, available_bytes: int) -> None:
-        """Stay within this room. Python returns memory to the system only in large pieces, so all entries are dropped
-        at once. The capacity is a power of two, so that this happens only a few times.
+        """Limit the memory to `available_bytes`. Python returns memory to the system only in large blocks, so all
+        entries are dropped at once. The capacity is rounded down to a power of two, which makes that rare.
         """
         self._capacity_bytes = 1 << max(available_bytes, 1).bit_length() - 1
         if self._size_bytes > self._capacity_bytes:
@@ -80,6 +86,8 @@ def _entry_bytes(key: bytes, versioned: Versioned | None) -> int:
 
 
 class ReadCache:
+    """Returns cached values if they are still current at the log index that a read requires."""
+
     def __init__(self, table: AppliedTable, capacity_bytes: int) -> None:
         self._table = table
         self._capacity_bytes = capacity_bytes
@@ -90,18 +98,18 @@ class ReadCache:
     def values(
         self, keys: Sequence[bytes], min_index: int, min_revision: int, staleness_ms: int | None = None
     ) -> ReadValues | None:
-        """The answer that storage would give, or None if storage must be asked for at least one of the keys."""
+        """Return the values that storage would return, or None if at least one key is not cached or not current."""
         held = self._table.lookup_current(self._entries, keys, min_index, min_revision, True)
         return None if held is None else ReadValues(held.found, held.revision, held.index, staleness_ms)
 
     def lookup_partial(
         self, keys: Sequence[bytes], min_index: int, min_revision: int
     ) -> CacheLookup[Versioned | None] | None:
-        """The part of that answer that is known. See AppliedTable."""
+        """Like `values`, but return the keys that are cached and the positions of the others. See `AppliedTable`."""
         return self._table.lookup_current(self._entries, keys, min_index, min_revision, False)
 
     def is_valid_at(self, held: CacheLookup[Versioned | None], keys: Sequence[bytes], index: int) -> bool:
-        """Whether what was known of these keys also holds at another index."""
+        """Return whether the cached part of a `lookup_partial` result is also current at the log index `index`."""
         if held.index == index:
             return True
         missing = set(held.missing)
@@ -109,7 +117,7 @@ class ReadCache:
         return self._table.are_unchanged(cached_keys, held.index, index)
 
     def put(self, keys: Sequence[bytes], read_at: int, found: Sequence[Versioned | None]) -> None:
-        """Remember an answer of storage, read from the state at index `read_at`."""
+        """Cache the values that storage read at the log index `read_at`."""
         for key, versioned in zip(keys, found, strict=False):
             if versioned is None or len(versioned[0]) <= self._value_bytes_max:
                 self._packed.put(key, read_at, versioned)

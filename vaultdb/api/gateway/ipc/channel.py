@@ -1,7 +1,7 @@
-"""Sends batches to one sibling process, in order: at once if the process is running, otherwise when it is back.
+"""Sends messages to one sibling process in order, and queues them while that process is down.
 
-A batch that was handed to the socket of a process that then died may or may not have arrived. Questions (reads, status)
-are asked again under a fresh number; a proposal is never sent twice.
+A message that was sent to a process that then died may or may not have arrived. Queries (reads, status) are resent
+under a new number. A proposal is never sent twice.
 """
 
 from __future__ import annotations
@@ -16,42 +16,46 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.wire.codec import pack
 
 WHEN_LOST_ONLY = 1 << 62
-"""A `resend_after_ns` that is never reached, so the batch is only sent again when the process is lost."""
+"""A value for `resend_after_ns` that never elapses, so the message is only resent if the process dies."""
 _RECONNECT_GRACE_NS = 1_500 * NS_PER_MS
-"""The time for a lost process to come back, and for answers to arrive that it had already sent."""
+"""How long a proposal stays pending after its process died. The process may restart, and replies that it had already
+sent may still arrive.
+"""
 
 
 class PendingMessage(Protocol):
-    """One message, and the callers that wait for its answer."""
+    """A message that waits to be sent or answered. It may stand for many client requests."""
 
     deadline_ns: int
     sent_ns: int
     resend_after_ns: int | None
-    """Send again after this time without an answer, or when the process is lost. None: never send twice."""
+    """The message is resent after this time without a reply, or when the process dies. None means that it is never
+    resent.
+    """
 
     def frame(self, instance_id: int, number: int) -> bytes: ...
 
     def is_awaited(self) -> bool:
-        """Whether anybody still waits for the answer."""
+        """Return whether any caller still waits for the reply."""
         ...
 
     def on_reply(self, *fields: Any) -> None:
-        """Take the answer: the fields that follow the number."""
+        """Handle the reply. `fields` are those that follow the message number."""
         ...
 
     def on_rejected(self, error: Callable[[], VaultError]) -> None:
-        """The process refused the message: fail the callers that wait, each with an error of its own."""
+        """Handle a rejection: fail each waiting caller with a new error from `error`."""
         ...
 
     def expire(self, sent: bool) -> None:
-        """The deadline has passed: fail the callers that wait. `sent` says whether the process got the message, and so
-        may have acted on it.
+        """Handle a timeout: fail the waiting callers. `sent` says whether the process may have received and executed
+        the message.
         """
         ...
 
 
 class IpcTransport(Protocol):
-    """A link to a sibling process. See link.py."""
+    """A connection to a sibling process. `DealerLink` implements it with ZeroMQ."""
 
     def start(
         self, on_message: Callable[[bytes], None], on_writable: Callable[[], None], on_lost: Callable[[], None]
@@ -63,7 +67,7 @@ class IpcTransport(Protocol):
 
 
 class IpcChannel:
-    """Owns the link, and the batches that wait to be sent or to be answered."""
+    """Owns the connection to a sibling process, and the messages that wait to be sent or answered."""
 
     def __init__(self, link: IpcTransport, instance_id: int, numbers: Iterator[int], counters: ApiCounters) -> None:
         self._link = link
@@ -81,16 +85,16 @@ class IpcChannel:
         return len(self._unsent)
 
     def submit(self, message: PendingMessage) -> None:
-        """Send the batch now or, if the process is not running, in its turn later."""
+        """Send the message now, or queue it if the process is not running or older messages are still queued."""
         if self._unsent or not self._send(message):
             self._unsent.append(message)
 
     def notify(self, kind: int, *fields: object) -> None:
-        """Send a message that has no answer, unless the process is not running."""
+        """Send a message that has no reply. It is dropped if the process is not running."""
         self._link.try_send(pack((kind, self._instance_id, *fields)))
 
     def flush(self) -> None:
-        """Send what waits: the socket takes messages (again)."""
+        """Send queued messages. Called when the socket becomes writable."""
         while self._unsent:
             message = self._unsent[0]
             if monotonic_ns() >= message.deadline_ns:
@@ -100,16 +104,16 @@ class IpcChannel:
             self._unsent.popleft()
 
     def peek(self, number: int) -> PendingMessage | None:
-        """The open batch with this number."""
+        """Return the message in flight with this number, or None."""
         return self._in_flight.get(number)
 
     def take(self, number: int) -> PendingMessage | None:
-        """Like `peek`, but also remove the batch."""
+        """Like `peek`, but also remove the message."""
         return self._in_flight.pop(number, None)
 
     def on_lost(self) -> None:
-        """The process is gone. Batches that may be sent twice wait for its successor, ahead of all younger ones. The
-        others are answered soon or never.
+        """Handle the death of the process. Messages that may be resent go to the front of the queue. The others get a
+        short deadline, because their replies arrive soon or never.
         """
         soon_ns = monotonic_ns() + _RECONNECT_GRACE_NS
         for message in self._in_flight.values():
@@ -118,7 +122,7 @@ class IpcChannel:
         self._requeue([number for number, message in self._in_flight.items() if message.resend_after_ns is not None])
 
     def sweep(self, now_ns: int) -> None:
-        """Expire batches whose deadline has passed, and send those again that have had no answer for too long."""
+        """Time out expired messages, and resend those that have been unanswered for too long."""
         expired, unanswered = [], []
         for number, message in self._in_flight.items():
             if now_ns >= message.deadline_ns or not message.is_awaited():
@@ -137,7 +141,7 @@ class IpcChannel:
             self.flush()
 
     def close(self) -> None:
-        """End all batches as if their deadlines had passed, then close the link."""
+        """Fail all messages as if they had timed out, then close the connection."""
         unsent, self._unsent = self._unsent, deque()
         sent, self._in_flight = self._in_flight, {}
         for message in unsent:

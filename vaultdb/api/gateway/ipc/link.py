@@ -19,8 +19,8 @@ from vaultdb.wire import ipc, sockets
 class DealerLink:
     """Owns the socket and its monitor. Use it from the event loop's thread only.
 
-    From the monitor's report of a broken connection until its report of a new one, nothing is sent: in between the
-    socket may still take messages for the peer that is gone.
+    Nothing is sent between the monitor's reports of a disconnect and of a new connection, because in that time the
+    socket may still accept messages for the dead peer.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> None:
@@ -38,18 +38,18 @@ class DealerLink:
     def start(
         self, on_message: Callable[[bytes], None], on_writable: Callable[[], None], on_lost: Callable[[], None]
     ) -> None:
-        """Have the loop call these functions from now on: `on_lost` when an established connection breaks. Call this
-        only once.
+        """Register the callbacks with the event loop. `on_lost` is called when an established connection breaks. Call
+        this only once.
         """
         self._on_message, self._on_writable, self._on_lost = on_message, on_writable, on_lost
         self._loop.add_reader(_option(self._socket, zmq.FD), self._poll)
         self._loop.add_reader(_option(self._monitor, zmq.FD), self._poll_monitor)
-        self._loop.call_soon(self._poll_monitor)  # there is no edge before the first look
+        self._loop.call_soon(self._poll_monitor)  # the descriptor only signals new events after a first poll
         self._schedule_poll()
 
     def try_send(self, frame: bytes) -> bool:
-        """Send a frame if the socket takes it. If not, return False: `on_writable` is called when it is time to try
-        again.
+        """Send a frame without blocking. Returns False if that is not possible; `on_writable` is then called when it is
+        time to retry.
         """
         if self._broken:
             return False
@@ -71,7 +71,9 @@ class DealerLink:
             self._loop.call_soon(self._poll)
 
     def _poll(self) -> None:
-        """Take the messages that have come, up to a limit, then let waiting messages be sent."""
+        """Receive up to DRAIN_MESSAGES_MAX messages. Once none are left, call `on_writable` if the socket accepts
+        messages.
+        """
         self._poll_is_scheduled = False
         if self._socket.closed:
             return

@@ -1,4 +1,4 @@
-"""A question to a sibling process that is answered by one message."""
+"""A query to a sibling process that is answered by one message."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ T = TypeVar("T")
 
 @dataclass(slots=True, eq=False)
 class IpcQuery(Generic[T]):
-    """A question with a future for its answer, for a lane to send (lane.Batch). Make it in the event loop."""
+    """A `PendingMessage` whose reply resolves a future. Create it in the event loop."""
 
     deadline_ns: int
     kind: int
     fields: tuple[object, ...]
     """The fields that follow the number of the message."""
     parse_reply: Callable[..., T]
-    """Makes the result from the fields of the answer, or raises a VaultError."""
+    """Converts the fields of the reply to the result, or raises a VaultError."""
     on_timeout: Callable[[bool], T]
-    """Called with the `sent` of lane.Batch if there is no answer. Returns the result, or raises a VaultError."""
+    """Called on a timeout, with whether the query was sent. Returns the result, or raises a VaultError."""
     resend_after_ns: int | None = WHEN_LOST_ONLY
     future: asyncio.Future[T] = field(default_factory=lambda: asyncio.get_running_loop().create_future(), init=False)
     sent_ns: int = field(default=0, init=False)
@@ -48,7 +48,7 @@ class IpcQuery(Generic[T]):
         self._resolve(partial(self.on_timeout, sent))
 
     def _resolve(self, result: Callable[[], T]) -> None:
-        """End the future, unless it was given up."""
+        """Resolve the future with what `result` returns or raises, unless it is already done or cancelled."""
         if self.is_awaited():
             try:
                 self.future.set_result(result())
@@ -57,8 +57,8 @@ class IpcQuery(Generic[T]):
 
 
 def storage_timeout_message(sent: bool, min_revision: int = 0) -> str:
-    """The reason why storage did not answer a question in time that waits for `min_revision`. `sent` is that of
-    lane.Batch.
+    """Return the error message for a storage query that timed out. `sent` says whether it was sent, and `min_revision`
+    is the revision that it waited for.
     """
     if not sent:
         return "the storage process of this node is not there"

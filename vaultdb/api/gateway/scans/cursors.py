@@ -1,9 +1,9 @@
-"""Cursors tell where the next page of a scan begins. Clients get them with one page, and send them for the next.
+"""Cursors say where the next page of a scan begins. A client gets one with each page, and sends it back for the next.
 
-A cursor is base64url, without padding, of a checksum and what it covers: a digest under a secret of this process, and
-the msgpack array of the fields of `ScanCursor`, preceded by a version. The checksum detects text that is no cursor. The
-digest detects cursors of other processes: views are numbers of one process, and only its own cursors may name them. A
-cursor without a view goes on with an earlier revision, and is valid on every node: its digest has no secret.
+A cursor is the unpadded base64url of three parts: a checksum of the other two, a digest keyed with a secret of this
+process, and the msgpack array of a version and the fields of `ScanCursor`. The checksum detects text that is not a
+cursor. The digest detects cursors from other processes, whose view numbers mean nothing here. A cursor for an earlier
+revision has no view and is valid on every node, so its digest uses no secret.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ _CURSOR_CHARACTERS_MAX = 16_384
 
 
 class ScanCursor(NamedTuple):
-    """The rest of a scan over one view, or of the state at an earlier revision."""
+    """The part of a scan that remains to be read, and the view or earlier revision that it reads."""
 
     view: int
-    """0 for an earlier revision."""
+    """The number of the view in storage, or 0 for a scan of an earlier revision."""
     applied_index: int
     revision: int
-    """Together with the index, identifies the state that the view shows. Views of another storage process may have the
-    same number.
+    """Together with `applied_index`, this identifies the state of the view. The view's number does not, because a
+    restarted storage process reuses numbers.
     """
     start: bytes
     end: bytes
@@ -55,7 +55,9 @@ class CursorCodec:
         return to_base64(_checksum(covered) + covered)
 
     def decode(self, text: str) -> ScanCursor:
-        """Raises BadRequest for text that no process made, and CursorExpired for a cursor of another process."""
+        """Parse a cursor. Raises BadRequest if the text is not a cursor, and CursorExpired if another process issued
+        it.
+        """
         raw = from_base64(text)
         checksum, covered = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
         if len(covered) <= _DIGEST_BYTES or checksum != _checksum(covered):
@@ -74,7 +76,7 @@ def to_base64(content: bytes) -> str:
 
 
 def from_base64(text: str) -> bytes:
-    """The opposite of `to_base64`. Raises BadRequest."""
+    """Decode the result of `to_base64`. Raises BadRequest."""
     if len(text) > _CURSOR_CHARACTERS_MAX:
         raise _invalid_cursor()
     try:
@@ -84,7 +86,9 @@ def from_base64(text: str) -> bytes:
 
 
 def _parse_historical(content: bytes) -> ScanCursor:
-    """Anybody can make such a cursor, so each field is checked. It must not name the cluster's own keys."""
+    """Parse a cursor without a view. Anyone can forge one, so each field is validated, and its range must exclude
+    internal keys.
+    """
     match unpack(content):
         case [int(_), 0, int(index), int(revision), bytes(start), bytes(end), int(flags), 0, str(level)] if (
             0 <= revision <= REVISION_MAX and end <= limits.KEYS_END and flags in (0, ipc.KEYS_ONLY) and level in LEVELS

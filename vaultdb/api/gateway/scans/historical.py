@@ -12,10 +12,10 @@ from vaultdb.wire import ipc
 
 
 class HistoricalScan:
-    """The progress of one request, as with `views.Walk`. The state needs no view, because it does not change any more.
+    """A scan of an earlier revision, with the same interface as `ViewScan`.
 
-    Each question to storage may read the whole history, so it asks for many rows, and keeps those that are not wanted
-    yet.
+    It needs no view, because an earlier state cannot change. Each query may read the whole history, so the scan fetches
+    many rows at once and buffers them.
     """
 
     def __init__(
@@ -35,10 +35,10 @@ class HistoricalScan:
         self._keys_max = min(limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         self._rows: list[Row] = []
         self._next: bytes | None = begin.start
-        """Where the rest begins that has not been asked for, if there is any."""
+        """The first key that has not been fetched yet, or None if all have been."""
 
     async def next(self, keys_max: int, _deadline_ns: int) -> list[Row]:
-        """The next rows, of which there may be none. Raises Rejected."""
+        """Return up to `keys_max` further rows, possibly none. Raises Rejected."""
         if not self._rows:
             await self._fetch()
         taken, self._rows = self._rows[:keys_max], self._rows[keys_max:]
@@ -63,4 +63,4 @@ class HistoricalScan:
         self._rows = [(key, None if keys_only else value, written) for key, value, written in found.rows]
 
     def close(self) -> None:
-        """There is nothing to give back."""
+        """Do nothing: this kind of scan holds no resources in storage."""

@@ -1,5 +1,5 @@
-"""Scans under way: pages and streams of one view each (views.py) or of an earlier revision (historical.py), and
-counts.
+"""Executes range scans: single pages, streams and counts. A scan reads either a view of the current state (views.py) or
+an earlier revision (historical.py).
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ from vaultdb.wire import ipc
 T = TypeVar("T")
 
 FETCH_KEYS = 1_000
-"""The number of keys in one question to storage, and so of the rows that are converted to JSON in one turn of
-the loop.
+"""The maximum number of keys in one query to storage. It also bounds the rows encoded in one iteration of the event
+loop.
 """
 PAGE_BODY_BYTES = 1 * limits.MIB
-"""The most bytes of keys and values in a page. A page has fewer keys than requested rather than more bytes."""
+"""A page ends once its keys and values reach this size, even if it has fewer keys than requested."""
 CHUNK_BYTES = 64 * limits.KIB
-"""The size of a piece of a stream. A client must take one and a half of these in the time that it has."""
+"""The size of a chunk of a streamed scan. A client must read one and a half chunks within its write timeout."""
 STREAMS_MAX = 8
-"""The most streams and counts under way on one node."""
+"""The maximum number of concurrent streams and counts on one node."""
 PAGES_MAX = 24
-"""The most requests for a page under way."""
+"""The maximum number of concurrent requests for a page."""
 COUNT_TIMEOUT_MS = 60_000
 
 assert STREAMS_MAX + PAGES_MAX + CURSORS_MAX <= limits.VIEWS_MAX
@@ -57,10 +57,10 @@ class RangePage(NamedTuple, Generic[T]):
 
 
 class Scanner:
-    """Carries out scans. Its methods raise Rejected."""
+    """Executes scans, and limits how many run at once. Its methods raise Rejected."""
 
     def __init__(self, views: ViewRegistry, history: HistoryClient, timeout_ms: int) -> None:
-        """`timeout_ms` is the time for a page, or for one question of a stream."""
+        """`timeout_ms` is the timeout for a page, or for one query of a stream."""
         self.views = views
         self._history = history
         self.cursors = CursorCodec()
@@ -71,7 +71,7 @@ class Scanner:
 
     @property
     def streams(self) -> int:
-        """Streams and counts under way."""
+        """The number of running streams and counts."""
         return self._stream_limit.in_flight
 
     @property
@@ -89,26 +89,26 @@ class Scanner:
         return await (self._stream(plan) if plan.streamed else self._page_response(plan))
 
     def range_of(self, plan: ScanSpec) -> Range:
-        """The range that a scan may read. With a cursor, that is the range of the first page."""
+        """Return the range that a scan may read. For a cursor, that is the part of its range that remains."""
         if plan.cursor is None:
             return plan.range
         cursor = self.cursors.decode(plan.cursor)
         return Range(cursor.start, cursor.end)
 
     async def page(self, plan: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
-        """A page whose rows were converted by `convert`, one item for each row."""
+        """Read one page. `convert` is applied to each batch of rows, and must return one item for each row."""
         return (await self._read_page(plan, convert))[0]
 
     async def keys(self, plan: ScanSpec) -> PageReply:
-        """The first keys of a range or, with `plan.reverse`, the last, without their values. There are at most
-        `plan.limit`. No view is kept for the rest, which begins or ends at `next` if there is `more`.
+        """Read up to `limit` keys, without values, from the start of a range or, with `reverse`, from its end. No view
+        is kept. If the reply has `more`, the remaining range begins (or ends) at its `next`.
         """
         with self._page_limit:
             fields = (*plan.range, plan.limit, ipc.KEYS_ONLY | ipc.REVERSE * plan.reverse, 0)
             return (await self.views.first_page(plan.level, fields, self.deadline_ns, self.deadline_ns))[0]
 
     async def rows(self, plan: ScanSpec) -> AsyncIterator[list[Row]]:
-        """All rows of a range, as they are at one moment."""
+        """Yield all rows of a range in batches, from one consistent view."""
         with self._stream_slot():
             scan = self._begin(plan)
             try:
@@ -120,8 +120,8 @@ class Scanner:
                 raise Unavailable("this node is stopping")
 
     async def count(self, plan: ScanSpec) -> tuple[PageReply, ReadIndex]:
-        """Count the keys in a range. The number is in `keys` of the page. The scan's slot is held until storage has
-        finished, even if the client has given up.
+        """Count the keys in a range. The number is in the reply's `keys`. The scan keeps its slot until storage has
+        finished, even if the caller is cancelled.
         """
 
         async def counted() -> tuple[PageReply, ReadIndex]:
@@ -138,11 +138,11 @@ class Scanner:
         return await asyncio.shield(counting)
 
     def stop(self) -> None:
-        """End all streams at their next page."""
+        """Make all streams fail at their next batch, and refuse new ones."""
         self.stopping = True
 
     def cursor_of(self, scan: ViewScan | HistoricalScan) -> str | None:
-        """A cursor for the rest of a scan, whose view is kept. None if there is no rest."""
+        """Return a cursor for the rest of a scan and keep its view, or return None if the scan is complete."""
         if not scan.more:
             return None
         if scan.cursor.view:
@@ -169,8 +169,8 @@ class Scanner:
     async def _read_page(
         self, plan: ScanSpec, convert: Callable[[list[Row]], list[T]]
     ) -> tuple[RangePage[T], ViewScan | HistoricalScan]:
-        """Read a page. It has fewer rows than requested, or none, if half of its time has passed; the rest is left to
-        the next page.
+        """Read a page. Once half of the timeout has passed, it is returned with fewer rows than requested, or with
+        none.
         """
         limit = plan.limit or PAGE_KEYS_DEFAULT
         deadline_ns = self.deadline_ns
@@ -202,7 +202,7 @@ class Scanner:
             return ScanStream(self, scan, rows, limit, resources.pop_all())
 
     def _stream_slot(self) -> ConcurrencyLimit:
-        """Raises Unavailable."""
+        """Return the limit that a stream or count must enter. Raises Unavailable if the node is stopping."""
         if self.stopping:
             raise Unavailable("this node is stopping")
         return self._stream_limit
@@ -253,13 +253,13 @@ class ScanStream:
 
 
 def error_line(error: VaultError) -> bytes:
-    """The last line of a stream that ends too early. It is too late to send a status."""
+    """Return the last line of a stream that fails after its HTTP status has been sent."""
     fields = {"code": error.code, "title": error.title, "detail": str(error)}
     return (json.dumps({"error": fields}, ensure_ascii=False) + "\n").encode()
 
 
 def _in_chunks(lines: list[str]) -> list[bytes]:
-    """Join the lines to pieces of CHUNK_BYTES, each of which may exceed that by part of a line."""
+    """Join lines into chunks of CHUNK_BYTES. A chunk may exceed that size by part of a line."""
     chunks: list[bytes] = []
     some: list[str] = []
     characters = 0
@@ -275,7 +275,7 @@ def _in_chunks(lines: list[str]) -> list[bytes]:
 
 
 def _retrieve_exception(counting: asyncio.Future[tuple[PageReply, ReadIndex]]) -> None:
-    """Retrieve the exception of a future, because asyncio would complain otherwise."""
+    """Retrieve a future's exception, so that asyncio does not log it as unhandled."""
     if not counting.cancelled():
         counting.exception()
 
@@ -286,5 +286,5 @@ def _position_of(scan: ViewScan | HistoricalScan) -> HeaderList:
 
 
 def _rest(cursor: str | None) -> str:
-    """The fields of a page that say whether and where it goes on."""
+    """Return the JSON members "more" and "cursor" of a page."""
     return '"more":false,"cursor":null' if cursor is None else f'"more":true,"cursor":"{cursor}"'

@@ -1,8 +1,8 @@
-"""Views: each is one state of the store, which storage keeps while a scan reads it.
+"""Tracks views. A view is a snapshot of the store that storage keeps while a scan reads it.
 
-This module tracks the users of each view: a request or, between two pages, a cursor. A view without users is released.
-Storage itself drops views that were not used for half a minute. After that, or when the storage process has ended, the
-cursor has expired.
+A view is held by the requests that read it and, between two pages, by a cursor. It is released when nothing holds it.
+Storage itself drops views that were not used for half a minute. After that, or after storage restarts, the cursor has
+expired.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
 CURSORS_MAX = 32
-"""The most views kept for a next page. A new one replaces the least recently used one."""
+"""The maximum number of views kept for cursors. A new one evicts the least recently used."""
 
 
 class PageReply(NamedTuple):
-    """PAGE, as storage sends it."""
+    """The fields of a PAGE message from storage (wire/ipc.py)."""
 
     applied_index: int
     revision: int
@@ -38,7 +38,7 @@ class PageReply(NamedTuple):
 
 
 class ViewRegistry:
-    """Owns the questions for pages, and the views that are in use or kept for a next page."""
+    """Fetches pages from storage, and counts the references to their views."""
 
     def __init__(self, storage: IpcChannel, reads: ReadBatcher, counters: ApiCounters) -> None:
         self._storage = storage
@@ -52,7 +52,7 @@ class ViewRegistry:
     async def first_page(
         self, level: ConsistencyLevel, fields: tuple[object, ...], index_deadline_ns: int, deadline_ns: int
     ) -> tuple[PageReply, ReadIndex]:
-        """Ask storage for a page of a state that has reached this level. Raises Unavailable or Busy."""
+        """Fetch the first page of a new scan at this consistency level. Raises Unavailable or Busy."""
         with in_stage(CONSENSUS):
             index = await self._reads.index(level, index_deadline_ns)
         page = await self.fetch_page((0, *fields), index.index, level.min_revision, deadline_ns)
@@ -63,7 +63,9 @@ class ViewRegistry:
     async def fetch_page(
         self, fields: tuple[object, ...], index: int, min_revision: int, deadline_ns: int
     ) -> PageReply:
-        """Ask storage for a page. Raises Unavailable, Busy, or CursorExpired if the view is gone."""
+        """Send a SCAN query to storage and return its reply. Raises Unavailable, Busy, or CursorExpired if the view is
+        gone.
+        """
 
         def on_timeout(sent: bool) -> PageReply:
             raise Unavailable(self._reads.timeout_message(sent, min_revision))
@@ -80,6 +82,7 @@ class ViewRegistry:
         return page
 
     def on_page(self, number: int, *fields: Any) -> None:
+        """Handle a PAGE message. If its request has been abandoned, release the view that storage opened for it."""
         query = self._storage.take(number)
         if query is not None and query.is_awaited():
             query.on_reply(*fields)
@@ -88,13 +91,13 @@ class ViewRegistry:
         self._release_unused(PageReply(*fields).view)
 
     def acquire(self, view: int) -> None:
-        """Begin to use a view."""
+        """Add a reference to a view."""
         self.users[view] = self.users.get(view, 0) + 1
         if view in self._kept:
             self._kept.move_to_end(view)
 
     def release(self, view: int) -> None:
-        """End one use of a view. The view is released unless another request uses it or a cursor keeps it."""
+        """Drop a reference to a view. Storage releases the view unless another request or a cursor holds it."""
         self.users[view] -= 1
         if not self.users[view]:
             del self.users[view]
@@ -109,7 +112,7 @@ class ViewRegistry:
             self._release_unused(oldest)
 
     def forget(self, view: int) -> None:
-        """Forget a view that storage has shown completely and no longer keeps."""
+        """Forget a view that was read to its end. Storage has already released it."""
         self._kept.pop(view, None)
 
     def _release_unused(self, view: int) -> None:
@@ -118,15 +121,15 @@ class ViewRegistry:
 
 
 class ViewScan:
-    """The progress of one request through a view. Its holder must `close` it."""
+    """One request's scan through a view. The caller must `close` it."""
 
     def __init__(self, views: ViewRegistry, begin: ScanCursor, level: ConsistencyLevel) -> None:
-        """If the view in `begin` is 0, a new one is taken, which has reached `level`."""
+        """If `begin.view` is 0, the scan opens a new view at the consistency `level`."""
         self.cursor = begin
         """The part of the scan that has not been read yet."""
         self.more = True
         self.staleness_ms: int | None = None
-        """How stale the view may have been when it was taken. None if that is not known."""
+        """The maximum staleness of the view when it was opened, or None if it is unknown."""
         self._views = views
         self._level = level
         self._is_closed = False
@@ -134,7 +137,7 @@ class ViewScan:
             views.acquire(begin.view)
 
     async def next(self, keys_max: int, deadline_ns: int) -> list[Row]:
-        """The next rows, of which there may be none. `more` tells whether others may follow. Raises Rejected."""
+        """Return up to `keys_max` further rows, possibly none, and update `more`. Raises Rejected."""
         cursor = self.cursor
         fields = (cursor.start, cursor.end, keys_max, cursor.flags | ipc.KEEP, cursor.revision_at_least)
         if cursor.view == 0:
@@ -158,7 +161,7 @@ class ViewScan:
         return page.rows
 
     def close(self) -> None:
-        """Idempotent."""
+        """Drop the reference to the view. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
             if self.cursor.view:

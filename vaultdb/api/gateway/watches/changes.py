@@ -1,4 +1,4 @@
-"""Asks storage what has changed, and keeps pages of the past that several watches read."""
+"""Fetches changes from storage, and caches a few pages of older changes for watches that are catching up."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
 
 PAGE_BYTES = 256 * limits.KIB
-"""The number of bytes asked for at once. A single event may be larger."""
+"""The number of bytes requested in one query. A single event may be larger."""
 WAIT_MS = 5_000
-"""The time that storage waits for a change."""
+"""How long storage holds a query open while it waits for a new change."""
 PAGES_KEPT = 8
-"""The number of pages kept: watches that resume after a node's restart begin near each other."""
+"""The number of cached pages. Watches that resume after a restart start at similar revisions, and can share them."""
 FETCHES_MAX = 4
-"""The number of pages of the past that are asked for at once, for all watches together."""
+"""The maximum number of concurrent queries for older changes, for all watches together."""
 _TIMEOUT_MARGIN_MS = 2_000
 
 
 class ChangesReply(NamedTuple):
-    """CHANGES, as storage sends it."""
+    """The fields of a CHANGES message from storage (wire/ipc.py)."""
 
     revision: int
     oldest: int
     events: list[ChangeEvent]
     purges: bool = False
-    """One of the events has purged a key: what was read before may have values that are to be forgotten."""
+    """Whether one of the events purged a key. Cached events may then contain purged values, and must be dropped."""
 
 
 class ChangeReader:
-    """Asks storage; keeps a few pages."""
+    """Fetches change events from storage, and caches the last few pages."""
 
     def __init__(self, storage: IpcChannel) -> None:
         self._storage = storage
@@ -48,10 +48,12 @@ class ChangeReader:
         self._stopped = False
 
     async def fetch(self, from_revision: int, *, for_watches: bool = False) -> ChangesReply | None:
-        """The events from `from_revision` on. There are none if nothing happened for a while, or if they are not kept
-        any more, in which case `oldest` is above `from_revision`. None if storage did not answer. The keys of an event
-        are in the order in which they were written. With `for_watches` they are sorted, so that the part that matches a
-        range is a slice.
+        """Fetch the events from `from_revision` on, waiting up to WAIT_MS for one. Returns None if storage does not
+        reply.
+
+        The reply has no events if nothing changed, or if they were discarded, in which case `oldest` is above
+        `from_revision`. An event's keys are in the order in which they were written. With `for_watches` they are
+        sorted, so that the keys of a range form a slice.
         """
         if self._stopped:
             return None
@@ -71,7 +73,7 @@ class ChangeReader:
             self._in_flight.discard(query)
 
     async def page(self, from_revision: int) -> ChangesReply | None:
-        """Like `fetch` for watches, for revisions of the past."""
+        """Like `fetch` with `for_watches`, but for older revisions, which may be served from the cached pages."""
         async with self._fetch_slots:
             for page in self._pages:
                 first, last = page.events[0][0], page.events[-1][0]
@@ -83,13 +85,13 @@ class ChangeReader:
             return changes
 
     def stop(self) -> None:
-        """End all questions: nobody waits for their answers any more."""
+        """Make all pending and future queries return None."""
         self._stopped = True
         for query in self._in_flight:
             query.expire(sent=True)
 
     def clear_cache(self) -> None:
-        """Forget the pages: nobody watches any more."""
+        """Drop the cached pages. Called when the last watch has closed."""
         self._pages.clear()
 
 
@@ -99,7 +101,7 @@ def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequ
 
 
 def _without_internal_keys(event: Sequence[Any], for_watches: bool) -> ChangeEvent:
-    """The event without the keys that the cluster keeps for itself."""
+    """Return the event without the cluster's internal keys, which clients must not see."""
     revision, clock_ms, flat, by = event if len(event) == 4 else (*event, None)
     if len(flat) == 2:
         return revision, clock_ms, [] if flat[0].startswith(limits.KEYS_END) else flat, by

@@ -1,6 +1,7 @@
-"""Channels, which watches of the same range share. An event is matched and serialised once for all of them.
+"""Matches events to watched ranges. Watches of the same range share a channel, so an event is matched and encoded once
+for all of them. This module does no I/O.
 
-Pure. A watch that is in step only keeps the number of its next frame in the channel. It costs nothing while nothing
+A watch that is up to date only stores the number of its next change in the channel, so it costs nothing while nothing
 matches.
 """
 
@@ -20,13 +21,13 @@ from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.store import Author
 
 EncodeBody = Callable[[int, list[bytes | None], bool, Author | None], bytes]
-"""Makes the text that all watches of a range share, from the log time, [key, value or None, …], whether only keys are
-sent, and who made the change.
+"""Encodes the part of a change that all watches of a channel share. The arguments are the log time, [key, value or
+None, …], whether to omit the values, and the author.
 """
 
 LARGE_BYTES = 16 * limits.KIB
-"""The size from which a change is large. Even with all characters that JSON may escape, a smaller one is hardly more
-than what a connection is given at once.
+"""A change above this size is sent in chunks. A smaller one hardly exceeds one chunk, even if JSON escapes every
+character.
 """
 PART_BYTES = 16
 """The approximate number of bytes that JSON adds to a key or a value."""
@@ -44,7 +45,7 @@ class MatchedChange:
         self.event = event
         self.watch_filter = watch_filter
         self.encoded: bytes | None = None
-        """The serialised text, if it is kept; encoded.py keeps account of it."""
+        """The encoded change, or None if it is not cached. `EncodedChanges` accounts for its memory."""
         self.is_in_ring = False
         self._begin = begin
         self._end = end
@@ -69,7 +70,7 @@ class MatchedChange:
 
     @property
     def size_bytes(self) -> int:
-        """The approximate size as JSON, or less if many characters must be escaped. This looks at every key."""
+        """The approximate size as JSON, ignoring escapes. The first use iterates over all keys."""
         if self._size_bytes == 0:
             parts = self.flat[::2] if self.watch_filter.keys_only else self.flat
             self._size_bytes = sum(len(part) + PART_BYTES for part in parts if part is not None)
@@ -77,7 +78,7 @@ class MatchedChange:
 
 
 class WatchFilter(NamedTuple):
-    """Describes the changes that a channel has: those of this range."""
+    """Identifies a channel: the watched range, and how its changes are encoded."""
 
     range: Range
     keys_only: bool
@@ -85,7 +86,9 @@ class WatchFilter(NamedTuple):
 
     @property
     def _hides_messages(self) -> bool:
-        """Messages are not keys. A watch only gets them if its whole range starts with a NUL byte, as they do."""
+        """Whether to hide published messages, which are stored under keys that start with a NUL byte. Only a watch
+        whose whole range starts with that byte gets them.
+        """
         start, end = self.range
         return not (start.startswith(b"\x00") and end and end <= b"\x01")
 
@@ -95,8 +98,8 @@ class WatchFilter(NamedTuple):
         return is_in_range and not (key.startswith(limits.MESSAGE_PREFIX) and self._hides_messages)
 
     def match(self, event: ChangeEvent) -> MatchedChange | None:
-        """The part of an event that matches, or None if nothing does. The cost hardly grows with the size of
-        the event.
+        """Return the part of an event that matches, or None if nothing does. This uses binary search, so large events
+        are cheap.
         """
         flat = event[2]
         if len(flat) == 2:
@@ -120,24 +123,24 @@ class WatchFilter(NamedTuple):
 
 
 class Waiter(Protocol):
-    """A watch, for those that only wake it."""
+    """A watch, as seen by code that only needs to wake it."""
 
     def wake(self) -> None: ...
 
 
 class WatchChannel:
-    """The frames of one subject that are still in the ring, numbered from the creation of the channel."""
+    """The changes in the ring that match one filter. They are numbered from 0 in their order."""
 
     __slots__ = ("_frames", "end", "is_dirty", "watch_filter", "watches")
 
     def __init__(self, watch_filter: WatchFilter) -> None:
         self.watch_filter = watch_filter
         self.watches: dict[Waiter, None] = {}
-        """The watches that are in step, in the order in which they came."""
+        """The subscribed watches, in the order in which they subscribed."""
         self.end = 0
-        """The number of the next frame."""
+        """The number that the next change will get."""
         self.is_dirty = False
-        """Whether the channel waits for its turn in the fan-out."""
+        """Whether the channel has new changes and is queued for the hub to wake its watches."""
         self._frames: deque[MatchedChange] = deque()
 
     @property
@@ -153,7 +156,7 @@ class WatchChannel:
         return self._frames.popleft()
 
     def since(self, number: int) -> Iterator[MatchedChange]:
-        """The frames from this number on. The number must not be below `first`."""
+        """Iterate over the changes from this number on. The number must not be below `first`."""
         return islice(self._frames, number - self.first, None)
 
 
@@ -164,7 +167,7 @@ class ChannelIndex:
         self._by_filter: dict[WatchFilter, WatchChannel] = {}
         self._by_key: dict[bytes, list[WatchChannel]] = {}
         self._by_prefix: dict[int, dict[bytes, list[WatchChannel]]] = {}
-        """By the length of the prefix, then by the prefix."""
+        """The channels of prefixes, by the length of the prefix and then by the prefix."""
         self._others: list[WatchChannel] = []
 
     def __len__(self) -> int:
@@ -174,7 +177,7 @@ class ChannelIndex:
         return iter(self._by_filter.values())
 
     def get_or_create(self, watch_filter: WatchFilter) -> WatchChannel:
-        """The channel of this subject, which is created if there is none."""
+        """Return the channel for this filter, creating it if necessary."""
         channel = self._by_filter.get(watch_filter)
         if channel is None:
             channel = self._by_filter[watch_filter] = WatchChannel(watch_filter)
@@ -182,15 +185,16 @@ class ChannelIndex:
         return channel
 
     def remove(self, channel: WatchChannel) -> None:
-        """Remove a channel with which no watch is in step any more."""
+        """Remove a channel that has no subscribed watches left."""
         del self._by_filter[channel.watch_filter]
         self._bucket(channel.watch_filter).remove(channel)
         self._drop_empty_buckets(channel.watch_filter)
 
     def publish(self, event: ChangeEvent) -> list[WatchChannel]:
-        """Give the event to every channel that it matches, and return these. This is a single step, because a channel
-        that is created meanwhile would miss the event. It costs at most a look at each channel, however many keys there
-        are.
+        """Add the event to every channel that it matches, and return those channels.
+
+        This does not yield to the event loop, because a channel created in the meantime would miss the event. It checks
+        each channel at most once, however many keys the event has.
         """
         keys = event[2][::2]
         found: Iterable[WatchChannel] = self
@@ -213,7 +217,7 @@ class ChannelIndex:
                 yield channel
 
     def _bucket(self, watch_filter: WatchFilter) -> list[WatchChannel]:
-        """The lists that have the channels of this range."""
+        """Return the list of the index in which a channel with this filter belongs."""
         start, end = watch_filter.range
         if end == start + b"\x00":
             return self._by_key.setdefault(start, [])

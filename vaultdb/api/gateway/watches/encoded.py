@@ -1,7 +1,8 @@
-"""The serialised changes of a node: kept for the next watch of the same range, or lent to those that send them now.
+"""Encodes matched changes, and shares the bytes between watches within one memory limit for the node.
 
-Both are bounded together, over all watches. A large change is lent: a watch sends it from the shared bytes, slice by
-slice, and one that finds no room waits. Serialising a large change is bounded in each turn of the loop.
+An encoded change is cached for the next watch of the same channel. A large change is *borrowed*: watches send it in
+chunks from the shared bytes, and wait if there is no memory for it. The time spent on encoding large changes is limited
+in each iteration of the event loop.
 """
 
 from __future__ import annotations
@@ -15,32 +16,32 @@ from vaultdb.api.gateway.watches.channel import MatchedChange, Waiter
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 SLICE_MS = 5
-"""The time for serialising. Beyond it, a large change waits for the next turn of the loop."""
+"""The time budget for encoding. Once it is spent, large changes wait for a later iteration of the event loop."""
 PAUSE_FACTOR = 4
 PAUSE_MAX_S = 0.5
-"""While requests are under way, the next turn comes after a multiple of the time that the last one took, but no later
-than this.
+"""While requests are in flight, encoding pauses for PAUSE_FACTOR times the last slice's duration, but at most this
+long.
 """
 WAKES_PER_SLICE = 4
 
 
 class EncodedChanges:
-    """`cached_bytes` and `borrowed_bytes` together are at most WATCH_TEXT_BYTES_MAX, except for a single change that is
-    larger.
+    """Owns the encoded changes. `cached_bytes` plus `borrowed_bytes` is at most WATCH_TEXT_BYTES_MAX, unless a single
+    change is larger than that.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, is_busy: Callable[[], bool]) -> None:
         self._loop = loop
         self._is_busy = is_busy
         self._cached: dict[MatchedChange, None] = {}
-        """The frames whose text is kept, oldest first."""
+        """The changes whose encoding is cached, oldest first."""
         self._borrowed: dict[MatchedChange, int] = {}
-        """The number of watches that are sending each frame."""
+        """The number of watches that are sending each large change."""
         self.cached_bytes = 0
         self.borrowed_bytes = 0
         self._waiting: dict[Waiter, None] = {}
         self._is_full = False
-        """Whether a watch has found no room since a text was last given back."""
+        """Whether a watch was refused memory since the last change was released."""
         self._spent_ns = 0
         self._wakeup: asyncio.Handle | None = None
 
@@ -49,7 +50,7 @@ class EncodedChanges:
         return bool(self._waiting)
 
     def encode(self, change: MatchedChange) -> bytes:
-        """The part of a change's text that all watches share."""
+        """Return the encoded body of a change, from the cache if possible."""
         text = change.encoded
         if text is None:
             started_ns = monotonic_ns()
@@ -61,8 +62,8 @@ class EncodedChanges:
         return text
 
     def borrow(self, change: MatchedChange, waiter: Waiter) -> bytes | None:
-        """Lend the text of a frame until it is given back. None if there is no room, or if this turn has taken long
-        enough; the waiter is woken when it is worth trying again.
+        """Return the encoded body of a large change, and pin it until `release`. Returns None if memory or this
+        iteration's time budget is exhausted; `waiter` is then woken when it should retry.
         """
         if change not in self._borrowed:
             is_late = change.encoded is None and self._spent_ns > SLICE_MS * NS_PER_MS
@@ -93,7 +94,7 @@ class EncodedChanges:
             self._schedule_wakeup()
 
     def on_dropped(self, change: MatchedChange) -> None:
-        """Called when the frame has left the ring."""
+        """Evict a change that has left the ring."""
         change.is_in_ring = False
         self._drop(change)
 
@@ -111,7 +112,7 @@ class EncodedChanges:
         self._trim()
 
     def _drop(self, change: MatchedChange) -> None:
-        """Drop the text of a frame. It can be made again from the event."""
+        """Evict a change's encoding from the cache. It can be recreated from the event."""
         if change in self._cached:
             del self._cached[change]
             assert change.encoded is not None

@@ -1,8 +1,8 @@
-"""Manages all watches of a node: admission, fan-out, marks of progress and the end.
+"""Manages all watches of a node: admission, fan-out, progress events and shutdown.
 
-Writers come first. A revision does not wake the watches: it marks their channel, and a fan-out that takes a bounded
-slice of them at a time, at a bounded rate, wakes those. In its turn, a watch sends everything that has happened until
-then.
+Writes have priority over watches. A new revision does not wake watches directly, but marks their channel as dirty. The
+fan-out then wakes them in slices of bounded size and at a bounded rate. A woken watch sends everything that has
+happened so far.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 WAKES_PER_SLICE = 50
 PAUSE_FACTOR = 4
-"""While requests are under way, the fan-out rests this many times as long as its last slice took."""
+"""While requests are in flight, the fan-out pauses this many times as long as its last slice took."""
 PAUSE_MAX_S = 0.5
-"""The longest rest. A slice that took longer was held up by something else, such as other programs or a stop of the
-process.
+"""The longest pause of the fan-out. A slice that would cause a longer one was delayed by something else, such as other
+programs or a suspended process.
 """
 BEGIN_BACK = 1_000
-"""The ring begins this many revisions before the current one, because watches that resume are a little behind."""
+"""The ring starts this many revisions before the current one, because watches that resume are slightly behind."""
 SWEEP_INTERVAL_MS = 500
 
 
@@ -46,8 +46,8 @@ class WatchHub:
         is_busy: Callable[[], bool],
         watches_max: int,
     ) -> None:
-        """`revision` returns the current revision. `is_busy` tells whether requests are under way that should not wait
-        for watches.
+        """`revision` returns the current revision. `is_busy` returns whether requests are in flight, which watches
+        should not delay.
         """
         self._loop = loop
         self._revision = revision
@@ -62,9 +62,9 @@ class WatchHub:
         self._opening = 0
         self._dirty: deque[WatchChannel] = deque()
         self._to_wake: deque[Waiter] = deque()
-        """Watches to be woken of the channel whose turn it is."""
+        """The watches of the current dirty channel that have not been woken yet."""
         self._progress_due: deque[WatchStream] = deque()
-        """Watches to be woken for a mark of progress. They come before all others, because they are few."""
+        """The watches that are due for a progress event. They are woken first, because there are few of them."""
         self._slice: asyncio.Handle | None = None
         self._swept_ns = 0
 
@@ -72,7 +72,7 @@ class WatchHub:
         return len(self._watches)
 
     async def open(self, spec: WatchSpec, encoder: WatchEncoder = sse) -> WatchStream:
-        """Begin a watch. Raises Busy, Unavailable, or BadRequest for a position in the future."""
+        """Open a watch. Raises Busy, Unavailable, or BadRequest for a position in the future."""
         if self.stopping:
             raise Unavailable("this node is stopping")
         if len(self._watches) + self._opening >= self._watches_max:
@@ -89,7 +89,8 @@ class WatchHub:
         position = current_revision if spec.position is None else spec.position
         if position > current_revision:
             raise BadRequest(
-                f"the watch would begin behind revision {position}; the store is at {current_revision}, and not there yet"
+                f"the watch would begin behind revision {position};"
+                f" the store is at {current_revision}, and not there yet"
             )
         if not self.ring.is_running:
             self.ring.start(max(0, current_revision - BEGIN_BACK))
@@ -104,7 +105,7 @@ class WatchHub:
             self.changes.clear_cache()
 
     def sweep(self, now_ns: int) -> None:
-        """Must be called now and then. Wakes the watches that are due for a mark of progress."""
+        """Wake the watches that are due for a progress event. Call this periodically."""
         if now_ns - self._swept_ns >= SWEEP_INTERVAL_MS * NS_PER_MS:
             self._swept_ns = now_ns
             due_ns = now_ns - PROGRESS_S * NS_PER_S
@@ -113,7 +114,7 @@ class WatchHub:
                 self._schedule_slice()
 
     def stop(self) -> None:
-        """End every watch in its next turn, and begin no others."""
+        """Make every watch end with a last event, and refuse new ones."""
         self.stopping = True
         for watch in self._watches:
             watch.wake()
@@ -167,7 +168,7 @@ class WatchHub:
                 continue
             while self._dirty and not self._to_wake:
                 channel = self._dirty.popleft()
-                channel.is_dirty = False  # a change during its turn gives it another one
+                channel.is_dirty = False  # a change during the fan-out marks it again
                 self._to_wake.extend(channel.watches)
             if not self._to_wake:
                 self._slice = None
@@ -176,7 +177,7 @@ class WatchHub:
         self._slice = self._loop.call_soon(self._schedule_next_slice, started_ns)
 
     def _schedule_next_slice(self, started_ns: int) -> None:
-        """Schedule the next slice, after the watches that were woken have had their turn."""
+        """Schedule the next slice. This runs after the woken watches, so it can measure how long they took."""
         if self._is_busy():
             slice_s = (monotonic_ns() - started_ns) / NS_PER_S
             self._slice = self._loop.call_later(min(slice_s * PAUSE_FACTOR, PAUSE_MAX_S), self._wake_some)

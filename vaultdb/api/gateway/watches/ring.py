@@ -1,8 +1,8 @@
-"""The only reader of changes, and the ring of the newest events.
+"""Follows the store's changes, and keeps the newest events in a ring buffer.
 
-One question to storage is under way at a time, whatever the number of watches. Events are matched to the channels in
-slices, so that other requests get their turns of the loop. The ring is bounded by events, bytes and frames; events that
-have left it are read from storage by each watch itself.
+Only one query to storage is in flight, however many watches there are. Events are matched to channels in time slices,
+so that other requests are not delayed. The ring is limited in events, bytes and matches. Watches read older events from
+storage themselves.
 """
 
 from __future__ import annotations
@@ -23,19 +23,17 @@ RING_EVENTS_MAX = 16_384
 RING_BYTES_MAX = 16 * limits.MIB
 """The most bytes of keys and values in the ring."""
 FRAMES_MAX = 131_072
-"""The most frames in all channels together. An event has a frame in each channel that it matches."""
+"""The maximum number of matched changes in all channels. An event counts once for each channel that it matches."""
 SLICE_MS = 5
-"""The time spent on matching before others have their turn of the loop. An event is never divided."""
+"""How long to match events before yielding to the event loop. An event is never split."""
 PAUSE_S = 0.002
-"""The pause between an answer with events and the next question. Events that come meanwhile share one answer."""
+"""The pause after a reply with events. Events that happen during it share the next reply."""
 RETRY_S = 0.2
-"""The pause if there was no answer, or if an empty one came sooner than this. Asking again at once would be a busy
-loop.
-"""
+"""The pause after a timeout, or after an empty reply that came sooner than this. It prevents a busy loop."""
 
 
 class EventRing:
-    """Owns the ring and the reader, which runs between `start` and `stop`."""
+    """Owns the ring buffer and the task that fills it, which runs between `start` and `stop`."""
 
     def __init__(
         self,
@@ -45,8 +43,8 @@ class EventRing:
         on_dropped: Callable[[MatchedChange], None],
         on_gap: Callable[[], None],
     ) -> None:
-        """`on_frames` is called for a channel with new frames, `on_dropped` for a frame that has left the ring, and
-        `on_gap` when the ring begins anew at a later revision.
+        """`on_frames` is called for a channel with new changes, `on_dropped` for a change that has left the ring, and
+        `on_gap` when the ring is reset to a later revision.
         """
         self._changes = reader
         self._channels = channels
@@ -54,14 +52,14 @@ class EventRing:
         self._on_dropped = on_dropped
         self._on_gap = on_gap
         self._events: deque[tuple[ChangeEvent, list[WatchChannel], int]] = deque()
-        """The events, each with the channels that have it, and its size."""
+        """The events, each with the channels that it matched and its size in bytes."""
         self._ring_bytes = 0
         self._frames = 0
         self._reader: asyncio.Task[None] | None = None
         self.position = 0
         """All events up to this revision have been given to their channels."""
         self.generation = 0
-        """The number of times that the ring has begun. A watch that was in step in an earlier life no longer is."""
+        """The number of times that the ring has been reset. A watch from an earlier generation is no longer synced."""
 
     @property
     def first(self) -> int:
@@ -73,7 +71,7 @@ class EventRing:
         return self._reader is not None
 
     def start(self, position: int) -> None:
-        """Begin to read everything after this revision."""
+        """Start following the changes after this revision."""
         self._reset(position)
         self._reader = critical_task(self._read())
 
@@ -84,7 +82,7 @@ class EventRing:
             self._reset(0)
 
     def events(self, from_revision: int, count: int) -> list[ChangeEvent]:
-        """At most `count` events of the ring, from a revision that is in it."""
+        """Return at most `count` events, starting at `from_revision`, which must be in the ring."""
         begin = from_revision - self.first
         return [event for event, _, _ in islice(self._events, begin, begin + count)]
 
@@ -137,7 +135,7 @@ class EventRing:
             self._on_dropped(channel.drop_oldest())
 
     def _skip_to(self, position: int) -> None:
-        """Begin anew at `position`, because the changes before it are no longer kept as they were."""
+        """Reset the ring to `position`, because earlier changes were discarded or purged."""
         self._reset(position)
         self._on_gap()
 

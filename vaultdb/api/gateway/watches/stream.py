@@ -1,7 +1,7 @@
 """One watch: its position in the history of the store, and the choice of what to send next.
 
-Everything up to `position` that matches has been handed to the connection. In step with the ring, it takes frames from
-the channel that it shares; behind it, it reads the ring or pages of storage by itself until it is in step.
+All matching changes up to `position` have been passed to the connection. A watch that is *synced* with the ring takes
+changes from its shared channel. A watch that is behind reads the ring or storage by itself until it has caught up.
 """
 
 from __future__ import annotations
@@ -20,21 +20,17 @@ from vaultdb.api.http.protocol.responses import API_HEADER, HeaderList
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
-"""The size of what a connection is given at once. A client must take one and a half of these in the time that
-it has.
-"""
+"""The size of a chunk passed to a connection. A client must read one and a half chunks within its write timeout."""
 LENT_S = 30
-"""The time in which a large change must be taken if others wait for room."""
+"""How long a client may take to read a large change while other watches are waiting for its memory."""
 CONFLATED_BYTES = 256 * limits.KIB
-"""The most bytes of keys and values in one conflated change. More make a second one."""
+"""The maximum size of the keys and values in one conflated change. Further ones go into the next change."""
 EVENTS_PER_TURN = 500
-"""The number of events matched for one watch in one turn of the loop."""
+"""The maximum number of events that a watch catches up on in one iteration of the event loop."""
 PROGRESS_S = 5
-"""A watch to which nothing was sent for this long is told how far it has come."""
+"""A watch that has sent nothing for this long sends a progress event."""
 PAGE_S = PROGRESS_S
-"""The time to wait for a page of the past. After that a mark of progress is due, and then the page is asked
-for again.
-"""
+"""How long to wait for a page of older changes. The watch then sends a progress event, and requests the page again."""
 BEHIND_S = 120
 """A watch that does not catch up with the ring in this time is dropped."""
 
@@ -55,7 +51,7 @@ class HubInterface(Protocol):
     stopping: bool
 
     def subscribe(self, watch: WatchStream) -> WatchChannel:
-        """Have the watch woken when the channel has new frames."""
+        """Subscribe the watch to its channel, so that it is woken when there are new changes."""
         ...
 
     def unsubscribe(self, watch: WatchStream, channel: WatchChannel) -> None: ...
@@ -64,11 +60,11 @@ class HubInterface(Protocol):
 
 
 class WatchEncoder(Protocol):
-    """The form in which a watch is sent, such as the functions of api/http/protocol/sse.py."""
+    """Encodes the events of a watch for one protocol, such as Server-Sent Events."""
 
     @property
     def change_body(self) -> EncodeBody:
-        """The part of a change that is the same for all watches of one form."""
+        """The function that encodes the part of a change that all watches of a channel share."""
         ...
 
     def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes: ...
@@ -81,7 +77,7 @@ class WatchEncoder(Protocol):
 
 
 class _WatchEnded(Exception):
-    """Ends the watch with this last event."""
+    """Ends the watch after sending `event`."""
 
     def __init__(self, event: bytes) -> None:
         super().__init__()
@@ -93,7 +89,7 @@ class _WatchAborted(Exception):
 
 
 class WatchStream:
-    """A watch that is being sent. It belongs to the task of its connection; the hub calls `wake`."""
+    """An open watch. It runs in the task of its connection, and the hub calls `wake` when it has work."""
 
     __slots__ = (
         "_behind_since_ns",
@@ -123,7 +119,7 @@ class WatchStream:
         conflates: bool,
         encoder: WatchEncoder = sse,
     ) -> None:
-        """`watch_filter` must have the `change_body` of the form."""
+        """`watch_filter.encode_body` must be the encoder's `change_body`."""
         self._hub = hub
         self._encoder = encoder
         self.watch_filter = watch_filter
@@ -132,19 +128,19 @@ class WatchStream:
         """The revision of the last change that was sent, or where the watch began."""
         self._conflates = conflates
         self._channel: WatchChannel | None = None
-        """None while the watch is not in step."""
+        """The channel that the watch is subscribed to, or None while it is catching up."""
         self._next = 0
-        """The number of the next frame of the channel."""
+        """The number of the next change to take from the channel."""
         self._generation = 0
         self._waiter: asyncio.Future[None] | None = None
         self._behind_since_ns = 0
         self._borrowed: MatchedChange | None = None
-        """The large change that is being sent. Its head has been sent already."""
+        """The large change whose body is being sent, if any. Its head has already been sent."""
         self._waits_for_memory = False
-        """Whether the watch waits for room for a large change."""
+        """Whether the watch is waiting for memory to encode a large change."""
         self._closed = False
         self.is_mid_change = False
-        """Whether the last piece from `chunks` ended within a change. The next piece continues that change."""
+        """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
         self.sent_ns = monotonic_ns()
 
     @property
@@ -178,7 +174,7 @@ class WatchStream:
             return
 
     async def _pieces(self, change: MatchedChange) -> AsyncIterator[bytes]:
-        """Send the rest of a large change. Raises _CutOff."""
+        """Yield the body of a large change in chunks. Raises _WatchAborted."""
         text, started_ns = change.encoded, monotonic_ns()
         assert text is not None
         for begin in range(0, len(text), CHUNK_BYTES):
@@ -204,7 +200,7 @@ class WatchStream:
             self._hub.remove(self)
 
     def wake(self) -> None:
-        """Let the watch go on: there are frames, a mark of progress is due, or the watch must end."""
+        """Resume the watch, because there are new changes, a progress event is due, or it must end."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
@@ -217,10 +213,10 @@ class WatchStream:
                 self._waiter = None
                 self._waits_for_memory = False
 
-    # While in step.
+    # While the watch is synced.
 
     def _is_synced(self) -> bool:
-        """Whether the watch is in step. It falls out of step if the next frame that it needs has left the ring."""
+        """Return whether the watch is synced. If its next change has left the ring, unsubscribe it and return False."""
         channel = self._channel
         if channel is None:
             return False
@@ -230,7 +226,7 @@ class WatchStream:
         return False
 
     def _from_channel(self) -> bytes | None:
-        """The next frames, as many as fit a chunk, or None if there are none."""
+        """Encode as many of the channel's next changes as fit into a chunk. Returns None if there are none."""
         channel, ring = self._channel, self._hub.ring
         assert channel is not None
         text = None
@@ -247,11 +243,11 @@ class WatchStream:
             self._hub.unsubscribe(self, channel)
             self._behind_since_ns = monotonic_ns()
 
-    # While behind.
+    # While the watch is behind.
 
     async def _catch_up(self) -> bytes | None:
-        """Take a step towards the ring. None if nothing in it matched, or if the watch is in step now. Raises
-        _Ended.
+        """Process the next events that the watch has missed, or subscribe it if it has caught up. Returns the encoded
+        changes, or None if there is nothing to send. Raises _WatchEnded.
         """
         ring = self._hub.ring
         if self.position >= ring.position:
@@ -288,11 +284,11 @@ class WatchStream:
             self.position = max(self.position, events[-1][0])
         return text
 
-    # In both cases.
+    # Encoding.
 
     def _encode(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
-        """Serialise some of the frames. Returns the text and the number of frames, and moves `position` and `previous`.
-        Of a large change only the head is returned: the rest is in `_borrowed`.
+        """Encode some of the changes, and advance `position` and `previous`. Returns the bytes and the number of
+        changes consumed. For a large change only the head is returned, and the change is left in `_borrowed`.
         """
         self._waits_for_memory = False
         return self._encode_conflated(matched) if self._conflates else self._encode_each(matched)
@@ -336,7 +332,7 @@ class WatchStream:
         return text, 0 if text is None else taken
 
     def _encode_change(self, change: MatchedChange, from_revision: int | None = None) -> bytes | None:
-        """Serialise one change, or only the head of a large one. None if there is no room for a large change now."""
+        """Encode one change, or only the head of a large one. Returns None if a large change has to wait for memory."""
         texts, revision = self._hub.encoded, change.revision
         head = self._encoder.change_head(revision, self.previous, from_revision, change.parts)
         if not change.is_large:

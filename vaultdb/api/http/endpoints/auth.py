@@ -1,14 +1,14 @@
-"""Requests to /auth/…: tokens are made, listed and revoked, and roles set, listed and deleted. Pure.
+"""The endpoints under /auth, which manage tokens and roles.
 
-GET    /auth/tokens           {"tokens": [{"name", "role", "read", "write", "may", "expires_ms", "created_ms"}, ...]}
-POST   /auth/tokens           {"name", "read": [prefix], "write": [prefix], "may": [right], "ttl_ms"}, or
-                              {"name", "role", "ttl_ms"}: the rights that the role has, now and later
-                              201 the same as in the list, with "token" and "revision": nobody is told it again
-DELETE /auth/tokens/<name>    {"name", "revision"}: it works on no node that has reached the revision
-GET    /auth/self             the token that asks, as in the list
-GET    /auth/roles            {"roles": [{"name", "read", "write", "may"}, ...]}
-PUT    /auth/roles/<name>     {"read", "write", "may"}: so from the answer's revision on, for all tokens of that role
-DELETE /auth/roles/<name>     {"name", "revision"}; 409 while a token has the role
+GET    /auth/tokens         {"tokens": [{"name", "role", "read", "write", "may", "expires_ms", "created_ms"}, ...]}
+POST   /auth/tokens         {"name", "read": [prefix], "write": [prefix], "may": [right], "ttl_ms"}, or
+                            {"name", "role", "ttl_ms"} for a token that follows the rights of a role;
+                            201 with the fields of the list, "revision", and "token", which is shown only once
+DELETE /auth/tokens/<name>  {"name", "revision"}; nodes that have reached the revision refuse the token
+GET    /auth/self           the caller's token, as in the list
+GET    /auth/roles          {"roles": [{"name", "read", "write", "may"}, ...]}
+PUT    /auth/roles/<name>   {"read", "write", "may"}; applies to the role's tokens from the returned revision on
+DELETE /auth/roles/<name>   {"name", "revision"}; 409 while a token has the role
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class TokenRequest(NamedTuple):
 def plan(
     kind: RequestKind, operation: str, body_bytes_max: int, name: bytes, query: bytes, headers: Headers
 ) -> TokenRequest:
-    """Raises Rejected."""
+    """Plan a request under /auth. Raises Rejected."""
     if kind is RequestKind.READ:
         parameters(query, {})
     else:

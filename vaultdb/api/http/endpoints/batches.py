@@ -42,17 +42,17 @@ from vaultdb.kv.commands import Command, Op
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 GETS_TIMEOUT_MS = 5_000
-"""After this time no other get is begun."""
+"""The time limit for all gets of a batch. Gets that have not started by then fail."""
 _RESULT_OVERHEAD_BYTES = 256
 """The approximate size of a get's result in JSON, not counting its value."""
 
 BatchItem = tuple[int, bytes, int | None, Command | None]
-"""One operation: its kind (kv.commands), its key, the revision that the key must have, and the command, which a get has
-not. Not a class, because a batch has a thousand of them.
+"""One operation of a batch: its kind (kv.commands), its key, the revision that the key must have, and its command (None
+for a get). It is a plain tuple for speed, because a batch has up to a thousand.
 """
 BatchItems = list[BatchItem]
 BatchOutcome = WriteResult | Versioned | VaultError | None
-"""The outcome of one operation. A get ends with the value, or with None for no such key."""
+"""The outcome of one operation. That of a get is the value, or None if the key does not exist."""
 
 
 def parse_items(body: bytes, idempotency_key: IdempotencyKey | None) -> list[BatchItem]:
@@ -64,13 +64,13 @@ def parse_items(body: bytes, idempotency_key: IdempotencyKey | None) -> list[Bat
     if not items:
         raise BadRequest('the batch is empty; the field "operations" must have at least one operation')
     if idempotency_key is not None:
-        idempotency_key.nth(len(items) - 1)  # the longest name of all
+        idempotency_key.nth(len(items) - 1)  # checks that the longest derived key is within the limits
     return items
 
 
 def _plain(members: Members) -> list[BatchItem] | None:
-    """The usual batch, which only gets, or only puts, and has nothing but keys and values. It is converted as a whole,
-    which takes a fifth of the time. None for any other batch, and for a faulty one.
+    """Parse the usual batch, which has only plain gets or only plain puts, in a fifth of the normal time. Returns None
+    for any other batch, including an invalid one.
     """
     try:
         ((name, operations),) = members
@@ -93,7 +93,7 @@ def _plain(members: Members) -> list[BatchItem] | None:
 
 
 def _encoded(texts: Iterable[str], bytes_min: int, bytes_max: int) -> list[bytes]:
-    """Raises TypeError or ValueError if something is not text, or is too short or too long."""
+    """Encode strings as UTF-8. Raises TypeError or ValueError if one is not a string, or is too short or too long."""
     encoded = [*map(str.encode, texts)]
     sizes = [*map(len, encoded)]
     if min(sizes) < bytes_min or max(sizes) > bytes_max:
@@ -112,8 +112,8 @@ _FIELDS: json_body.FieldParsers = {"operations": json_body.array("operations", _
 
 
 def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
-    """`if_revision` is the revision that the key must have, 0 if the key must not exist, or None for no condition.
-    Raises BadRequest or TooLarge.
+    """Return the batch item for an operation. `if_revision` is the revision that the key must have, 0 if the key must
+    not exist, or None for no condition. Raises BadRequest or TooLarge.
     """
     kind, key = operation[:2]
     if if_revision is not None and if_revision < 0:
@@ -127,12 +127,12 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
 
 
 async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None) -> list[str]:
-    """Carry out a batch. Returns the results as the JSON texts that the answer has."""
+    """Execute a batch, and return the result of each operation as JSON text."""
     outcomes: Any = await execute_batch(node, items, idempotency_key)
     if items[0][0] == commands.GET:
-        try:  # the usual case, for which each step would be noticed
+        try:  # fast path: every get found a text value
             return [f'{{"status": 200, "value": {quoted(v.decode())}, "revision": {n}}}' for v, n in outcomes]
-        except (TypeError, ValueError):  # something is no value, expires, or is not text
+        except (TypeError, ValueError):  # a key is missing, expires, is not text, or failed
             pass
     return [
         f'{{"status": 200, "revision": {outcome.revision}}}'
@@ -145,7 +145,7 @@ async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_k
 async def execute_batch(
     node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None
 ) -> list[BatchOutcome]:
-    """Begin all writes, read the gets, then wait for the writes."""
+    """Execute a batch, and return the outcome of each item. The gets are read while the writes are in flight."""
     gets = [key for _, key, _, command in items if command is None]
     if len(gets) == len(items):
         outcomes = await _read(node, gets)
@@ -164,8 +164,8 @@ async def execute_batch(
 
 
 async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
-    """Read the value of each key, as far as the answer has room for them. A key that may not be read does not affect
-    the others. Values that need further reads are at least as fresh as the first ones.
+    """Read the keys until their values reach the size limit of a response. A forbidden key does not affect the others.
+    If several reads are needed, the later ones are at least as fresh as the first.
     """
     found: list[BatchOutcome] = []
     level, free_bytes = LINEARIZABLE, limits.BATCH_ANSWER_BYTES_MAX
@@ -196,7 +196,9 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
 
 
 def _check_revision(item: BatchItem, outcome: BatchOutcome) -> BatchOutcome:
-    """The outcome of an operation that requires a certain revision."""
+    """Return the outcome of an operation with `if_revision`, which is PreconditionFailed if the key had another
+    revision.
+    """
     _, key, if_revision, command = item
     if isinstance(outcome, VaultError):
         return outcome

@@ -1,4 +1,4 @@
-"""Requests to /cluster/… become operations of the consensus process. Pure.
+"""The endpoints under /cluster, and PUT /log-level. Each request becomes an `AdminRequest` with this operation:
 
     GET    /cluster/members                     members         the leader's view; argument None
            /cluster/members?consistency=stale   members_here    this node's view; argument None
@@ -7,13 +7,11 @@
     POST   /cluster/leader                      transfer        {"id": <id>}, or {} or nothing for ANY_MEMBER; a node id
     GET    /cluster/version                     versions        this node's view; argument None
     POST   /cluster/version                     upgrade         {} or nothing; argument None
-    POST   /cluster/backup                      backup          answered by api/gateway/backup.py
+    POST   /cluster/backup                      backup          executed by gateway/backup.py
            /cluster/backup?consistency=stale    backup          the same without a leader: what this node has applied
-    PUT    /log-level                           log_level       {"level": "debug"}; answered by api/local_node.py
+    PUT    /log-level                           log_level       {"level": "debug"}; executed by api/local_node.py
 
-Those about the past are in retention.py.
-
-These functions only check the form of a change. The leader decides whether it makes sense.
+These functions only check the form of a change. The leader decides whether it is allowed.
 """
 
 from __future__ import annotations
@@ -58,19 +56,19 @@ _OPTIONAL = {"add": ("id", "public_key")}
 
 
 class AdminPlan(NamedTuple):
-    """A request about the cluster, as far as it is known without the body."""
+    """The plan of an admin request. It is made before the body has arrived."""
 
     kind: RequestKind
     operation: str
     body_bytes_max: int = 0
     is_stale: bool = False
-    """For a backup: do not ask the leader."""
+    """Whether a backup may be stale, and so needs no leader."""
     argument: Any = None
-    """If the request has no body."""
+    """The argument of the AdminRequest, if it comes from the URL and not from the body."""
 
 
 class AdminRequest(NamedTuple):
-    """A request as ipc.ADMIN carries it."""
+    """An administrative operation and its argument, as the ADMIN message carries them (wire/ipc.py)."""
 
     operation: str
     argument: Any
@@ -81,7 +79,9 @@ class AdminRequest(NamedTuple):
 
     @property
     def needs_no_right(self) -> bool:
-        """Whether any token may make it. The rules of retention name keys."""
+        """Whether any token may make this request. Listing retention rules needs a right, because they reveal key
+        prefixes.
+        """
         return not self.is_mutation and self.operation != RETENTION
 
     @property
@@ -90,18 +90,18 @@ class AdminRequest(NamedTuple):
 
 
 def plan_members(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
-    """GET /cluster/members. This and all other planners here raise Rejected."""
+    """Plan GET /cluster/members. Like all planners here, it raises Rejected."""
     return AdminPlan(RequestKind.READ, MEMBERS_HERE if _is_stale(parameters(query, CONSISTENCY)) else MEMBERS)
 
 
 def plan_versions(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
-    """GET /cluster/version."""
+    """Plan GET /cluster/version."""
     parameters(query, {})
     return AdminPlan(RequestKind.READ, VERSIONS)
 
 
 def plan_removal(name: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """DELETE /cluster/members/<id>."""
+    """Plan DELETE /cluster/members/<id>."""
     if not (name.isdigit() and len(name) <= 5 and int(name) <= 10_000):
         raise BadRequest(
             f"the member in the path is {shown(name.decode('latin-1'))}; it must be an id, from 0 to 10000"
@@ -111,7 +111,7 @@ def plan_removal(name: bytes, query: bytes, headers: Headers) -> AdminPlan:
 
 
 def plan_backup(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """POST /cluster/backup."""
+    """Plan POST /cluster/backup."""
     return AdminPlan(RequestKind.POST, BACKUP, is_stale=_is_stale(admin_parameters(query, headers, CONSISTENCY)))
 
 
@@ -131,7 +131,7 @@ def _is_stale(given: dict[str, str]) -> bool:
 
 
 def parse_request(plan: AdminPlan, body: bytes) -> AdminRequest:
-    """The request for a plan and its whole body. Raises BadRequest, naming the wrong field, or TooLarge."""
+    """Build the AdminRequest from a plan and its body. Raises BadRequest, naming the wrong field, or TooLarge."""
     if plan.kind is RequestKind.READ or plan.argument is not None:
         return AdminRequest(plan.operation, plan.argument)
     if plan.operation == UPGRADE:
@@ -156,7 +156,7 @@ def parse_request(plan: AdminPlan, body: bytes) -> AdminRequest:
 
 
 def _parse_change(members: Any) -> dict[str, Any]:
-    """The change in an object of a document, with its fields in their usual order. Raises WrongType or BadRequest."""
+    """Parse one membership change, and return its fields in canonical order. Raises WrongType or BadRequest."""
     if type(members) is not tuple:
         raise WrongType("a JSON object")
     given = dict(members)
@@ -176,7 +176,7 @@ def _parse_change(members: Any) -> dict[str, Any]:
 
 
 def _field(name: str, kind: Any) -> FieldParser:
-    """The type of a field that pydantic checks."""
+    """Return a field parser that validates the value with pydantic."""
     adapter: TypeAdapter[Any] = TypeAdapter(kind)
 
     def taken(value: Any) -> Any:
@@ -204,6 +204,6 @@ _TYPES = {
 
 
 def _abbreviated(value: Any) -> str:
-    """A value from the body, for use in a sentence."""
+    """Return a JSON value as text of at most 60 characters, for an error message."""
     text = json.dumps(value)
     return text if len(text) <= 60 else text[:57] + "..."

@@ -1,4 +1,4 @@
-"""Requests for the past: GET /key/<key>?revision=, GET /history and GET /diff become plans. Pure."""
+"""The endpoints that read earlier revisions: GET /key/<key>?revision=, GET /history and GET /diff."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ DIFF_PARAMETERS: Parameters = {
 
 
 def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | HistorySpec:
-    """GET and HEAD /key/<key>. This and all other planners here raise Rejected."""
+    """Plan GET and HEAD /key/<key>, for the current or an earlier revision. Like all planners here, it raises
+    Rejected.
+    """
     if b"revision" not in query and b"at=" not in query:
         return reads.plan_read(key, query, headers)
     given = parameters(query, READ_PARAMETERS)
@@ -50,7 +52,7 @@ def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | Hist
 
 
 def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
-    """GET /history."""
+    """Plan GET /history."""
     given = parameters(query, HISTORY_PARAMETERS)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose history is wanted")
@@ -60,7 +62,7 @@ def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
 
 
 def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
-    """GET /diff."""
+    """Plan GET /diff."""
     given = parameters(query, DIFF_PARAMETERS)
     if given.keys().isdisjoint(("from_revision", "from")):
         raise BadRequest("from_revision= is missing: the revision to compare with; or from=, a time")
@@ -76,7 +78,7 @@ def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
 
 
 def _start_of(cursor: str, compared: Range) -> bytes:
-    """The cursor of a difference is the key with which its page begins, so it is valid on every node."""
+    """Decode the cursor of a diff. It is simply the first key of the next page, so it is valid on every node."""
     key = cursors.from_base64(cursor)
     if key < compared.start or (compared.end and key >= compared.end):
         raise BadRequest("cursor= belongs to another range; send it with the same prefix, or start and end")

@@ -1,6 +1,6 @@
-"""Turns requests for the value of a key into reads. Pure.
+"""The endpoint that reads one key: its plan and its response.
 
-Keys are taken as they stand in the percent-decoded path: no slash is merged, no dot segment resolved.
+The key is taken literally from the percent-decoded path. Slashes are not merged, and dot segments are not resolved.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ RAW_TYPE = b"application/octet-stream"
 
 
 class HttpReadPlan(NamedTuple):
-    """A read of a key."""
+    """The plan of GET /key/<key>."""
 
     key: bytes
     level: ConsistencyLevel = LINEARIZABLE
@@ -26,14 +26,14 @@ class HttpReadPlan(NamedTuple):
     may_be_raw: bool = True
     """Whether to send the value itself if JSON cannot hold it."""
     if_match: tuple[int, ...] = ()
-    """The revisions of which the value must have one. Empty: it may have any."""
+    """The revisions from If-Match, one of which the value must have. Empty if any revision is accepted."""
     if_none_match: bytes | None = None
     kind: RequestKind = RequestKind.READ
     body_bytes_max: int = 0
 
 
 def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan:
-    """GET and HEAD /key/<key>. Raises Rejected."""
+    """Plan GET and HEAD /key/<key>. Raises Rejected."""
     checked_key(key)
     accept = headers.get(b"accept")
     return HttpReadPlan(

@@ -1,11 +1,11 @@
-"""Requests about what is kept of the past. Pure. They need no body.
+"""The endpoints for retention rules and purges. They take no body, and become an `AdminRequest` with this operation:
 
-    GET    /retention                          retention    the rules
+    GET    /retention                          retention    lists the rules
     PUT    /retention?prefix=&age_ms=&count=   retain       sets one; argument (prefix, age_ms, count), 0 is no limit
     DELETE /retention?prefix=                  forget       removes one; argument: its prefix
     DELETE /history?key=                       purge        argument: the key
 
-All are answered by api/gateway/retention.py.
+gateway/retention.py executes them.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ _COUNT_MAX = 1_000_000_000
 
 
 def plan_list(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
-    """GET /retention. This and all other planners here raise Rejected."""
+    """Plan GET /retention. Like all planners here, it raises Rejected."""
     parameters(query, {})
     return AdminPlan(RequestKind.READ, RETENTION)
 
 
 def plan_retain(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """PUT /retention."""
+    """Plan PUT /retention."""
     given = admin_parameters(query, headers, RULE)
     age_ms = optional_number(given, "age_ms", _AGE_MS_MIN, limits.TTL_MS_MAX, default=0)
     count = optional_number(given, "count", 1, _COUNT_MAX, default=0)
@@ -40,12 +40,12 @@ def plan_retain(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
 
 
 def plan_forget(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """DELETE /retention."""
+    """Plan DELETE /retention."""
     return AdminPlan(RequestKind.DELETE, FORGET, argument=_prefix_in(admin_parameters(query, headers, PREFIX)))
 
 
 def plan_purge(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """DELETE /history."""
+    """Plan DELETE /history."""
     given = admin_parameters(query, headers, KEY)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose past is to be erased")

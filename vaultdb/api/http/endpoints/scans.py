@@ -1,4 +1,4 @@
-"""Requests for ranges of keys: GET /keys and GET /watch become plans. The plan for the past is here too. Pure."""
+"""The endpoint GET /keys, which returns a range of keys as a page, a count or a stream."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ SCAN_PARAMETERS: Parameters = {
     "at": None,
 }
 _CURRENT_STATE_ONLY = {"count", "reverse", "revision_at_least"}
-"""These do not go with an earlier revision."""
+"""The parameters that cannot be combined with an earlier revision."""
 WATCH_PARAMETERS: Parameters = {
     **ranges.PARAMETERS,
     "key": None,
@@ -120,7 +120,7 @@ RangePlan = ScanSpec | WatchSpec | HistorySpec
 
 
 def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanSpec:
-    """GET /keys. Raises Rejected."""
+    """Plan GET /keys. Raises Rejected."""
     given = parameters(query, SCAN_PARAMETERS)
     streamed = _prefers_ndjson(headers.get(b"accept", b""))
     limit = optional_number(given, "limit", 1, STREAM_KEYS_MAX if streamed else PAGE_KEYS_MAX, default=None)
@@ -149,7 +149,7 @@ def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanSpec:
 
 
 def plan_watch(_: bytes, query: bytes, headers: Headers) -> WatchSpec:
-    """GET /watch. Raises Rejected."""
+    """Plan GET /watch. Raises Rejected."""
     given = parameters(query, WATCH_PARAMETERS)
     if "key" in given:
         if others := given.keys() & ranges.PARAMETERS.keys():
@@ -166,8 +166,8 @@ def plan_watch(_: bytes, query: bytes, headers: Headers) -> WatchSpec:
 
 
 def _position(given: Mapping[str, str], last: bytes) -> int | None:
-    """The position to watch from. Last-Event-ID takes precedence: a browser that reconnects sends it with the original
-    address.
+    """Return the revision after which a watch starts, or None for the current one. Last-Event-ID takes precedence,
+    because a reconnecting browser sends it together with the original URL.
     """
     if last:
         return parse_number("Last-Event-ID", last.decode("latin-1"), 0, REVISION_MAX)

@@ -42,7 +42,7 @@ _OPERANDS = ("revision", "value", "value_base64", "number", "exists")
 
 
 def parse_transaction(body: bytes) -> Command:
-    """Raises BadRequest, naming field and position, or TooLarge."""
+    """Parse the body of POST /txn into a command. Raises BadRequest, naming the field and position, or TooLarge."""
     fields = json_body.parse(body, _SECTIONS, limits.COMMAND_OPERATIONS_MAX)
     if not fields.get("then") and not fields.get("else"):
         raise BadRequest('the transaction has no operation; "then" or "else" must have at least one')
@@ -50,7 +50,7 @@ def parse_transaction(body: bytes) -> Command:
 
 
 def result_document(command: Command, result: WriteResult) -> dict[str, Any]:
-    """The answer to a transaction that was carried out, whichever branch it took."""
+    """Return the response document of a transaction, with the results of the branch that it executed."""
     succeeded, answers = result.body
     operations: Any = command[2] if succeeded else command[3]
     results = [

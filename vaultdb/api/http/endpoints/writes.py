@@ -1,7 +1,7 @@
-"""Plans all writes: requests become commands, and results become responses. Pure, except that names of leases and
-sessions are drawn at random.
+"""The endpoints that write. Requests become commands, and results become responses. This module does no I/O, but
+generates random ids for leases and sessions.
 
-Each write may carry Idempotency-Key or Vaultdb-Session (api/model/idempotency.py).
+Each write may carry an Idempotency-Key or Vaultdb-Session header (model/idempotency.py).
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ DELETE_RANGE_PARAMETERS: Parameters = {**ranges.PARAMETERS, "limit": None}
 
 
 class HttpWritePlan(NamedTuple):
-    """A write, as far as it is known without its body."""
+    """The plan of a write that becomes one command. It is made before the body has arrived."""
 
     kind: RequestKind
     body_bytes_max: int
     make_command: Callable[[bytes, bytes], Command]
-    """Makes the command from `key` and the body. Raises BadRequest or TooLarge."""
+    """Builds the command from `key` and the body. Raises BadRequest or TooLarge."""
     make_response: Callable[[Command, WriteResult], HttpResponse]
     idempotency_key: IdempotencyKey | None
     key: bytes = b""
@@ -54,11 +54,13 @@ class HttpWritePlan(NamedTuple):
     queued: bool = False
     """Whether to answer before the commit."""
     is_key_independent: bool = True
-    """Whether it would be the same for another key."""
+    """Whether the plan can be reused for another key, which the request cache requires."""
 
 
 class MultiMatchPlan(NamedTuple):
-    """A write that may replace one of several revisions of a key: one for each. At most one of them succeeds."""
+    """The plan of a write whose If-Match lists several revisions. It has one attempt for each, of which at most one
+    succeeds.
+    """
 
     attempts: tuple[HttpWritePlan, ...]
 
@@ -73,7 +75,7 @@ class MultiMatchPlan(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BatchPlan:
-    """POST /batch. The other steps are in batches.py."""
+    """The plan of POST /batch, which batches.py parses and executes."""
 
     idempotency_key: IdempotencyKey | None
     kind: RequestKind = RequestKind.POST
@@ -83,7 +85,7 @@ class BatchPlan:
 def _plan_write(
     kind: RequestKind, body_bytes_max: int, key: bytes, query: bytes, headers: Headers
 ) -> HttpWritePlan | MultiMatchPlan:
-    """PUT and DELETE /key/<key>, and POST /key, whose keys are in its body. Raises Rejected."""
+    """Plan PUT and DELETE /key/<key>, and POST /key, whose keys are in its body. Raises Rejected."""
     if kind is not RequestKind.POST:
         checked_key(key)
     check_write(headers)
@@ -122,7 +124,7 @@ def _key_write_plan(
     compares: tuple[conditions.Comparison, ...],
     idempotency_key: IdempotencyKey | None,
 ) -> HttpWritePlan:
-    """The answer is 412 if one of `compares` does not hold."""
+    """Return the plan of a write to keys. Its response has status 412 if one of `compares` does not hold."""
 
     def command_of(key: bytes, body: bytes) -> Command:
         if kind is RequestKind.POST:
@@ -148,7 +150,7 @@ PUT_PARAMETERS: Parameters = {**DELETE_PARAMETERS, "ttl_ms": None, "lease": None
 
 @lru_cache(maxsize=64)
 def _write_parameters(query: bytes, kind: RequestKind) -> tuple[bool, int, int]:
-    """The values of ack=queued, ttl_ms and lease."""
+    """Parse the query string of a write, and return (queued, ttl_ms, lease)."""
     given = parameters(query, DELETE_PARAMETERS if kind is RequestKind.DELETE else PUT_PARAMETERS)
     ttl_ms = levels.optional_number(given, "ttl_ms", 1, limits.TTL_MS_MAX, default=0)
     lease = operations.parse_lease(given["lease"]) if "lease" in given else 0
@@ -158,7 +160,7 @@ def _write_parameters(query: bytes, kind: RequestKind) -> tuple[bool, int, int]:
 
 
 def parse_pairs(body: bytes) -> list[tuple[bytes, bytes]]:
-    """The keys and values of a JSON object of strings. Raises BadRequest, naming the fault, or TooLarge."""
+    """Parse a JSON object of strings into keys and values. Raises BadRequest or TooLarge."""
     wanted = 'a JSON object of keys and string values, such as {"price": "100.50"}'
     members = parse_members(body, wanted, limits.COMMAND_OPERATIONS_MAX)
     if len(members) > limits.COMMAND_OPERATIONS_MAX:
@@ -181,7 +183,7 @@ def parse_pairs(body: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def plan_transaction(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
-    """POST /txn. This and all other planners here raise Rejected."""
+    """Plan POST /txn. Like all planners here, it raises Rejected."""
     _write_query(query, headers)
     return HttpWritePlan(
         RequestKind.POST,
@@ -193,13 +195,13 @@ def plan_transaction(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
 
 
 def plan_batch(_: bytes, query: bytes, headers: Headers) -> BatchPlan:
-    """POST /batch."""
+    """Plan POST /batch."""
     _write_query(query, headers)
     return BatchPlan(parse_idempotency(headers))
 
 
 def plan_increment(key: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
-    """POST /key/<key>/increment."""
+    """Plan POST /key/<key>/increment."""
     _write_query(query, headers)
     return HttpWritePlan(
         RequestKind.POST,
@@ -212,7 +214,7 @@ def plan_increment(key: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
 
 
 def plan_delete_range(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
-    """DELETE /keys."""
+    """Plan DELETE /keys."""
     given = _write_query(query, headers, DELETE_RANGE_PARAMETERS)
     bounds = ranges.parse_range(given)
     if bounds is None:
@@ -239,7 +241,7 @@ def _increment_response(_command: Command, result: WriteResult) -> HttpResponse:
 
 
 def _write_query(query: bytes, headers: Headers, allowed: Parameters = MappingProxyType({})) -> dict[str, str]:
-    """Check the headers of an action, and return its parameters."""
+    """Check the headers of a write that supports no conditions, and return its query parameters."""
     check_write(headers)
     reject_unsupported(headers, UNSUPPORTED_ON_OTHER_WRITES)
     return parameters(query, allowed)
@@ -253,13 +255,15 @@ _LEASE_BYTES = 8
 
 
 def grant_lease(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
-    """A command for a new lease. Every try of the same write asks for the same lease."""
+    """Return the command that grants a new lease. Every retry with the same idempotency key gets the same lease id."""
     bits = int.from_bytes(derive_id(idempotency_key, b"lease", _LEASE_BYTES), "big")
     return commands.lease_grant((bits >> 1) or 1, ttl_ms)
 
 
 def open_session(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
-    """A command for a new session. Every try of the same write asks for the same session."""
+    """Return the command that opens a new session. Every retry with the same idempotency key gets the same
+    session id.
+    """
     return commands.session_open(derive_id(idempotency_key, b"session", SESSION_BYTES), ttl_ms)
 
 
@@ -305,7 +309,7 @@ def _plan_create(
 def _plan_by_id(
     kind: RequestKind, make: Callable[[Any], Command], name: bytes, query: bytes, headers: Headers
 ) -> HttpWritePlan:
-    """Plan a request about the lease or session that the path names."""
+    """Plan a request that renews or ends the lease or session named in the path."""
     is_lease = make in (commands.lease_keep, commands.lease_revoke)
     command = make(parse_lease(name.decode("latin-1")) if is_lease else parse_session(name))
     _write_query(query, headers)

@@ -1,4 +1,4 @@
-"""Checks shared by the planners of all routes: headers, parameters, keys in paths, and lengths of bodies. Pure."""
+"""Checks shared by the planners of all routes: headers, query parameters, keys in paths, and body sizes."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ JSON_TYPE = b"application/json"
 
 UNSUPPORTED_ON_KEY_WRITES = frozenset((b"content-range",))
 UNSUPPORTED_ON_OTHER_WRITES = UNSUPPORTED_ON_KEY_WRITES | conditions.HEADERS
-"""Headers that actions do not support, conditions among them."""
+"""The headers that are refused on writes other than PUT and DELETE of one key. They include the conditional headers."""
 _UNSUPPORTED_ON_ADMIN = UNSUPPORTED_ON_OTHER_WRITES | idempotency.HEADERS
-"""Headers that orders to the cluster do not support. Such an order cannot be given exactly once."""
+"""The headers that are refused on admin requests, which support neither conditions nor idempotency keys."""
 
 _NO_BODY = "this request takes no body"
 _QUERY_FIELDS_MAX = 16
 _TRUSTED_SITES = (b"same-origin", b"none")
-"""The values of Sec-Fetch-Site for a page that this node served, or for no page at all."""
+"""The values of Sec-Fetch-Site for a request from a page that this node served, or from no page at all."""
 
 Headers = Mapping[bytes, bytes]
-"""Names are in lower case. The values of a repeated header are joined by commas."""
+"""The headers of a request, by lower-case name. The values of a repeated header are joined by commas."""
 Parameters = Mapping[str, tuple[str, ...] | None]
 """The values that each parameter may have, by its name. None allows any value."""
 
@@ -47,7 +47,7 @@ class BodyLimit(Protocol):
 
     @property
     def body_bytes_max(self) -> int:
-        """0 if the request takes no body."""
+        """The maximum size of the body, or 0 if the request takes no body."""
         ...
 
 
@@ -63,7 +63,7 @@ def checked_key(key: bytes) -> bytes:
 
 
 def check_body_bytes(plan: BodyLimit, headers: Headers) -> None:
-    """Refuse a body by the headers alone. Raises TooLarge or BadRequest."""
+    """Check the size of the body that the headers announce. Raises TooLarge or BadRequest."""
     if plan.body_bytes_max == 0 and b"transfer-encoding" in headers:
         raise BadRequest(_NO_BODY)
     announced = headers.get(b"content-length", b"0")
@@ -73,7 +73,7 @@ def check_body_bytes(plan: BodyLimit, headers: Headers) -> None:
 
 
 def check_received_bytes(plan: BodyLimit, size_bytes: int) -> None:
-    """Refuse a body that has or will have `size_bytes`. Raises TooLarge or BadRequest."""
+    """Check a body size against the plan's limit. Raises TooLarge or BadRequest."""
     if size_bytes > plan.body_bytes_max:
         if plan.body_bytes_max == 0:
             raise BadRequest(_NO_BODY)
@@ -90,7 +90,9 @@ def check_write(headers: Headers) -> None:
 
 
 def admin_parameters(query: bytes, headers: Headers, allowed: Parameters) -> dict[str, str]:
-    """Check the headers of an order to the cluster, and return its parameters. Raises Rejected."""
+    """Check the headers of an admin request that changes something, and return its query parameters. Raises
+    Rejected.
+    """
     check_write(headers)
     reject_unsupported(headers, _UNSUPPORTED_ON_ADMIN)
     return parameters(query, allowed)
@@ -146,7 +148,7 @@ def weights(accept: bytes, *types: bytes) -> list[float]:
 
 
 def accepts(accept: bytes, media_type: bytes) -> bool:
-    """Whether the Accept header admits the type. The most specific range that has it decides (RFC 9110, 12.5.1)."""
+    """Return whether the Accept header allows the type. The most specific matching range decides (RFC 9110, 12.5.1)."""
     ranges = (media_type, media_type.partition(b"/")[0] + b"/*", b"*/*")
     named = {part.partition(b";")[0].strip() for part in accept.lower().split(b",")}
     decisive = next((one for one in ranges if one in named), None)

@@ -1,6 +1,4 @@
-"""Writes that happen only if a key is in the state that the client expects. The state machine checks this in the same
-step in which it writes: a conditional write becomes a transaction, whose other branch returns the actual state. Pure.
-"""
+"""Converts the headers If-Match and If-None-Match to the comparisons of a conditional write."""
 
 from __future__ import annotations
 
@@ -26,8 +24,8 @@ _REVISION = re.compile(rb"[1-9][0-9]{0,18}")
 
 
 def comparisons(key: bytes, if_match: bytes | None, if_none_match: bytes | None) -> tuple[Comparison, ...]:
-    """The two headers as comparisons of `key`, or none if both are absent. If-Match must not name several revisions.
-    Raises BadRequest, naming the header.
+    """Return the comparisons of `key` that the two headers require. If-Match must not name several revisions. Raises
+    BadRequest, naming the header.
     """
     compares: list[Comparison] = []
     if if_match is not None:
@@ -52,14 +50,17 @@ def if_match_revisions(if_match: bytes) -> tuple[int, ...]:
 
 
 def conditional(compares: Sequence[Comparison], operation: Any, key: bytes) -> Command:
-    """A command that carries out the operation if all of `compares` hold, and otherwise looks at `key`."""
+    """Return a transaction that executes the operation if all of `compares` hold, and otherwise returns the revision of
+    `key`.
+    """
     return commands.txn(compares, [operation], [commands.op_get_revision(key)])
 
 
 def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
-    """The result of a `conditional` command, as if its operation had been the command. `keys` is right for a deletion.
+    """Convert the result of a `conditional` command to that of its operation alone. `keys` is only exact for a
+    deletion.
 
-    Raises PreconditionFailed, with the current revision of the key.
+    Raises PreconditionFailed, with the key's current revision, if the condition did not hold.
     """
     succeeded, answers = result.body
     if succeeded:
@@ -72,14 +73,14 @@ def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
 
 
 def precondition_failed(key: bytes, revision: int) -> PreconditionFailed:
-    """The error for a key that has this revision, or 0 if it does not exist."""
+    """Return the error for a failed condition. `revision` is the key's actual revision, or 0 if it does not exist."""
     state = f"has revision {revision}" if revision else "does not exist"
     return PreconditionFailed(f"the condition does not hold: the key {shown(key.decode())} {state}", revision)
 
 
 def _revisions(name: str, value: bytes, *, may_be_weak: bool = True) -> tuple[int, ...]:
-    """The different revisions in a list of entity tags. Other tags, such as another server's, match no key; a list that
-    has nothing else is refused, because its sender would be told for ever that the condition does not hold.
+    """Return the distinct revisions in a list of entity tags. Other tags, such as another server's, match no key. A
+    list with only such tags is refused, because its condition could never hold.
     """
     tags = _TAG.findall(value)
     usable = [int(tag) for weak, tag in tags if _REVISION.fullmatch(tag) and (may_be_weak or not weak)]

@@ -1,4 +1,4 @@
-"""Checks the head of a request, whatever its route: its size, version, Host, method, target and coding. Pure."""
+"""Checks the head of a request, independently of its route: size, version, Host, method, target and transfer coding."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from vaultdb.errors import BadRequest, HeadersTooLarge, NotImplementedYet, Rejec
 METHODS = "DELETE, GET, HEAD, OPTIONS, POST, PUT"
 
 _HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%]+\]|[^\x00-\x20\x7f,/?#@\\\[\]:]*)(?::[0-9]*)?")
-"""A name, an address or nothing, and a port. This allows more than RFC 3986, 3.2.2, but nothing that two readers could
-take for different hosts.
+"""Matches a Host header: an optional name or address, and an optional port. It allows more than RFC 3986, 3.2.2, but
+nothing that two parsers could read as different hosts.
 """
 _REQUEST_LINE = re.compile(rb"(?:\r?\n)*([!#$%&'*+.^_`|~0-9A-Za-z-]{1,32}) [!-~]+ HTTP/1\.[01]\r?\n")
 
 
 def check(method: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> None:
-    """Raises BadRequest for requests that must be refused by RFC 9112 (2.3, 3.2), and NotImplementedYet for CONNECT."""
+    """Check the version, the Host header and the method. Raises BadRequest as RFC 9112 (2.3, 3.2) requires, and
+    NotImplementedYet for CONNECT.
+    """
     if version not in ("1.1", "1.0"):
         raise BadRequest(f"HTTP/{version} is not spoken here; send HTTP/1.1")
     hosts = [value for name, value in headers if name == b"host"]
@@ -32,8 +34,8 @@ def check(method: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> No
 
 
 def origin_form(target: bytes, headers: list[tuple[bytes, bytes]]) -> bytes:
-    """The path and query of a target that has more than these. A host in the target, as proxies send it, replaces the
-    Host header (RFC 9112, 3.2.2). Raises BadRequest for a fragment, which its sender believes to be part of the key.
+    """Return the path and query of a request target. A host in the target, as proxies send it, replaces the Host header
+    (RFC 9112, 3.2.2). Raises BadRequest for a fragment, because the client probably meant the # to be part of the key.
     """
     if b"#" in target:
         raise BadRequest("a # in a path or query must be sent as %23")
@@ -48,8 +50,8 @@ def origin_form(target: bytes, headers: list[tuple[bytes, bytes]]) -> bytes:
 
 
 def check_coding(transfer_encoding: bytes) -> None:
-    """Raises BadRequest if the body has no defined end, and NotImplementedYet if it has a compressed transfer coding
-    (RFC 9112, 6.1 and 6.3).
+    """Check a Transfer-Encoding header. Raises BadRequest if the body has no defined end, and NotImplementedYet if it
+    is compressed (RFC 9112, 6.1 and 6.3).
     """
     codings = [coding.strip().lower() for coding in transfer_encoding.split(b",") if coding.strip()]
     if codings == [b"chunked"]:
@@ -61,7 +63,7 @@ def check_coding(transfer_encoding: bytes) -> None:
 
 
 def without_upgrade(method: bytes, target: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> bytes:
-    """The head of a request as it was received, but without the protocols that it offers besides HTTP/1."""
+    """Rebuild the head of a request without its Upgrade header."""
     lines = [b"%s %s HTTP/%s" % (method, target, version.encode())]
     lines += [b"%s: %s" % header for header in headers if header[0] != b"upgrade"]
     return b"\r\n".join((*lines, b"\r\n"))
@@ -78,15 +80,15 @@ def join_repeated(fields: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
 
 
 def check_bytes(size_bytes: int) -> None:
-    """Raises HeadersTooLarge."""
+    """Raise HeadersTooLarge if a head of `size_bytes` exceeds the limit."""
     limit = limits.HTTP_HEADER_BYTES_MAX
     if size_bytes > limit:
         raise HeadersTooLarge(f"request line and headers have {size_bytes} bytes or more; the limit is {limit}")
 
 
 def parse_error(error: httptools.HttpParserError, data: bytes) -> Rejected:
-    """The error to answer a request that could not be parsed. `data` begins with it, or is empty if its beginning is no
-    longer known.
+    """Return the error for a request that could not be parsed. `data` starts with that request, or is empty if its
+    start is no longer available.
     """
     if isinstance(error.__context__, Rejected):
         return error.__context__

@@ -1,8 +1,8 @@
-"""JSON bodies of requests: objects whose fields are known, and arrays of such objects.
+"""Parses the JSON bodies of requests: objects with known fields, and arrays of such objects.
 
-The C code of the standard library reads them. A field that is unknown, given twice or of another type is refused by its
-name; within an array the sentence begins with the position, as in `then[3]: `. Numbers are integers of 64 bits with a
-sign. What shells, forms and editors sent instead of JSON is explained.
+The standard library's C decoder reads them. An unknown, repeated or mistyped field is refused with an error that names
+it. Within an array, the message starts with the position, as in `then[3]: `. Numbers must be signed 64-bit integers. If
+the body is not JSON, the error explains the usual mistakes of shells, forms and editors.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from vaultdb.kv.commands import INTEGER_MAX, INTEGER_MIN
 T = TypeVar("T")
 
 Members = tuple[tuple[str, Any], ...]
-"""An object of a document: names and values, which may repeat a name. An array is a list."""
+"""A JSON object as (name, value) pairs, in which a name may repeat. JSON arrays are lists."""
 FieldParser = Callable[[Any], Any]
-"""Converts a value of a document. Raises WrongType."""
+"""Checks and converts the value of one field. Raises WrongType."""
 FieldParsers = Mapping[str, FieldParser]
 
 
 UNCOUNTED_CHARACTERS_MAX = 256 * limits.KIB
-"""Bodies up to this length are read in a few milliseconds, whatever they contain."""
+"""Bodies up to this length are parsed without counting their parts first. That takes a few milliseconds at most."""
 _OPERATION_PARTS = 16
-"""More than an operation can have: strings, and commas between its fields."""
+"""An upper bound of the number of strings and commas in one operation."""
 
 scan_string: Callable[[str, int], tuple[str, int]] = json.decoder.scanstring  # type: ignore[attr-defined]
 """Returns the string whose first character is at that position, and the position after its closing quote."""
@@ -48,7 +48,7 @@ _COMMON_MISTAKES = (
     ),
     (re.compile("[\u201c-\u201f\u00ab\u00bb]"), 'a quotation mark is not the plain "', ""),
 )
-"""For the text at which a fault was found: the fault in plainer words, and what to do about it."""
+"""Common syntax errors: a pattern for the text at the error's position, a plain description, and advice."""
 _OTHER_FORMATS = (
     (re.compile(r"\s*\Z"), "it is empty"),
     (re.compile(r"--[^\r\n]+\r?\n(?i:content-)"), "it is a form in parts, as curl -F sends it"),
@@ -56,13 +56,13 @@ _OTHER_FORMATS = (
     (re.compile(r"[\w.%+*\[\]-]++="), "it is a form"),
     (re.compile(r"<[!?A-Za-z]"), "it is XML or HTML"),
 )
-"""Finds the kind of a body that does not begin like JSON."""
+"""Patterns that recognize bodies in formats other than JSON, each with a description."""
 
 
 def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
-    """The object in a body. `wanted` says what to send instead of any other body.
+    """Parse a body that must be a JSON object. `wanted` describes the expected body in error messages.
 
-    Raises BadRequest, or TooLarge for a large body that must have more than `operations_max` operations or pairs.
+    Raises BadRequest, or TooLarge for a large body that has more than `operations_max` operations or pairs.
     """
     text = _text_of(body)
     if len(text) > UNCOUNTED_CHARACTERS_MAX:
@@ -72,7 +72,7 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
             document = _read(text)
         except json.JSONDecodeError:
             raise
-        except ValueError:  # Python makes no integer of thousands of digits
+        except ValueError:  # Python refuses to parse an integer with thousands of digits
             document = _read_long_numbers(text)
     except json.JSONDecodeError as error:
         raise _not_json(error, wanted) from error
@@ -84,7 +84,9 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
 
 
 def _check_parts(text: str, operations_max: int) -> None:
-    """Refuse a large body before it is read, since that could take long. Raises TooLarge."""
+    """Raise TooLarge if a large body has too many parts. This runs before parsing, which could block the event loop for
+    long.
+    """
     position = parts = 0
     while parts <= operations_max * _OPERATION_PARTS:
         quote = text.find('"', position)
@@ -94,17 +96,18 @@ def _check_parts(text: str, operations_max: int) -> None:
         try:
             _, position = scan_string(text, quote + 1)
         except json.JSONDecodeError:
-            break  # reading stops here, too
+            break  # the parser will fail here too
     if parts > operations_max * _OPERATION_PARTS:
         raise too_many_operations(operations_max)
 
 
 def too_many_operations(operations_max: int) -> TooLarge:
+    """Return the error for a request with too many operations."""
     return TooLarge(f"the request has more than {operations_max} operations; that is the limit")
 
 
 def type_name(value: Any) -> str:
-    """The kind of a value in a document, for use in a sentence."""
+    """Return the JSON type of a value, such as "an array", for an error message."""
     return "true" if value is True else "false" if value is False else _KINDS[type(value)]
 
 
@@ -127,8 +130,8 @@ def _text_of(body: bytes) -> str:
 
 
 def _not_json(error: json.JSONDecodeError, wanted: str) -> BadRequest:
-    """The error for a body that is not JSON. `wanted` says what to send, for clients that sent something entirely
-    different.
+    """Return the error for a body that is not JSON. `wanted` describes the expected body, in case it has another format
+    entirely.
     """
     text, position = error.doc, error.pos
     if not text[:position].strip():
@@ -162,14 +165,16 @@ def parse(body: bytes, parsers: FieldParsers, operations_max: int = 1) -> dict[s
 
 
 def parse_body_fields(members: Members, parsers: FieldParsers, operations_max: int = 1) -> dict[str, Any]:
-    """Like `parse`, but for a body that has been read."""
+    """Like `parse`, but for the result of `parse_members`."""
     if sum(len(value) for _, value in members if type(value) is list) > operations_max:
         raise too_many_operations(operations_max)
     return parse_fields(members, parsers)
 
 
 def parse_fields(members: Any, parsers: FieldParsers) -> dict[str, Any]:
-    """The converted fields of an object in a document. Raises WrongType if it is no object, BadRequest or TooLarge."""
+    """Convert the fields of a JSON object with their parsers. Raises WrongType if it is not an object, BadRequest or
+    TooLarge.
+    """
     if type(members) is not tuple:
         raise WrongType("a JSON object")
     found: dict[str, Any] = {}
@@ -188,7 +193,9 @@ def parse_fields(members: Any, parsers: FieldParsers) -> dict[str, Any]:
 
 
 def array(name: str, parse_item: Callable[[Any], T]) -> FieldParser:
-    """The type of an array whose items `parse_item` converts. `name` begins the description of a fault."""
+    """Return a parser for an array whose items `parse_item` converts. Error messages start with `name` and the item's
+    index.
+    """
 
     def taken(values: Any) -> list[T]:
         if type(values) is not list:
@@ -209,7 +216,7 @@ def array(name: str, parse_item: Callable[[Any], T]) -> FieldParser:
 
 
 def with_position(error: BadRequest | TooLarge, place: str) -> BadRequest | TooLarge:
-    """The same error, with the position of the operation that it is about."""
+    """Return a copy of the error that names the position of the failed operation, such as `then[3]`."""
     return type(error)(f"{place}: {error}").naming(operation=place, **error.about)
 
 

@@ -1,6 +1,6 @@
-"""Keys and values as members of JSON objects, for pages, streams and events. Pure.
+"""Encodes keys and values as members of JSON objects, for pages, streams and watch events.
 
-A key or value that is not UTF-8 is given as base64, in a member with another name.
+A key or value that is not UTF-8 is encoded as base64, in a member whose name ends in `_base64`.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterable
 from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED, Author
 
 Row = tuple[bytes, bytes | None, int]
-"""Key, value and revision. The value is None if it was not asked for."""
+"""One key of a scan: the key, its value and its revision. The value is None if only keys were requested."""
 
 quoted: Callable[[str], str] = json.encoder.encode_basestring
 """Returns a JSON string in which only the mandatory characters are escaped."""
 
 
 def member(name: str, content: bytes) -> str:
-    """`"name":"…"`, or `"name_base64":"…"`."""
+    """Return `"name":"…"`, or `"name_base64":"…"` if the content is not UTF-8."""
     try:
         return f'"{name}":{quoted(content.decode())}'
     except UnicodeDecodeError:
@@ -30,13 +30,13 @@ _CAUSES = {TTL_EXPIRED: "ttl_over", LEASE_ENDED: "lease_ended", LEASE_REVOKED: "
 
 
 def author_of(by: Author | None) -> tuple[str | None, str | None]:
-    """The token that made a revision and, if keys went without a command that names them, why."""
+    """Return the name of the token that made a change, and the cause of an automatic deletion. Either may be None."""
     cause, name = by if isinstance(by, list) else (by, None) if isinstance(by, int) else (None, by)
     return name, None if cause is None else _CAUSES[cause]
 
 
 def author_members(by: Author | None) -> str:
-    """The same as `,"by":"…","cause":"…"`, or what is known of that."""
+    """Return the JSON members `,"by":"…","cause":"…"` for a change, leaving out those that are unknown."""
     if by is None:
         return ""
     name, cause = author_of(by)
@@ -45,10 +45,10 @@ def author_members(by: Author | None) -> str:
 
 
 def rows(found: Iterable[Row]) -> list[str]:
-    """Each key with its revision and, if it is there, its value."""
+    """Encode each row as a JSON object with the key, the value if there is one, and the revision."""
     lines = []
     for key, value, revision in found:
-        try:  # as `member` does, without its call: this runs for every key of a scan
+        try:  # `member` is inlined, because this runs for every key of a scan
             named = f'{{"key":{quoted(key.decode())},'
         except UnicodeDecodeError:
             named = f"{{{member('key', key)},"
@@ -63,7 +63,7 @@ def rows(found: Iterable[Row]) -> list[str]:
 
 
 def changes(flat: list[bytes | None], keys_only: bool) -> str:
-    """[key, value or None, …] as a JSON array; None: the key was deleted."""
+    """Encode [key, value or None, …] as a JSON array of changes. None means that the key was deleted."""
     parts = []
     for key, value in zip(flat[::2], flat[1::2], strict=True):
         assert key is not None

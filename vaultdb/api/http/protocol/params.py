@@ -1,6 +1,4 @@
-"""Times of day in requests and answers: RFC 3339, to the millisecond. And earlier states, named by revision or time.
-Pure.
-"""
+"""Parses the query parameters that several endpoints share: consistency levels, ranges of keys, revisions and times."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ _LEAP_SECOND = re.compile(r"(?<=\d\d:\d\d:)60(\.\d+)?")
 
 
 def parse_time(name: str, text: str) -> int:
-    """The time in the parameter `name`, in whole ms since 1970, rounded down. Raises BadRequest."""
+    """Parse the RFC 3339 time in the parameter `name` to milliseconds since 1970, rounded down. Raises BadRequest."""
     try:
         found = datetime.fromisoformat(_LEAP_SECOND.sub("59.999", text.upper()))
         if found.tzinfo is None:
@@ -30,7 +28,9 @@ def parse_time(name: str, text: str) -> int:
 
 
 def parse_revision_or_time(given: Mapping[str, str], revision: str, time: str) -> tuple[int, int | None]:
-    """The revision or the time in ms that one of these parameters names. Raises BadRequest."""
+    """Return (revision, time in ms) from two mutually exclusive parameters. The defaults are ipc.NOW and None. Raises
+    BadRequest.
+    """
     if time not in given:
         return optional_number(given, revision, 0, REVISION_MAX, default=ipc.NOW), None
     if revision in given:
@@ -39,5 +39,5 @@ def parse_revision_or_time(given: Mapping[str, str], revision: str, time: str) -
 
 
 def format_time(time_ms: int) -> str:
-    """Of times before 1970, that year's beginning: nothing was recorded then."""
+    """Format a time as RFC 3339 with milliseconds. Times before 1970 are clamped to that year's start."""
     return (_EPOCH + max(0, time_ms) * _MS).isoformat(timespec="milliseconds").replace("+00:00", "Z")

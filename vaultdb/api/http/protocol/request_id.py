@@ -1,5 +1,5 @@
-"""The id by which a request can be found in the logs. The client names it with X-Request-Id, and the answer repeats it.
-Pure, except that an id may be drawn at random.
+"""Request ids, by which a request can be found in the logs. The client sends one as X-Request-Id, and the response
+repeats it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from vaultdb.api.http.protocol.checks import Headers
 
 HEADER = b"x-request-id"
 _VALID = re.compile(rb"[!-~]{1,64}")
-"""Visible ASCII characters, which neither end a header nor a line of the log."""
+"""Matches a valid id. It has only visible ASCII characters, so it cannot break a header or a log line."""
 
 
 def new() -> bytes:
@@ -19,7 +19,7 @@ def new() -> bytes:
 
 
 def of(headers: Headers) -> bytes:
-    """The id that the client gave, or a new one if that is invalid. Empty if it gave none."""
+    """Return the client's request id, a random one if that is invalid, or b"" if the client sent none."""
     given = headers.get(HEADER)
     if given is None:
         return b""

@@ -1,4 +1,4 @@
-"""Turns results and errors into responses: status, headers and body. Pure."""
+"""Builds HTTP responses from results and errors: status, headers and body."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from vaultdb.kv.commands import Command
 HeaderList = list[tuple[bytes, bytes]]
 
 API_HEADER = (b"vaultdb-api", b"1")
-"""A header of every answer, by which clients tell a node from a proxy or another server."""
+"""A header in every response, by which clients can distinguish a node from a proxy or another server."""
 _JSON = (b"content-type", b"application/json")
 _RAW = (b"content-type", b"application/octet-stream")
 _PROBLEM = (b"content-type", b"application/problem+json")
 _REPLAYED = (b"idempotent-replayed", b"true")
 _UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
-"""The value has the same ETag as JSON and as raw bytes, so a cache would take one for the other."""
+"""Headers that forbid caching. A value has the same ETag as JSON and as raw bytes, so a cache could confuse the two."""
 
 
 class HttpResponse(NamedTuple):
@@ -43,7 +43,9 @@ class HttpResponse(NamedTuple):
 
 
 def written(kind: RequestKind, queued: bool, command: Command, result: WriteResult) -> HttpResponse:
-    """The response to a write that was done or, if the client asked for no more, queued."""
+    """Return the response to a put or delete that was committed or, with `ack=queued`, queued. Raises
+    PreconditionFailed.
+    """
     if result.queued:
         return _with_body(202, [_JSON, (b"vaultdb-ack", b"queued")], b'{"ack": "queued"}')
     if command[0] == commands.TXN:
@@ -66,7 +68,7 @@ def written(kind: RequestKind, queued: bool, command: Command, result: WriteResu
 def write_document(
     document: dict[str, Any], result: WriteResult, status: int = 200, headers: Sequence[tuple[bytes, bytes]] = ()
 ) -> HttpResponse:
-    """The response to a write of another kind that was done, with `document` as its body."""
+    """Return the response to any other successful write, with `document` as its JSON body."""
     replayed = [_REPLAYED] if result.replayed else []
     body = json.dumps(document, ensure_ascii=False).encode()
     return _with_body(status, [_JSON, *headers, *replayed], body)
@@ -117,9 +119,9 @@ def state_headers(revision: int, applied_index: int, level: str, staleness_ms: i
 
 
 def read_template(plan: HttpReadPlan) -> bytes:
-    """The bytes that `read` returns after the status line, for a key that has a value and neither ttl nor lease. The
-    placeholders are: revision, applied index, the staleness header if it is known, the value's revision, the length of
-    the body, and the body.
+    """Return a %-template of the response after its preamble, for an existing key without ttl or lease. The
+    placeholders are: revision, applied index, the staleness header if known, the value's revision, the length of the
+    body, and the body.
     """
     counted = [(b"vaultdb-revision", b"%d"), (b"vaultdb-applied-index", b"%d")]
     before = [_RAW if plan.raw else _JSON, *counted, (b"vaultdb-consistency", plan.level.name.encode())]
@@ -152,7 +154,7 @@ def problem(error: VaultError, headers: HeaderList | None = None) -> HttpRespons
 
 
 def error_fields(error: VaultError) -> dict[str, Any]:
-    """The fields of an error for programs, for use where it is one of several results or has no headers."""
+    """Return the machine-readable fields of an error, for batch results and for protocols without headers."""
     fields = {"code": error.code, "outcome": _outcome_of(error), **error.about}
     if isinstance(error, PreconditionFailed):
         fields["revision"] = error.key_revision
@@ -176,7 +178,7 @@ def json_text(text: str, status: int = 200) -> HttpResponse:
 
 
 def page(kind: bytes, content: bytes, headers: Sequence[tuple[bytes, bytes]] = ()) -> HttpResponse:
-    """A page of this media type."""
+    """Return a response with status 200 and the media type `kind`."""
     return _with_body(200, [(b"content-type", kind), *headers], content)
 
 
@@ -199,12 +201,12 @@ def _problem_body(status: int, code: str, title: str, detail: str, outcome: str,
         "outcome": outcome,
         **about,
     }
-    # Half a surrogate pair in a name from the request is returned as it came.
+    # A lone surrogate from the request is escaped again, as the client sent it.
     return json.dumps(fields, ensure_ascii=False).encode(errors="backslashreplace")
 
 
 _cached_problem_body = lru_cache(maxsize=16)(_problem_body)
-"""An overloaded node gives the same refusal again and again, which should cost it nothing."""
+"""A cache of error bodies. An overloaded node sends the same error again and again, which should be cheap."""
 
 
 def _with_body(status: int, headers: HeaderList, body: bytes) -> HttpResponse:

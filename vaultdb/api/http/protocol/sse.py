@@ -1,14 +1,14 @@
-"""The events of a watch, as Server-Sent Events (WHATWG HTML, 9.2). Pure.
+"""Encodes the events of a watch as Server-Sent Events (WHATWG HTML, 9.2). This module implements `WatchEncoder`.
 
-    change      one revision: all its keys that match; `previous` is the revision of the change before in this watch, or
+    change      all matching keys of one revision; `previous` is the revision of this watch's previous change, or
                 the position at which the watch began
     progress    everything up to `revision` has been sent
-    compacted   what follows is not kept any more; the watch ends
-    dropped     the watch ends for the reason given; it may be resumed
+    compacted   the next changes have been discarded; the watch ends
+    dropped     the watch ends for the given reason, and may be resumed
 
-change and progress carry their revision as id, so Last-Event-ID resumes after them. `dropped` does not change it.
-`compacted` has an id of its own: an EventSource would ask for the same lost revision for ever, but comes back with that
-id and is told that there is no more. JSON escapes every line end, so an event has one data line.
+The id of `change` and `progress` is their revision, so Last-Event-ID resumes after them. `dropped` has no id.
+`compacted` has a special id, because an EventSource would otherwise request the discarded revision for ever; when it
+reconnects with that id, it gets status 204. JSON escapes line breaks, so every event has one data line.
 """
 
 from __future__ import annotations
@@ -20,25 +20,28 @@ from vaultdb.kv.store import Author
 
 CONTENT_TYPE = b"text/event-stream"
 COMPACTED_ID = -1
-"""A number, because readers expect every id to be one, but not a revision."""
+"""The id of the `compacted` event. It is a number, because clients expect that of every id, but not a valid
+revision.
+"""
 
 ChangeEvent = tuple[int, int, list[bytes | None], Author | None]
-"""Revision, log time in ms, [key, value or None when deleted, …] in the order of the keys, and who made it, if that is
-known (kv/store.py).
+"""One revision: its number, its log time in ms, [key, value or None if deleted, …], and its author if known
+(kv/store.py).
 """
 
 
 def change_head(revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes:  # noqa: ARG001
-    """The beginning of a change, to be followed by `change_body`. `from_revision` is for a conflated change. `parts` is
-    the number of keys and values, which JSON does not need.
+    """Encode the start of a change event, which `change_body` completes. `from_revision` is set for a conflated change.
+    `parts`, the number of keys and values, is only needed by other encoders.
     """
     conflated = "" if from_revision is None else f',"conflated":true,"from_revision":{from_revision}'
     return f'id: {revision}\nevent: change\ndata: {{"revision":{revision},"previous":{previous}{conflated}'.encode()
 
 
 def change_body(clock_ms: int, flat: list[bytes | None], keys_only: bool, by: Author | None = None) -> bytes:
-    """The part of a change that is the same for all watches of a range."""
-    return f',"time_ms":{clock_ms}{json_rows.author_members(by)},"changes":{json_rows.changes(flat, keys_only)}}}\n\n'.encode()
+    """Encode the part of a change event that is the same for all watches of a range."""
+    author, changes = json_rows.author_members(by), json_rows.changes(flat, keys_only)
+    return f',"time_ms":{clock_ms}{author},"changes":{changes}}}\n\n'.encode()
 
 
 class ConflatedChange:

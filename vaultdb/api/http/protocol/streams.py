@@ -1,4 +1,4 @@
-"""Answers that are sent in pieces."""
+"""HTTP response bodies that are sent in chunks."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from vaultdb.api.http.protocol.responses import HeaderList
 
 
 class ResponseStream(Protocol):
-    """A body that is produced while it is sent. Its holder must `close` it, in the event loop."""
+    """A body that is produced while it is sent. The caller must `close` it, in the event loop."""
 
     @property
     def headers(self) -> HeaderList: ...
 
     def chunks(self) -> AsyncIterator[bytes]:
-        """The pieces of the body. Call this only once. It never raises: errors are reported in the body."""
+        """Yield the chunks of the body. Call this only once. It never raises: errors are reported in the body."""
         ...
 
     def close(self) -> None:
@@ -24,7 +24,7 @@ class ResponseStream(Protocol):
 
 
 class BlockingStream(NamedTuple):
-    """A Stream for threads."""
+    """Like `ResponseStream`, but with a blocking iterator, for WSGI servers."""
 
     headers: HeaderList
     chunks: Iterator[bytes]

@@ -1,4 +1,6 @@
-"""Carries out planned requests. All entrances to the HTTP API use this module, so they give the same answers."""
+"""Executes planned HTTP requests. The node's own server and the Flask application both use it, so they respond
+alike.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +21,11 @@ from vaultdb.api.model.node import Node
 from vaultdb.errors import PreconditionFailed
 
 DispatchResult = HttpResponse | ResponseStream | BlockingStream | Backup
-"""The last three are sent piece by piece, and must be closed afterwards."""
+"""A complete response, or a body that is sent in chunks and must be closed afterwards."""
 
 
 async def execute(node: Node, plan: Plan, body: bytes) -> DispatchResult:
-    """Carry out a request and return its answer. Raises VaultError."""
+    """Execute a request and return its response. Raises VaultError."""
     match plan:
         case HttpReadPlan():
             return responses.read(plan, await node.read(plan.key, level=plan.level))

@@ -1,4 +1,4 @@
-"""Describes the routes: as OpenAPI 3.1 for programs, and as a page that needs no network for people. Pure."""
+"""Generates the API's documentation from the route table: OpenAPI 3.1 for programs, and a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def _describe_operation(route: Route, method: str, operation: Endpoint) -> dict[
 
 
 def required_token(right: str) -> str:
-    """Describes the token that an operation needs."""
+    """Describe the token that an endpoint with this right requires."""
     return _TOKENS.get(right, f"a token with `--may {right}`")
 
 
@@ -166,7 +166,9 @@ def _content(operation: Endpoint, media_type: str) -> dict[str, Any]:
 
 
 def _json(name: str, example: dict[str, Any]) -> dict[str, Any]:
-    """An example that is abridged for the documentation is left out, since tools would report it as invalid."""
+    """Return the OpenAPI media type object for a schema. An abridged example is left out, because tools would report it
+    as invalid.
+    """
     is_complete = example.keys() >= set(_SCHEMAS[name].get("required", ()))
     return {"schema": ref(name), **({"example": example} if is_complete else {})}
 
@@ -214,7 +216,7 @@ def _section(route: Route, method: str, operation: Endpoint) -> Iterator[str]:
 
 
 def _curl_example(route: Route, method: str, operation: Endpoint) -> str:
-    """An example for a shell, with its answer."""
+    """Return an example curl command for an endpoint, followed by its output."""
     path = re.sub("<(key|id|name)>", lambda found: _EXAMPLES[found[1]], route.path)
     path += _EXAMPLE_QUERIES.get(path, "?prefix=price" if "prefix" in operation.query else "")
     words = ["curl", *(["-X", method] if method != "GET" and operation.example_body is None else [])]

@@ -20,13 +20,13 @@ JSON = "application/json"
 RAW = "application/octet-stream"
 
 PUBLIC, ANY_TOKEN, KEYS, WRITE = "public", "any token", "keys", "write"
-"""The rights that routes need, besides those about the cluster (api/auth/rights.py): none; any token; to read or write
-all keys that the request names; to write some keys, whichever they are.
+"""The access levels of routes, besides the cluster rights in auth/rights.py. PUBLIC needs no token, ANY_TOKEN any valid
+one, KEYS access to every key in the request, and WRITE write access to at least one key.
 """
 
 
 class InfoPlan(NamedTuple):
-    """A read without parameters or a body: one question to the node, and its answer."""
+    """The plan of a request without parameters or a body that describes the node or the API, such as GET /status."""
 
     respond: Callable[[Node], Awaitable[HttpResponse]]
     kind: RequestKind = RequestKind.READ
@@ -34,15 +34,15 @@ class InfoPlan(NamedTuple):
 
 
 Plan = HttpReadPlan | HttpWritePlan | MultiMatchPlan | BatchPlan | RangePlan | AdminPlan | TokenRequest | InfoPlan
-"""A request as far as it is known without its body. `answering.answer` carries it out."""
+"""A request that has been parsed and checked up to its body. `dispatch.execute` executes it."""
 Planner = Callable[[bytes, bytes, Headers], Plan]
-"""Called with the part of the path that `<key>`, `<id>` or `<name>` stands for, percent-decoded, the query string and
-the headers. Raises Rejected if the request can be refused without its body.
+"""A function that plans a request. It takes the percent-decoded part of the path that `<key>`, `<id>` or `<name>`
+matched, the query string and the headers. Raises Rejected if the request can be refused without its body.
 """
 
 
 class Endpoint(NamedTuple):
-    """One method of a route. All fields behind `right` are for its documentation."""
+    """One method of a route. The fields after `right` are only used for documentation."""
 
     method: str
     path: str
@@ -51,7 +51,7 @@ class Endpoint(NamedTuple):
     right: str
     """The right that a token needs for the operation."""
     summary: str
-    """A description. It is empty if another route has the same operation and documents it."""
+    """A description for users. It is empty if another route has the same endpoint and documents it."""
     example_response: Any = None
     """An example of the JSON in the answer. None if the answer is not JSON."""
     example_body: Any = None
@@ -63,11 +63,11 @@ class Endpoint(NamedTuple):
     page: str = ""
     """The page in docs/ with more about the route."""
     takes: str = ""
-    """The name of the body's schema in api/http/schemas/bodies.py, if the body is JSON."""
+    """The name of the request body's schema in schemas/bodies.py, if the body is JSON."""
     returns: str = ""
-    """The same for the answer."""
+    """The name of the response body's schema."""
     items: str = ""
-    """The same for each line or event of an answer that is a stream."""
+    """The name of the schema of each line or event, if the response is a stream."""
     headers: HeaderNames = NONE
     required: tuple[str, ...] = ()
     """The query parameters that must be given, and "body" if there must be one."""

@@ -1,6 +1,6 @@
 """Every route of the HTTP API, in one table. The index page, OPTIONS, the Allow header of a 405, /openapi.json, /docs,
-the table in docs/http.md and the Flask application all come from here. A new route is one entry, and its schemas are
-in api/http/schemas/bodies.py.
+the table in docs/http.md and the Flask application are all generated from it. A new route is one entry here, with its
+schemas in schemas/bodies.py.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def _info(answer: Callable[[Node], Awaitable[HttpResponse]]) -> Planner:
 
 
 def _static_page(make: Callable[[], HttpResponse]) -> Planner:
-    """An inquiry that asks no node, and is made only once."""
+    """Return a planner for a page that does not depend on the node, and is built only once."""
     cached = cache(make)
 
     async def answer(_: Node) -> HttpResponse:
@@ -107,8 +107,8 @@ _INCREMENT = b"/increment"
 
 
 def _for_increment_suffix(operation: Endpoint) -> Endpoint:
-    """The same operation on a key that ends in /increment: only for POST does /key/<key>/increment mean the number
-    under <key>.
+    """Return the same endpoint for a key that ends in /increment. Only POST treats that suffix as an operation; for
+    other methods it is part of the key.
     """
     planner = operation.plan
     return operation._replace(
@@ -317,7 +317,7 @@ def is_public(method: str, path: bytes) -> bool:
 
 
 def pattern_of(path: bytes) -> str:
-    """The path of the route that serves this one, or "unknown"."""
+    """Return the pattern of the route that matches `path`, such as "/key/<key>", or "unknown"."""
     try:
         return _find(path)[0].path
     except NotFound:
@@ -343,7 +343,7 @@ def plan(method: str, path: bytes, query: bytes, headers: Headers) -> Plan:
 
 
 def _find(path: bytes) -> tuple[Route, bytes]:
-    """The route of a path, and the part of the path that the route names. Raises NotFound."""
+    """Return the route for a path, and the part of the path that its placeholder matched. Raises NotFound."""
     if path.startswith(_KEY_PREFIX):
         key = path[len(_KEY_PREFIX) :]
         if key.endswith(_INCREMENT):
@@ -358,7 +358,7 @@ def _find(path: bytes) -> tuple[Route, bytes]:
 
 
 def _options_plan(methods: str) -> InfoPlan:
-    """The answer to OPTIONS."""
+    """Return the plan of an OPTIONS request, whose response lists `methods`."""
 
     async def answer(_: Node) -> HttpResponse:
         return responses.empty(204, [(b"allow", methods.encode())])

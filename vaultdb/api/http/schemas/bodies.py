@@ -1,4 +1,4 @@
-"""The JSON Schemas of all bodies of requests and responses, by the names that api/http/routing/routes.py uses. Pure.
+"""The JSON Schemas of all request and response bodies, by the names that routing/routes.py uses.
 
 The server does not validate with them. tests/api/http/test_openapi.py compares them with its parsers and its responses.
 """
@@ -84,7 +84,7 @@ _RELATION = {"relation?": described("`=` by default.", enum("=", "!=", "<", ">")
 
 
 def _operations(extra: dict[str, Schema]) -> Schema:
-    """One operation on a key (api/model/operations.py), with these additional fields."""
+    """Return the schema of one operation on a key (model/operations.py), with `extra` as additional fields."""
     expiry = {"ttl_ms?": TTL_MS, "lease?": LEASE}
     operations = (
         {"put": KEY, "value": TEXT, **expiry},
@@ -113,7 +113,9 @@ REQUESTS: dict[str, Schema] = {
         "then?": described("Executed if all comparisons hold.", array(ref("Operation"))),
         "else?": described("Executed otherwise.", array(ref("Operation"))),
     }),
-    "BatchOperation": _operations({"if_revision?": described("The revision that the key must have; 0 if none.", COUNT)}),
+    "BatchOperation": _operations({
+        "if_revision?": described("The revision that the key must have; 0 if none.", COUNT),
+    }),
     "Batch": closed({
         "operations": array(ref("BatchOperation")) | {"minItems": 1, "maxItems": limits.BATCH_OPERATIONS_MAX},
     }),
@@ -221,7 +223,9 @@ RESPONSES: dict[str, Schema] = {
         "changes": array(ref("Change")),
         **_REVISION,
         "oldest_revision": INTEGER,
-        "purges": described("Purges of the key, newest first.", array(record({**_REVISION, **each("time? by?", TEXT)}))),
+        "purges": described(
+            "Purges of the key, newest first.", array(record({**_REVISION, **each("time? by?", TEXT)}))
+        ),
         "more": BOOLEAN,
         "next_revision": described("Send it as `revision` for the next page.", nullable(COUNT)),
     }),

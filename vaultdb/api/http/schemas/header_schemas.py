@@ -1,4 +1,4 @@
-"""The headers of requests and responses, for /openapi.json. Pure.
+"""Describes the headers of requests and responses, for /openapi.json.
 
 OpenAPI describes Accept, Content-Type and Authorization in other ways, and HTTP's own framing not at all.
 """
@@ -46,7 +46,7 @@ RESPONSE_HEADERS: dict[str, tuple[Schema, str]] = {
 
 
 class HeaderNames(NamedTuple):
-    """The headers that an operation takes and that its success may have, in addition to ALWAYS."""
+    """The headers that an endpoint accepts, and those that its successful response may have, in addition to ALWAYS."""
 
     request: tuple[str, ...] = ()
     response: tuple[str, ...] = ()

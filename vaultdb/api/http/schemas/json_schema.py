@@ -1,4 +1,4 @@
-"""Building blocks for JSON Schema, in the dialect of OpenAPI 3.1. Pure."""
+"""Building blocks for JSON Schema, in the dialect of OpenAPI 3.1."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON Schemas of GET /status (api/status/report.py). Pure."""
+"""The JSON Schemas of GET /status, which status/report.py builds."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from vaultdb.api.http.schemas.json_schema import (
 
 _TEXT_OR_NULL, _COUNT_OR_NULL, _NUMBER_OR_NULL = nullable(TEXT), nullable(COUNT), nullable(NUMBER)
 _FIGURES = described("Counters and gauges by name. The names may change between releases.", mapping(NUMBER))
+_UNTIL_JOINED = "The optional fields are missing until the node has founded or joined a cluster."
 _TIMES = described("Latencies by stage.", mapping(ref("Histogram")))
 
 SCHEMAS: dict[str, Schema] = {
@@ -53,7 +54,7 @@ SCHEMAS: dict[str, Schema] = {
         "http": described("The URL for clients.", TEXT),
     }),
     "Histogram": record({"counts": array(COUNT), "sum_ns": COUNT}),
-    "ConsensusStatus": described("The optional fields are missing until the node has founded or joined a cluster.", record({
+    "ConsensusStatus": described(_UNTIL_JOINED, record({
         "role": TEXT,
         "leader": described("Negative if no leader is known.", INTEGER),
         **each("term commit_index applied_index last_index stable_index", COUNT),

@@ -1,11 +1,11 @@
-"""One HTTP connection: bytes come in, requests are handled one after the other, and answers go out in their order.
+"""One HTTP connection. It parses requests, passes them to the handler one at a time, and writes the responses in order.
 
-There is no timer per request: a connection has at most one deadline, and a sweep over all connections runs several
-times a second. A connection that is refused while its client still sends is closed late, its input discarded, so that
-no reset overtakes the refusal.
+There is no timer per request. A connection has at most one deadline, and a sweep checks all connections several times a
+second. A connection that is refused while its client is still sending lingers and discards the input, so that a TCP
+reset does not destroy the error response.
 
-A client may pipeline any number of requests. They are parsed in batches, one per turn of the event loop, and the socket
-is not read until the parser has caught up, so the rest waits in the client.
+A client may pipeline any number of requests. They are parsed in batches, one per iteration of the event loop. The
+socket is not read until the parser has caught up, which applies backpressure to the client.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ if TYPE_CHECKING:
     from vaultdb.api.http.server.connections import HttpConnections
 
 LINGER_MS = 1_000
-"""A refused client may go on sending for this long."""
+"""How long a refused client may keep sending before the connection is aborted."""
 LINGER_BYTES_MAX = 16 * limits.MIB
 MESSAGE_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
 """The size limit of a request on the wire: headers, and the body with its chunked framing."""
 PIPELINED_MAX = 128
-"""Parsing pauses when this many requests of a connection are waiting for their turn."""
+"""Parsing pauses while this many requests of a connection are queued."""
 PIECE_BYTES = 4 * limits.KIB
-"""The parser cannot be interrupted, so it gets this much at a time."""
+"""The parser cannot be interrupted, so it is fed at most this many bytes at a time."""
 REFUSED_CONNECTIONS_MAX = 64
-"""The number of connections over the maximum that still get an answer. Any more are cut off."""
+"""The number of connections beyond the limit that still get an error response. Further ones are aborted."""
 _NEVER = 1 << 63
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _REDIS_CLIENT_ERROR = b"-ERR this port speaks HTTP; Redis' protocol has a port of its own, 13000 by default\r\n"
@@ -54,7 +54,7 @@ class HttpConnection(asyncio.Protocol):
         self._shared = shared
         self._parser: Any = httptools.HttpRequestParser(self)
         self._requests: deque[HttpRequest] = deque()
-        """Requests without an answer, in their order. The last one may still be arriving."""
+        """The unanswered requests, in order. The last one may still be arriving."""
         self._unparsed = b""
         """The bytes that were received after PIPELINED_MAX was reached."""
         self._next_batch: asyncio.Handle | None = None
@@ -62,21 +62,21 @@ class HttpConnection(asyncio.Protocol):
         self.deadline_ns = _NEVER
         self._in_head = False
         self._in_message = False
-        """A request is arriving, either its head or its body."""
+        """Whether part of a request, either of its head or of its body, is still to arrive."""
         self._has_arrival_deadline = False
-        """That part did not arrive in one piece, and has a deadline."""
+        """Whether the deadline for the head or body that is arriving has been set."""
         self._message_bytes = 0
-        """The bytes received since the last whole request, or fewer if one piece held the end of one request and the
-        start of the next.
+        """The number of bytes received since the last complete request. It is too low if one piece contained both the
+        end of a request and the start of the next.
         """
         self._body = bytearray()
         self._charged_bytes = 0
-        """The part of `unfinished_bytes` that is for this connection."""
+        """This connection's share of the server's `unfinished_bytes`."""
         self._writable: asyncio.Future[None] | None = None
-        """Set while the client has to take what was written before it gets more."""
+        """While writing is paused, a future that is resolved when it resumes. Otherwise None."""
         self._is_reading = True
         self._is_closing = False
-        """No further request is taken, and the answer to the last one ends the connection."""
+        """Whether the connection accepts no further requests, and closes after its last response."""
         self._discarded_bytes = 0
 
     # Called by the transport.
@@ -99,7 +99,7 @@ class HttpConnection(asyncio.Protocol):
             self._refuse(Unavailable(f"{shared.connections_max} connections are open already; that is the limit"))
 
     def connection_lost(self, _: Exception | None) -> None:
-        """Writes under way are still carried out, but nobody learns of it."""
+        """Drop the pending requests. Writes in flight are still executed, but their responses are discarded."""
         self._is_closing = True
         self._drop_partial()
         for request in self._requests:
@@ -131,8 +131,8 @@ class HttpConnection(asyncio.Protocol):
         self._dispatch()
 
     def eof_received(self) -> bool:
-        """The client has finished sending. It still gets the answers to its whole requests, except over TLS, where this
-        ends both directions.
+        """Handle the end of the client's input. Its complete requests are still answered, except over TLS, which cannot
+        be half-closed.
         """
         self._is_closing, self._in_message = True, False
         self._drop_partial()
@@ -160,11 +160,11 @@ class HttpConnection(asyncio.Protocol):
         self._target += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        if self._in_head:  # nobody asks for trailers
+        if self._in_head:  # trailers are ignored
             self._fields.append((name.lower(), value.strip(b" \t")))  # RFC 9110, 5.5
 
     def on_headers_complete(self) -> None:
-        """Raises Rejected, which the parser wraps in an error of its own."""
+        """Check the head and queue the request. Raises Rejected, which the parser wraps in its own error."""
         parser, fields = self._parser, self._fields
         method, version = parser.get_method(), parser.get_http_version()
         if parser.should_upgrade() and method != b"CONNECT":
@@ -222,7 +222,7 @@ class HttpConnection(asyncio.Protocol):
         if is_chunked:
             headers = [*headers, (b"transfer-encoding", b"chunked")]
         elif not is_sized:
-            request.keep_alive = False  # only the end of the connection tells the end of the body
+            request.keep_alive = False  # the client finds the end of the body by the end of the connection
         is_last = self._is_last(request)
         try:
             self.transport.write(self._shared.head(200, headers, is_last=is_last, request_id=request.id))
@@ -243,8 +243,8 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the connection waits for its client to take what was written. A connection that is closing and still
-        exists does so too.
+        """Whether the connection is waiting for its client to read what was written. That includes a connection that is
+        closing.
         """
         return self._writable is not None or self.transport.is_closing()
 
@@ -260,14 +260,18 @@ class HttpConnection(asyncio.Protocol):
             self._close()
 
     def begin_shutdown(self) -> None:
-        """The server stops. A client that is sending a request, or about to, has a moment for it."""
+        """Shorten the deadline because the server is stopping. A client that is sending a request, or about to, gets a
+        grace period.
+        """
         if self.deadline_ns != _NEVER and not self._is_closing and not self.is_stalled:
             self.deadline_ns = self._shared.arrival_deadline_ns()
 
-    # The way of a request.
+    # Parsing, dispatching and responding.
 
     def _parse_batch(self, data: bytes) -> None:
-        """Parse until PIPELINED_MAX requests are waiting, and keep the rest. A faulty request ends the connection."""
+        """Parse until PIPELINED_MAX requests are queued, and keep the remaining bytes. A malformed request closes the
+        connection.
+        """
         parsed_bytes = 0
         try:
             while parsed_bytes < len(data) and len(self._requests) < PIPELINED_MAX:
@@ -296,9 +300,10 @@ class HttpConnection(asyncio.Protocol):
             self._dispatch()
 
     def _parse(self, data: bytes) -> None:
-        """Raises HttpParserError. An offer to upgrade to another protocol is ignored (RFC 9110, 7.8). The parser stops
-        after a head with such an offer, as if that protocol began there, so it is given the head again without the
-        offer, and then the rest.
+        """Feed the parser. Raises HttpParserError.
+
+        An Upgrade header is ignored (RFC 9110, 7.8). The parser stops after a head that has one, so a new parser is fed
+        the head without that header, followed by the remaining bytes.
         """
         while True:
             try:
@@ -325,7 +330,7 @@ class HttpConnection(asyncio.Protocol):
             raise Busy(f"bodies under way are over the limit of {limits.API_OUTBOX_BYTES_MAX} bytes")
 
     def _dispatch_cached(self, key: bytes, cached_plan: CachedPlan, body: bytes) -> None:
-        """Handle a request like an earlier one. Few steps, because most requests take this way."""
+        """Dispatch a request that was found in the request cache. This is the hot path of most requests."""
         request = HttpRequest(self, cached_plan.method, b"", b"", cached_plan.headers)
         request.body, request.is_complete, request.is_dispatched, request.cached = body, True, True, (key, cached_plan)
         answer = self._shared.handle(request)
@@ -339,7 +344,7 @@ class HttpConnection(asyncio.Protocol):
             self.reply(request, answer)
 
     def _dispatch(self) -> None:
-        """Have the request handled whose turn it is, and go on as long as answers come at once."""
+        """Pass queued requests to the handler in order, for as long as it responds immediately."""
         if self._is_dispatching:
             return  # the handler has replied from within the loop below, and recursion would overflow the stack
         self._is_dispatching = True
@@ -356,7 +361,7 @@ class HttpConnection(asyncio.Protocol):
             self._update_flow_control()
 
     def _update_flow_control(self) -> None:
-        """Set the deadline for what comes next, and read only as far ahead as is useful."""
+        """Set the connection's next deadline, and pause reading while earlier requests are still queued."""
         first = self._requests[0] if self._requests else None
         is_ahead = first is not None and (
             len(self._requests) > 1 or not (first.is_complete or first.body_limit is not None)
@@ -369,7 +374,7 @@ class HttpConnection(asyncio.Protocol):
             self._is_reading = not is_ahead
             (self.transport.pause_reading if is_ahead else self.transport.resume_reading)()
         if self._writable is not None:
-            return  # that has a deadline already
+            return  # `pause_writing` has set the deadline
         if first is not None and first.is_complete:
             self.deadline_ns = _NEVER
         elif not self._in_message and not self._shared.is_stopping:
@@ -389,13 +394,15 @@ class HttpConnection(asyncio.Protocol):
         self._finish_request(is_last=is_last)
 
     def _is_last(self, request: HttpRequest) -> bool:
-        """Whether the answer to the first request ends the connection. A server that stops ends it with the newest."""
+        """Return whether the connection closes after the response to `request`. A stopping server closes it after the
+        newest request.
+        """
         if not request.keep_alive or not request.is_complete:
             return True
         return len(self._requests) == 1 and (self._is_closing or (self._shared.is_stopping and not self._in_message))
 
     def _finish_request(self, *, is_last: bool) -> None:
-        """The first request has been answered."""
+        """Remove the request that was just answered, and close the connection if it was the last."""
         self._requests.popleft()
         if is_last or (self._is_closing and not self._requests):
             self._is_closing = True
@@ -407,8 +414,8 @@ class HttpConnection(asyncio.Protocol):
                 self._close()
 
     def _refuse(self, error: Rejected) -> None:
-        """End the connection because of what is arriving: with `error`, or with the answer to the request before, which
-        may have been carried out.
+        """Reject the request that is arriving, and close the connection. If earlier requests are pending, they may have
+        been executed, so their responses are sent instead of `error`.
         """
         response, refused_id = responses.problem(error), self._partial_request_id()
         if self._drop_partial():
@@ -422,13 +429,15 @@ class HttpConnection(asyncio.Protocol):
             self._linger()
 
     def _partial_request_id(self) -> bytes:
-        """The id of the request that is arriving, as far as it has come."""
+        """Return the X-Request-Id of the request that is arriving, or b"" if none has been received."""
         if self._in_head:
             return request_id.of(http_head.join_repeated(self._fields))
         return self._requests[-1].id if self._requests else b""
 
     def _drop_partial(self) -> bool:
-        """Forget the request whose body is arriving, and the bytes after it. Returns whether the handler had it."""
+        """Discard the incomplete request and any unparsed bytes. Returns whether the handler had already seen that
+        request.
+        """
         self._unparsed = b""
         self._release_body()
         return bool(self._requests) and not self._requests[-1].is_complete and self._requests.pop().is_dispatched
@@ -439,17 +448,17 @@ class HttpConnection(asyncio.Protocol):
         self._body = bytearray()
 
     def _linger(self) -> None:
-        """Signal the end of the answers, and give the client a moment to stop sending."""
+        """Half-close the connection, and give the client LINGER_MS to stop sending."""
         self._is_closing = True
-        if self._writable is None:  # otherwise the client has more time, to take its answers
+        if self._writable is None:  # otherwise the client keeps the longer deadline for reading its responses
             self.deadline_ns = monotonic_ns() + LINGER_MS * NS_PER_MS
         if not self._is_reading:
             self._is_reading = True
             self.transport.resume_reading()
-        if not self.transport.is_closing() and self.transport.can_write_eof():  # TLS cannot
+        if not self.transport.is_closing() and self.transport.can_write_eof():  # TLS has no half-close
             self.transport.write_eof()
 
     def _close(self) -> None:
-        """Close the connection once its client has taken everything. It has some time for that."""
+        """Close the connection once the client has read everything, or abort it at the deadline."""
         self.deadline_ns = self._shared.deadline_ns()
         self.transport.close()

@@ -30,10 +30,10 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         authenticator: Authenticator | None = None,
         request_cache: RequestCache | None = None,
     ) -> None:
-        """`handle` gets each request when its turn comes. If it returns None, the answer comes later.
+        """`handle` is called for each request in order. It returns the response, or None if it will reply later.
 
-        `body_timeout_ms` of the settings is the time for the headers, for the body, and for a client to take its
-        response. A connection without a request is closed after `idle_timeout_ms`.
+        The setting `body_timeout_ms` limits each of these: receiving the headers, receiving the body, and the client
+        reading its response. An idle connection is closed after `idle_timeout_ms`.
         """
         super().__init__(settings.connections_max, settings.body_timeout_ms)
         self.handle = handle
@@ -43,10 +43,12 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         self.unfinished_bytes = 0
         """The size of all bodies that have not fully arrived."""
         self.idle_until_ns = 0
-        """The deadline of a connection that becomes idle now, or a moment earlier."""
+        """The deadline for a connection that becomes idle now. Each sweep updates it, which saves reading the clock for
+        each request.
+        """
         self._idle_ns = settings.idle_timeout_ms * NS_PER_MS
         self._preambles: dict[tuple[int, bool], bytes] = {}
-        """They have the date, so they are made anew each second."""
+        """Cached preambles by status and `is_last`. They contain the date, so the cache is cleared every second."""
         self._preambles_until_ns = 0
         self.sweep(monotonic_ns())
 
@@ -54,7 +56,7 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         return HttpConnection(self)
 
     def preamble(self, status: int, *, is_last: bool, request_id: bytes = b"") -> bytes:
-        """The first lines of a response: the status line, and the headers that all have."""
+        """Return the first lines of a response: the status line and the headers that every response has."""
         preamble = self._preambles.get((status, is_last))
         if preamble is None:
             close = b"connection: close\r\n" if is_last else b""
@@ -63,7 +65,7 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         return preamble + b"x-request-id: %b\r\n" % request_id if request_id else preamble
 
     def head(self, status: int, headers: HeaderList, *, is_last: bool, request_id: bytes = b"") -> bytes:
-        """The response without its body. `is_last` tells the client that the connection ends with it."""
+        """Return the status line and all headers of a response. `is_last` adds "Connection: close"."""
         parts = [self.preamble(status, is_last=is_last, request_id=request_id)]
         for name, value in headers:
             parts += (name, b": ", value, b"\r\n")
@@ -71,7 +73,7 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         return b"".join(parts)
 
     def arrival_deadline_ns(self) -> int:
-        """The deadline for something that a client is sending, or may be."""
+        """Return the deadline for receiving a request's head or body. It is short while the server is stopping."""
         return monotonic_ns() + (SHUTDOWN_GRACE_MS if self.is_stopping else self.timeout_ms) * NS_PER_MS
 
     def sweep(self, now_ns: int) -> None:
@@ -82,8 +84,8 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         super().sweep(now_ns)
 
     def abort_all(self, *, stalled_only: bool = False) -> None:
-        """Cut off connections because the server ends now. With `stalled_only`, cut off only those that would hold that
-        up because their client does not read what was written.
+        """Abort connections immediately. With `stalled_only`, abort only those whose clients are not reading their
+        responses.
         """
         for connection in list(self.open):
             if connection.is_stalled or not stalled_only:
@@ -91,7 +93,7 @@ class HttpConnections(ConnectionSet[HttpConnection]):
 
 
 def refusal_without_tls() -> bytes:
-    """The answer to a client that speaks plain HTTP to a TLS port."""
+    """Return the response to a client that sends plain HTTP to a TLS port."""
     advice = "write https:// in place of http://; VaultDB's commands and clients want --cacert or VAULTDB_CACERT"
     response = responses.problem(BadRequest(f"this port speaks TLS: {advice}"))
     lines = responses.header_lines([*response.headers, (b"connection", b"close")])

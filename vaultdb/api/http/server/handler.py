@@ -1,7 +1,7 @@
-"""Answers the requests of a node's HTTP connections.
+"""Handles the requests of a node's HTTP connections.
 
-Reads and writes with one command are answered in callbacks of the event loop, the pages about the API by Flask, and
-everything else by a task.
+Reads of one key and writes of one command are answered in event loop callbacks, the documentation pages by Flask, and
+everything else by an asyncio task.
 """
 
 from __future__ import annotations
@@ -41,26 +41,26 @@ from vaultdb.errors import VaultError
 from vaultdb.runtime.logs import logger
 
 INFO_REQUESTS_MAX = 64
-"""The number of inquiries under way for one path that describes the node. Each is a question to other processes."""
+"""The maximum number of concurrent requests for each path that describes the node, such as /status. Each queries other
+processes.
+"""
 _DRAIN_TIMEOUT_S = 1.0
 _PAGES = frozenset((b"/", b"/docs", b"/openapi.json"))
-"""Public, and made only once."""
+"""The paths of the documentation pages, which Flask serves. They need no token."""
 
 
 class _PlannedRequest(NamedTuple):
-    """A request as far as it is known without its body."""
+    """A request that has been authenticated and planned, but whose body may not have arrived yet."""
 
     node: Node
-    """The node as this client may use it."""
+    """The node, restricted to this client's rights."""
     plan: Plan
     path: bytes
     principal: Principal | None
 
 
 class HttpHandler:
-    """`flask_app` is a WSGI application that serves the pages about the API. With `authenticator`, the node requires a
-    token.
-    """
+    """Authenticates, plans and executes HTTP requests."""
 
     def __init__(
         self,
@@ -70,7 +70,9 @@ class HttpHandler:
         authenticator: Authenticator | None = None,
         slow_ms: int = 0,
     ) -> None:
-        """`slow_ms`: see SlowRequestLog."""
+        """`flask_app` is the WSGI application that serves the documentation pages. With `authenticator`, requests need
+        a token. Requests that take at least `slow_ms` are logged, unless it is 0.
+        """
         self._node = node
         self._flask = Client(flask_app, use_cookies=False)
         self._counters = counters
@@ -78,16 +80,17 @@ class HttpHandler:
         self.request_cache = RequestCache()
         self._slow_log = SlowRequestLog(slow_ms)
         self._info_limits: dict[bytes, ConcurrencyLimit] = {}
-        """The inquiries under way, by path."""
+        """The concurrency limit of each path that describes the node."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = logger("api.http")
 
     async def drain(self) -> None:
-        """Wait a moment for requests whose clients are gone."""
+        """Wait briefly for the tasks of requests whose clients have disconnected."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=_DRAIN_TIMEOUT_S)
 
     def handle(self, request: HttpRequest) -> HttpAnswer | None:
+        """Return the response to a request, or None if it will be sent later or the body is still awaited."""
         try:
             if request.cached is not None and self._authenticator is None:
                 answer = self._execute_cached(request, self._node, *request.cached)
@@ -120,7 +123,7 @@ class HttpHandler:
         )
 
     def _plan(self, request: HttpRequest, path: bytes, principal: Principal | None) -> HttpAnswer | None:
-        """Plan a request, and carry it out if its body is there."""
+        """Plan a request, and execute it if its body has arrived."""
         node, headers = self._node, request.headers
         if principal is not None:
             node, headers = principal.node, principal.scope_headers(headers)
@@ -167,7 +170,7 @@ class HttpHandler:
 
     def _write(self, request: HttpRequest, node: Node, plan: HttpWritePlan) -> None:
         command = plan.make_command(plan.key, request.body)
-        request.body = request.data = b""  # the command has the value
+        request.body = request.data = b""  # frees memory; the command now holds the value
         idempotency_keys = None if plan.idempotency_key is None else (plan.idempotency_key,)
         self._slow_log.start(request)
         node.propose(
@@ -209,14 +212,14 @@ class HttpHandler:
     ) -> None:
         (outcome,) = outcomes
         try:
-            # An error is not raised: it would refer to this frame, and keep the request in memory.
+            # The error is not raised, because its traceback would keep the request in memory.
             response = responses.problem(outcome) if isinstance(outcome, VaultError) else answer(outcome)
         except Exception as fault:  # noqa: BLE001  as in `handle`
             response = self._error_response(request, fault)
         self._reply(request, response)
 
     def _reply(self, request: HttpRequest, answer: HttpAnswer) -> None:
-        """Answer a request that had to wait."""
+        """Send the response to a request that could not be answered immediately."""
         if request.stages is not None:
             self._slow_log.finish(request, request.stages, 200 if isinstance(answer, bytes) else answer.status)
         request.connection.reply(request, self._counted(answer))
@@ -233,7 +236,9 @@ class HttpHandler:
         return responses.internal_error()
 
     def _page(self, request: HttpRequest, path: bytes) -> HttpResponse:
-        """Have Flask answer, but for the request's id, which the connection adds."""
+        """Have Flask serve a documentation page. The request id is withheld, because the connection adds it to the
+        response.
+        """
         length = request.headers.get(b"content-length")
         answer = self._flask.open(
             path.decode(),
@@ -260,7 +265,9 @@ class HttpHandler:
         *,
         cancel_on_disconnect: bool = False,
     ) -> None:
-        """Begin to answer with what the coroutine returns. None: the answer comes from elsewhere, or was sent."""
+        """Run a coroutine in a task, and send the response that it returns. If it returns None, the response is sent
+        elsewhere.
+        """
         self._slow_log.start(request)
         task = asyncio.get_running_loop().create_task(self._reply_when_done(request, answering))
         self._tasks.add(task)
@@ -292,7 +299,7 @@ class HttpHandler:
 
     async def _execute_limited(self, request: HttpRequest, planned: _PlannedRequest) -> dispatch.DispatchResult:
         node, plan, path, _ = planned
-        if not isinstance(plan, InfoPlan) or request.method == "OPTIONS":  # that asks nobody, and may have any path
+        if not isinstance(plan, InfoPlan) or request.method == "OPTIONS":  # OPTIONS is cheap, and may have any path
             return await dispatch.execute(node, plan, request.body)
         with self._info_limits.setdefault(
             path, ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {path.decode()} are under way")
@@ -300,7 +307,7 @@ class HttpHandler:
             return await dispatch.execute(node, plan, request.body)
 
     async def _send_if_stream(self, request: HttpRequest, answer: dispatch.DispatchResult) -> HttpResponse | None:
-        """Send an answer that comes in pieces. Any other is returned."""
+        """Send a streamed body and return None, or return a complete response unchanged."""
         if isinstance(answer, HttpResponse):
             return answer
         assert not isinstance(answer, BlockingStream), "a node of this process does not block"

@@ -19,48 +19,52 @@ class Responder(Protocol):
     """The client's address."""
 
     def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
-        """Wait for the body, which has not fully arrived. The handler then gets the request again, unless the body
-        exceeds `body_limit`.
+        """Wait for the rest of the body. The handler then gets the request again, unless the body exceeds
+        `body_limit`.
         """
         ...
 
     def reply(self, request: HttpRequest, answer: HttpAnswer) -> None:
-        """Answer a request. Ignored if the client is gone, or if the connection has refused the request."""
+        """Send the response. It is ignored if the client has disconnected, or if the connection has refused the
+        request.
+        """
         ...
 
     async def send(self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes]) -> None:
-        """Answer with status 200 and a body in pieces, no faster than the client reads them. If this or `chunks` fails,
-        the connection ends, so that the client cannot take a part for the whole.
+        """Send status 200 and a streamed body, no faster than the client reads it. On any error the connection is
+        closed, so that the client can see that the body is incomplete.
         """
         ...
 
 
 HttpAnswer = HttpResponse | bytes
-"""An answer in bytes has status 200, and follows the headers that all answers have."""
+"""A response, or the raw bytes of a response with status 200 that follow its preamble."""
 
 
 class HttpRequest:
-    """A request whose head has arrived, and perhaps its body. Those that are set later have their defaults here."""
+    """An HTTP request whose head has arrived. Optional attributes default to the class attributes, which keeps
+    construction cheap.
+    """
 
     id = b""
-    """See api/http/protocol/request_id.py. Empty if the client gave none."""
+    """The request's X-Request-Id, or empty if the client sent none."""
     body = b""
     is_complete = False
     """Whether the body has arrived."""
     is_dispatched = False
-    """Whether the handler has got the request."""
+    """Whether the request has been passed to the handler."""
     body_limit: BodyLimit | None = None
-    """Set while the handler waits for the body."""
+    """The size limit of the body while the handler is waiting for it, and otherwise None."""
     planned: Any = None
     """The handler's plan, made before the body arrived."""
     cached: tuple[bytes, CachedPlan] | None = None
-    """The key and the terms, if the request is like an earlier one."""
+    """The key and the cached plan, if the request was found in the request cache."""
     data = b""
-    """The bytes of the request, if they came alone and in one piece."""
+    """The raw request, if it arrived alone and in one piece. Only then can it be added to the request cache."""
     stages: StageTimer | None = None
-    """Set while the request waits, if slow requests are logged."""
+    """The timer for the slow request log. It is only set if that log is enabled and the request has to wait."""
     task: asyncio.Task[None] | None = None
-    """This is cancelled if the client disconnects."""
+    """The task to cancel if the client disconnects, if any."""
 
     def __init__(
         self,
@@ -72,7 +76,7 @@ class HttpRequest:
         version: str = "1.1",
         keep_alive: bool = True,
     ) -> None:
-        """`path` is still percent-encoded. `keep_alive` tells whether the client may send further requests on the
+        """`path` is still percent-encoded. `keep_alive` says whether the client may send further requests on the
         connection.
         """
         self.connection = connection

@@ -1,8 +1,8 @@
-"""Short cut for a request that differs from an earlier one in nothing but its key and its value. Pure.
+"""A fast path for requests that differ from an earlier one only in their key and value.
 
-Clients send the same bytes after the key again and again. Such a request is neither parsed nor planned anew, and a
-template makes the response to a read, byte for byte as `responses.read` would. Without this, the api would need a third
-more processor time for a read, and a tenth more for a write.
+Clients send the same bytes after the key again and again. Such a request reuses the earlier plan without being parsed,
+and the response to a read comes from a template, byte for byte as the normal path would build it. Without this, the api
+would need a third more CPU time for a read, and a tenth more for a write.
 """
 
 from __future__ import annotations
@@ -23,35 +23,37 @@ _ENTRIES_MAX = 1024
 _HEAD_BYTES_MAX = 4 * limits.KIB
 _KEY = rb'([!"$&->@-~]{1,%d}' % limits.KEY_BYTES_MAX
 _REQUEST_START = re.compile(rb"((?:GET|PUT|DELETE) /key/)" + _KEY + rb")")
-"""Matches what is before a key that stands unencoded in the path, and the key. Of a longer key, the rest is never
-known.
+"""Matches the method and path prefix, and a key without percent-encoding. The remainder of an overlong or encoded key
+never matches a cached entry.
 """
 _POST_START = re.compile(rb"(POST /(?:key(?!/increment )|txn))(?:/" + _KEY + rb"?)(?=/increment ))?")
-"""The same, but there is a key only if a number is to be incremented."""
+"""The same for POST requests, which only have a key in their path if they increment it."""
 
 
 class CachedPlan(NamedTuple):
-    """All that a request says besides its key and its value."""
+    """Everything about a request except its key and value."""
 
     method: str
     headers: Headers
     plan: HttpReadPlan | HttpWritePlan
-    """The plan of a request with these terms, for any key."""
+    """The plan of the first such request. It is valid for any key."""
     body_bytes: int = 0
     path: bytes = b""
-    """Of the first request with these terms, so with its key."""
+    """The path of the first such request, including its key. The slow request log finds the route by it."""
     template: bytes = b""
-    """The response to a read, or empty if `responses.read` has to make it."""
+    """The template for the response to a read, or empty if the response must be built the normal way."""
 
 
 class RequestCache:
-    """The terms of earlier requests, by the bytes before and after their key, without the body."""
+    """Caches the plans of earlier requests, by the bytes of the request head before and after the key."""
 
     def __init__(self) -> None:
         self._plans: dict[tuple[bytes, bytes], CachedPlan] = {}
 
     def find(self, data: bytes) -> tuple[bytes, CachedPlan, bytes] | None:
-        """The key, terms and body of the request in `data`, if that is exactly one, and there was one like it."""
+        """Return the key, cached plan and body if `data` is exactly one request with a cached plan, and otherwise
+        None.
+        """
         begin = _REQUEST_START.match(data) or _POST_START.match(data)
         if begin is None:
             return None
@@ -63,13 +65,15 @@ class RequestCache:
         )
 
     def add(self, data: bytes, cached_plan: CachedPlan) -> None:
-        """`data` was exactly one request, which left the connection open. Its terms have no template yet."""
+        """Cache the plan of a request, if it can be reused. `data` must be exactly one keep-alive request. The template
+        for a read is added here.
+        """
         plan, headers = cached_plan.plan, cached_plan.headers
         begin = _REQUEST_START.match(data) or _POST_START.match(data)
         end = len(data) - cached_plan.body_bytes
         if begin is None or end > _HEAD_BYTES_MAX or b"transfer-encoding" in headers:
             return
-        if request_id.HEADER in headers:  # no other request has this id, nor may it be answered with it
+        if request_id.HEADER in headers:  # ids are unique, and must not be repeated in other responses
             return
         before, key = begin.groups(b"")
         if key != plan.key:
@@ -87,7 +91,9 @@ class RequestCache:
 
 
 def read_response(key: bytes, cached_plan: CachedPlan, values: ReadValues, *, with_lease: bool) -> HttpResponse | bytes:
-    """The response to a read, or the part of it that follows the headers that all answers have."""
+    """Return the response to a read. If the template applies, the result is the bytes that follow the response's
+    preamble.
+    """
     plan = cached_plan.plan
     assert isinstance(plan, HttpReadPlan), "only keys are read"
     (found,), revision, index, staleness_ms = values

@@ -17,14 +17,14 @@ PERIOD_S = 10.0
 
 class SlowRequestLog:
     def __init__(self, slow_ms: int) -> None:
-        """A request is slow if it takes at least `slow_ms`. 0: none is."""
+        """A request is logged if it takes at least `slow_ms`. 0 disables the log."""
         self._slow_ns = slow_ms * NS_PER_MS
         self._logged = 0
         self._suppressed = 0
         self._log = logger("api.http")
 
     def start(self, request: HttpRequest) -> None:
-        """The request has to wait. Call this in the context in which it is carried out."""
+        """Start timing a request that has to wait. Call this in the context in which the request is executed."""
         if self._slow_ns and request.stages is None:
             request.stages = StageTimer()
             CURRENT_TIMER.set(request.stages)
