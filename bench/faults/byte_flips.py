@@ -69,31 +69,36 @@ KINDS = {
 
 
 class FlipOutcome(StrEnum):
+    """How a node, or the verification of a backup, reacted to a flipped byte."""
+
     REFUSED = "refused"
-    """The node did not start, or ended while it was read, and said why."""
+    """The node did not start, or exited while it was being read, and reported the reason."""
     OLDER = "older"
-    """The node refused because its log does not reach back to the state that its database has opened. RocksDB takes a
-    MANIFEST for one with a torn end if the length of a record is damaged, opens the state before that and begins a new
-    MANIFEST, so the byte is not worth putting back. Where the log does reach back, the flip is harmless.
+    """The node refused to start because its log does not reach back to the state that its database opened.
+
+    If the length of a record in a MANIFEST is damaged, RocksDB treats it as a torn end, opens the state before it and
+    starts a new MANIFEST. Restoring the byte therefore does not help. If the log does reach back, the flip is harmless.
     """
     SILENCED = "silenced"
-    """The node runs; the others have found that it lacks what it had acknowledged, and do not listen to it."""
+    """The node runs, but the others ignore it because it lacks entries that it had acknowledged."""
     HARMLESS = "harmless"
-    """All values are right, and the state is the others'."""
+    """All values are correct, and the node has the same state as the others."""
     WRONG = "WRONG"
     """A wrong value was served."""
     STUCK = "STUCK"
-    """Anything else."""
+    """The node neither served nor exited with an error message."""
 
 
 class Damage(NamedTuple):
+    """One changed byte in a file, with its value before and after the change."""
+
     path: Path
     offset: int
     before: int
     after: int
 
     def is_present(self) -> bool:
-        """Returns whether the file is still the one that was damaged, as far as one byte can tell."""
+        """Return whether the file still has the changed byte at its offset. It may have been replaced since."""
         with contextlib.suppress(OSError), open(self.path, "rb") as file:
             file.seek(self.offset)
             return file.read(1) == bytes([self.after])
@@ -115,6 +120,8 @@ def _flip_byte(path: Path, start: int, end: int, rng: random.Random) -> Damage:
 
 
 class NodeFlips:
+    """Flips bytes in the files of stopped nodes, one at a time, and repairs each node afterwards."""
+
     def __init__(self, cluster: LocalCluster, seed: int, kinds: Sequence[str]) -> None:
         self._cluster = cluster
         self._kinds = kinds
@@ -125,7 +132,7 @@ class NodeFlips:
         self.ledger = Ledger(cluster, self._generator, writers=3, pause_s=0.01)
         self.rebuilt: Counter[str] = Counter()
         self.vague_refusals = 0
-        """Refusals that did not name the damaged file."""
+        """The number of refusals that did not name the damaged file."""
 
     def prepare(self) -> None:
         """Writes the keys that are read after each flip, so that every level of the database and the log hold some of
@@ -138,8 +145,8 @@ class NodeFlips:
         self._cluster.digests()
 
     def flip(self, number: int) -> tuple[str, FlipOutcome, list[str]]:
-        """Damages one byte, from stopping the node to its repair. Returns the kind of file, the verdict and what was
-        wrong.
+        """Stop a node, flip one byte, restart and repair the node. Return the kind of file, the outcome and any
+        violations.
         """
         node = self._generator.randrange(self._cluster.nodes)
         self.ledger.nodes = [other for other in range(self._cluster.nodes) if other != node]
@@ -155,7 +162,7 @@ class NodeFlips:
         print(f"flip {number:3}  {kind:8} {name} at {damage.offset}: {outcome}{message and ': '}{message}", flush=True)
         if outcome in (FlipOutcome.WRONG, FlipOutcome.STUCK):
             violations.append(f"{name} at {damage.offset}: {outcome}: {message}")
-        # RocksDB may take one of its files for another: a table's unreadable properties are the MANIFEST's fault to it.
+        # RocksDB may blame the wrong file: it reports unreadable table properties as a damaged MANIFEST.
         if (
             outcome is FlipOutcome.REFUSED
             and damage.path.name not in message
@@ -193,7 +200,7 @@ class NodeFlips:
         is_recent = rng.random() < 0.5  # new data is read when the node starts, old data may never be read again
         found = files[kind]
         path = found[-1] if is_recent else rng.choices(found, [path.stat().st_size for path in found])[0]
-        content = path.read_bytes().rstrip(b"\0") or b"\0"  # the zeros at a log's end hold nothing
+        content = path.read_bytes().rstrip(b"\0") or b"\0"  # zero padding at the end of a log holds no data
         start = max(0, len(content) - _RECENT_BYTES) if is_recent else 0
         return kind, _flip_byte(path, start, len(content), rng)
 
@@ -213,15 +220,16 @@ class NodeFlips:
             error_message = "" if digest.status == 200 else f"/digest answered {digest.status}: {digest.body.decode()}"
         except (Unavailable, Unknown, TimeoutError) as error:
             error_message = str(error)
-        if violations:  # whatever happened to the node afterwards
+        if violations:  # a wrong value counts even if the node exited afterwards
             return FlipOutcome.WRONG, "; ".join(violations[:3])
         if notice := view.probe_node(config).notice:
             return FlipOutcome.SILENCED, notice
         return self._outcome_of_exit(node, error_message) if error_message else (FlipOutcome.HARMLESS, "")
 
     def _outcome_of_exit(self, node: int, otherwise: str) -> tuple[FlipOutcome, str]:
-        """Returns the verdict on a node that does not serve. It must have ended and said why, within a moment, or
-        something is wrong.
+        """Return the outcome for a node that does not serve.
+
+        The node must exit soon and report why. If it does not, the outcome is STUCK with the message `otherwise`.
         """
         config = self._config.node(node)
         deadline_ns = deadline_after_ms(_SETTLES_WITHIN_MS)
@@ -240,8 +248,9 @@ class NodeFlips:
             sleep_ms(_POLL_MS)
 
     async def _read_all(self, node: int, violations: list[str]) -> None:
-        """Reads every key, and adds a sentence to `violations` for each wrong value. Raises Unavailable or Unknown when
-        the node stops serving.
+        """Read every key from the node, and append a message to `violations` for each wrong value.
+
+        Raises Unavailable or Unknown if the node stops serving.
         """
         connection = Connection("127.0.0.1", self._cluster.base_port + node)
         for key, value in self._fixed.items():
@@ -283,7 +292,7 @@ class NodeFlips:
 
 
 class BackupFlips:
-    """Changes one byte at a time in a backup, and puts it back."""
+    """Flips one byte at a time in a backup, verifies the backup, and restores the byte."""
 
     def __init__(self, cluster: LocalCluster, seed: int) -> None:
         self._generator = random.Random(seed)
@@ -292,13 +301,13 @@ class BackupFlips:
         self._digest = self._verify()
 
     def _verify(self) -> str:
-        """Returns the state hash. Raises CorruptData."""
+        """Verify the backup and return its state hash. Raises CorruptData if it is damaged."""
         manifest = verify.load(self._directory)
         verify.check_files(self._directory, manifest, lambda _bytes: None)
         return verify.check_state(self._directory, manifest, lambda _keys: None).digest
 
     def flip(self) -> tuple[FlipOutcome, str]:
-        """Flips one byte, and returns the verdict and what was wrong."""
+        """Flip one byte. Return the outcome, and a message if it is a violation."""
         path = self._generator.choice([path for path in sorted(self._directory.iterdir()) if path.stat().st_size])
         damage = _flip_byte(path, 0, path.stat().st_size, self._generator)
         try:
@@ -306,7 +315,8 @@ class BackupFlips:
                 return FlipOutcome.HARMLESS, ""
             return FlipOutcome.WRONG, f"{path.name} at {damage.offset}: another state"
         except CorruptData as error:
-            is_named = path.name in str(error) or path.name == MANIFEST_NAME  # the others differ from that, too
+            # if the manifest is damaged, the error may name any file that it lists
+            is_named = path.name in str(error) or path.name == MANIFEST_NAME
             return FlipOutcome.REFUSED, "" if is_named else f"{path.name} is not named: {error}"
         finally:
             damage.write(damage.before)

@@ -47,15 +47,15 @@ SETTINGS = {
     "log.stall_timeout_ms": str(STALL_TIMEOUT_MS),
 }
 TIMEOUT_MS = 20_000
-"""The next sync, also of RocksDB, comes within a second or two, and then the process ends at once; on a busy machine
-later.
+"""The time limit for a process to hit an injected fault and exit. A sync is due within two seconds, also in RocksDB,
+but the machine may be busy.
 """
 SLOW_MS = 200
 SLOW_FOR_MS = 5_000
 _SETTLE_MS = 1_000
 _READS_MAX = 10
 _BETWEEN_READS_MS = 1_500
-"""The first read may find everything in memory."""
+"""The pause between reads. Several are needed because the first one may be served from memory."""
 _POLL_MS = 10
 
 
@@ -67,14 +67,14 @@ class DiskFaultOutcome(NamedTuple):
     new_leader_ms: float | None
     """The time from the fault until another node leads, or None if the leader stayed."""
     faults: list[str]
-    """Sentences about what went wrong."""
+    """A message for each violation."""
 
 
 class DiskFaultScenarios:
     """The scenarios. Each one starts on a healthy cluster under load, and leaves it healthy."""
 
     def __init__(self, cluster: LocalCluster, writer: Writer, *, is_timed: bool) -> None:
-        """`is_timed` makes it a fault if something takes longer than stated."""
+        """With `is_timed`, exceeding a documented time limit counts as a violation."""
         self._cluster = cluster
         self._writer = writer
         self._is_timed = is_timed
@@ -113,8 +113,9 @@ class DiskFaultScenarios:
         node = self._follower()
 
         def make_it_replay() -> None:
-            """Writes more than the log keeps in memory. RocksDB has flushed hardly any of it when its process is
-            killed.
+            """Write more than the log keeps in memory, and kill storage before RocksDB has flushed it.
+
+            Consensus must then read the entries from disk to send them again.
             """
             for number in range(20):
                 self._cluster.put(node, f"replayed/{number}", "v" * 16 * KIB)
@@ -123,11 +124,11 @@ class DiskFaultScenarios:
         return self._fail_reads(node, "consensus", make_it_replay)
 
     def _fail_reads(self, node: int, process: str, read: Callable[[], None]) -> DiskFaultOutcome:
-        """Makes a read fail. No restart fixes that: the node stays down until it is rebuilt, and the others go on."""
+        """Make a process's reads fail. The node must stay down until it is rebuilt, while the others keep serving."""
         began_ns = monotonic_ns()
         with SyscallFault(self._cluster.pids(node)[process], "pread64", "error=EIO") as injection:
             for _ in range(_READS_MAX):
-                with contextlib.suppress(Unavailable, Unknown, TimeoutError):  # it may end in the middle
+                with contextlib.suppress(Unavailable, Unknown, TimeoutError):  # the process may exit during the request
                     read()
                 if _wait(lambda: not psutil.pid_exists(injection.pid), _BETWEEN_READS_MS):
                     break
@@ -202,8 +203,8 @@ class DiskFaultScenarios:
         return DiskFaultOutcome(injection.exit_code, gap_ms, None if now_leads == leader else gap_ms, faults)
 
     def _injection(self, node: int, call: str, fault: str) -> SyscallFault:
-        """Returns an injection into the log writer. It affects only the newest segment, since the process also writes
-        to sockets and events.
+        """Return a fault for the log writer. It is limited to the newest segment, because the process also writes to
+        sockets and event descriptors.
         """
         segments = sorted((self._cluster.directory / f"node{node}" / "log").glob("*.log"))
         return SyscallFault(self._cluster.pids(node)["consensus"], call, fault, path=segments[-1])
@@ -220,12 +221,14 @@ class DiskFaultScenarios:
         return (monotonic_ns() - since_ns) / NS_PER_MS
 
     def _gap_since(self, now_ns: int, since_ns: int) -> float:
-        """Returns the longest time without a success since then. Waits for a request that starts now."""
+        """Wait for a request that starts after `now_ns` to succeed. Return the longest gap in writes since
+        `since_ns`.
+        """
         _wait(lambda: self._writer.gap_ms(now_ns) is not None, 10_000)
         return self._writer.longest_gap_ms(since_ns, monotonic_ns())
 
     def _await_recovery(self) -> list[str]:
-        """Waits until every node serves again, and returns what is wrong then."""
+        """Wait until every node accepts writes again. Return a message for each node that does not."""
         cluster = self._cluster
         waiting = [node for node in range(cluster.nodes) if not _wait(partial(self._accepts_write, node), 20_000)]
         return [f"node{node} did not take writes again within 20 s" for node in waiting]

@@ -1,17 +1,17 @@
-"""Retries increments and orders whose replies get lost, while leaders are killed, and checks that each happens exactly
-once.
+"""Checks that retried increments and orders are executed exactly once, while replies are lost and leaders are killed.
 
-    python -m bench.faults.exactly_once [--increments 20000] [--orders 500] [--drop 0.1] [--seed S] [--nodes 5]
-    python -m bench.faults.exactly_once --control
+    python -m bench exactly-once [--increments 20000] [--orders 500] [--drop 0.1] [--seed S] [--nodes 5]
+    python -m bench exactly-once --control
 
-Every node is reached through a proxy that drops a share of the replies after the node has carried out the request.
-Clients retry on another node, with the same Idempotency-Key or the same number in a session, until they get an answer.
-The leader is killed (-9) after every thousand increments. Each increment adds one to the same counter and is told the
+Every node is reached through a proxy that drops a share of the replies after the node has executed the request. Clients
+retry on another node, with the same Idempotency-Key or the same sequence number in a session, until they get a reply.
+The leader is killed (-9) after every thousand increments. Each increment adds one to the same counter and returns the
 new value, so in the end these values must be 1, 2, 3, … without gaps or duplicates. Two gateways work on every order,
 NEW → SENT → FILLED, with transactions that compare the state and count the execution. Each order must be executed once,
-by the one gateway that was told so. The exit status is 0 only then.
+by the one gateway whose transaction succeeded. The exit status is 0 only then.
 
---control omits the keys. Retried increments then count more than once, and exit status 0 means that this was detected.
+--control omits the idempotency keys. Retried increments then count more than once, and exit status 0 means that this
+was detected.
 """
 
 from __future__ import annotations
@@ -45,12 +45,14 @@ SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts"
 
 
 class TradingLoad:
-    """Sends increments from clients with keys and clients with sessions, and orders, until all are done."""
+    """Sends a fixed number of increments, some with idempotency keys and some in sessions, and a fixed number of
+    orders.
+    """
 
     def __init__(
         self, cluster: LocalCluster, rng: random.Random, *, increments: int, orders: int, drop: float, keyed: bool
     ) -> None:
-        """With `keyed`, retries are marked as retries."""
+        """Without `keyed`, increments have no idempotency key or session, so a retry may count twice."""
         self._proxies = [
             LossyProxy(cluster.base_port + node, drop, random.Random(rng.random())) for node in range(cluster.nodes)
         ]
@@ -60,15 +62,15 @@ class TradingLoad:
         self._next = 0
         self._clients: list[RetryingClient] = []
         self.values: list[int] = []
-        """The value that each increment was told."""
+        """The counter value that each increment returned."""
         self.executed: dict[str, list[int]] = {}
-        """Order → the gateways that were told that they executed it."""
+        """Maps each order to the gateways whose transaction executed it."""
         self.replayed = 0
         self.violations: list[str] = []
         self.is_done = threading.Event()
 
     async def run(self, _until: asyncio.Event) -> None:
-        """Runs until everything is done. The work is counted, not timed."""
+        """Run until all increments and orders are done. The event is ignored, because the amount of work is fixed."""
         for proxy in self._proxies:
             await proxy.start()
         try:
@@ -174,10 +176,10 @@ class TradingLoad:
         answer = await self._post(client, "/txn", {"compare": [compare], "then": then}, headers)
         return answer is not None and answer["succeeded"] is True
 
-    # Afterwards.
+    # Verification.
 
     def check(self, cluster: LocalCluster) -> list[str]:
-        """Returns a sentence about everything that did not happen exactly once."""
+        """Return a message for each increment or order that was not executed exactly once."""
         found = list(self.violations)
         counter = int(cluster.get(0, COUNTER) or 0)
         if counter != self._increments:

@@ -46,20 +46,22 @@ NODES = 3
 PORTS = ("http", "native", "peer")
 CLUSTERS = {"plain": {}, "encrypted": TLS | CURVE}
 SETTINGS = {"raft.election_timeout_min_ms": "2000", "raft.election_timeout_max_ms": "4000"}
-"""Long timeouts, so that other programs on this machine do not change the term."""
+"""Long election timeouts, so that load from other programs on this machine does not cause an election."""
 WRITES_PER_S = 20
 _THREADS = 8
 _ANSWER_S = 5.0
-"""The time for a node to answer and hang up, once its caller has sent everything."""
+"""The time limit for a node to reply and close the connection after the client has sent everything."""
 _TLS_ANSWER_S = 0.2
-"""The same with TLS, where a caller cannot signal the end of what it sends."""
+"""How long to wait for a reply over TLS, where the client cannot half-close the connection."""
 _WAITING_MAX = 64
 _HELD_MS = 3_000
 _MEMORY_GROWTH_MAX = 1.25
 """The largest allowed growth of memory from the end of the first half of the garbage to the end of the second."""
 _SETTLED_WITHIN_MS = 60_000
 _BUGS = {"http": re.compile(rb"HTTP/1\.1 5(?!01|03)\d\d"), "native": re.compile(rb"internal error"), "peer": None}
-"""Answers that reveal a bug. A method may be unknown (501), and a node may have too many connections (503)."""
+"""Patterns of replies that reveal a bug, by port. 501 (unknown method) and 503 (too many connections) are
+legitimate.
+"""
 _TRACEBACK = re.compile(rb".*Traceback.*")
 
 
@@ -67,7 +69,7 @@ class GarbageSender:
     """Sends garbage to one cluster. Its methods may be called from several threads."""
 
     def __init__(self, cluster: EncryptedCluster, size_bytes: int) -> None:
-        """`size_bytes` is the average number of random bytes."""
+        """`size_bytes` is the average length of a message of random bytes."""
         self._cluster = cluster
         self._noise_bytes_max = 2 * size_bytes
         value = random.Random(1).randbytes(size_bytes)
@@ -93,7 +95,7 @@ class GarbageSender:
         ]
 
     def send_case(self, seed: int) -> None:
-        """Sends one case, which is the same for the same seed."""
+        """Send one piece of garbage. The seed determines its content, port and node."""
         rng = random.Random(seed)
         port, node = rng.choice(PORTS), rng.randrange(NODES)
         kind = rng.choice(("noise", "mutated", "mutated", "many", "half"))
@@ -151,7 +153,7 @@ class GarbageSender:
             gone.close()
 
     def _send_frames(self, node: int, rng: random.Random) -> None:
-        """Sends frames like a peer that is not a member."""
+        """Send mutated frames to a peer port, posing as a node that is not a member."""
         frames = [frame for _ in range(20) if not _names_address(frame := mutate(rng, self._frames))]
         context: sockets.Context = zmq.Context()
         try:
@@ -200,7 +202,7 @@ def _names_address(frame: bytes) -> bool:
 
 
 class ClusterFingerprint:
-    """The state of a cluster that must not change."""
+    """The pids, terms and logs of a cluster at one moment, for comparison before and after the garbage."""
 
     def __init__(self, cluster: EncryptedCluster) -> None:
         self.pids = [cluster.pids(node) for node in range(NODES)]
@@ -213,7 +215,7 @@ class ClusterFingerprint:
 
 
 def attack(name: str, cases: int, size_bytes: int, connections: int, seed: int) -> tuple[Counter[str], CampaignResult]:
-    """Attacks one cluster."""
+    """Send garbage to a new cluster of the kind `name`. Return the number of cases of each kind, and the result."""
     with EncryptedCluster(NODES, CLUSTERS[name], SETTINGS) as cluster:
         cluster.leader()
         load = Writer(cluster, WRITES_PER_S)
@@ -240,7 +242,7 @@ def attack(name: str, cases: int, size_bytes: int, connections: int, seed: int) 
 
 
 def _settled_memory_mb(state: ClusterFingerprint, wanted_mb: int) -> int:
-    """Returns the memory that the nodes use once it has fallen to `wanted_mb`, or some time has passed."""
+    """Wait until the nodes use at most `wanted_mb` of memory, or until a timeout. Return their usage in MB."""
     deadline_ns = deadline_after_ms(_SETTLED_WITHIN_MS if wanted_mb else _HELD_MS)
     while (held_mb := state.memory_mb()) > wanted_mb and ms_until(deadline_ns) > 0:
         sleep_ms(500)
@@ -265,7 +267,7 @@ def _changes(cluster: EncryptedCluster, before: ClusterFingerprint, load: Writer
 
 
 def campaign(cases: int, megabytes: int, connections: int, seed: int) -> CampaignResult:
-    """Attacks both clusters, and returns the combined result."""
+    """Send garbage to both clusters, and return the combined result."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     size_bytes = megabytes * MIB // cases * 8  # everything but random noise is small

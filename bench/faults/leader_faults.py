@@ -41,12 +41,14 @@ from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until, sle
 
 NODES = 5
 HOLD_MS = 5_000
-"""Longer than an election takes, and longer than a leader continues without hearing from a majority."""
+"""The minimum duration of a fault. It exceeds an election, and the time that a leader stays in office without a
+majority.
+"""
 SETTLE_MS = 1_000
 _GIVE_UP_MS = 60_000
 _POLL_MS = 10
 SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
-"""Quick restarts, since only this test kills the same process again and again."""
+"""Restart processes without backoff, because this campaign kills the same process repeatedly."""
 
 AnyCluster = HostCluster | EtcdCluster
 
@@ -135,7 +137,7 @@ class FaultRounds:
                 sleep_ms(max(0.0, ms_until(hold_until_ns)))
         sleep_ms(SETTLE_MS)
         ended_ns = monotonic_ns()
-        # Separate loads, so that writes do not fill a gap of the reads.
+        # Measure each load separately, so that successful writes do not hide a gap in the reads.
         self.gaps_ms[name].append(max(longest_gap_ms([load], begun_ns, ended_ns) for load in self.loads))
         self.slowest_ms[name].append(slowest_ms(self.loads, begun_ns, ended_ns))
         print(
@@ -164,7 +166,7 @@ def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, s
         for load in run.loads:
             load.set_members(range(NODES))
         with contextlib.ExitStack() as load_runs:
-            with cluster.on_client_host():  # the thread of the load starts there, and stays
+            with cluster.on_client_host():  # the load's thread inherits this network namespace
                 load_runs.enter_context(running(*run.loads))
             try:
                 for name in [name for _ in range(rounds) for name in names]:
@@ -196,7 +198,7 @@ def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, s
 
 
 def missing_requirement(names: Sequence[str], store: str) -> str | None:
-    """Returns what this machine lacks for these faults, as a sentence, or None if it has everything."""
+    """Return the reason why these faults cannot be injected on this machine, or None if they can."""
     return (
         network.missing_requirement()
         or ("stall" in names and strace.missing_requirement())

@@ -25,7 +25,7 @@ _SETTLE_MS = 1_000
 
 
 SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
-"""Quick restarts, since only this test kills the same process again and again."""
+"""Restart processes without backoff, because this campaign kills the same process repeatedly."""
 
 
 class LeaderKill(NamedTuple):
@@ -64,7 +64,7 @@ def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Read
 
 
 def _gap(load: SteadyLoad, killed_ns: int) -> float:
-    """Waits until a request that began after the kill has succeeded."""
+    """Wait until a request that started after the kill has succeeded, and return the time since the kill in ms."""
     wait_until(lambda: load.gap_ms(killed_ns) is not None, "a request succeeds after a kill", poll_ms=10)
     return load.gap_ms(killed_ns) or 0.0
 

@@ -33,13 +33,13 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms
 FOUNDERS = 3
 NODES = 5
 SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
-"""Quick restarts, since only this test kills the same process again and again."""
+"""Restart processes without backoff, because this campaign kills the same process repeatedly."""
 _KILLED_WITHIN_MS = 60
 """The leader is killed within this time after the start of a joint change, which takes about as long."""
 _SETTLE_MS = 500
 """Time after a step that still counts as part of it, since its effects may come a little later."""
 _CALM_MS = 3_000
-"""Five times the longest election timeout, in which nodes that left could have disturbed the others."""
+"""How long to watch for disturbances by removed nodes: five times the longest election timeout."""
 _CHANGE_TIMEOUT_MS = 30_000
 _POLL_MS = 20
 
@@ -51,7 +51,7 @@ class MeasuredStep(NamedTuple):
     took_ms: float
     gap_ms: float
     failed: int
-    """Tries of writes that were refused or got no answer. Each was repeated."""
+    """The number of write attempts that were rejected or got no reply. Each was retried."""
 
     def __str__(self) -> str:
         return f"{self.what:34} {self.took_ms:7.0f} ms   gap {self.gap_ms:6.1f} ms   {self.failed} tries failed"
@@ -101,12 +101,12 @@ class Administrator:
         return member
 
     def voters(self) -> list[int]:
-        """Returns the voters, by their numbers in this program."""
+        """Return the node numbers of the voters. These differ from member ids."""
         rows = self.members()["members"]
         return sorted(int(row["name"].removeprefix("node")) for row in rows if row["role"] == "voter")
 
     def leader(self) -> int:
-        """Returns the leader, by its number in this program. Ids belong to the cluster, and are never used twice."""
+        """Return the node number of the leader. It may differ from the member id, since ids are never reused."""
         document = self.members()
         names = {row["id"]: row["name"] for row in document["members"]}
         return int(names[document["leader"]].removeprefix("node"))
@@ -127,7 +127,7 @@ class Administrator:
     def wait_for_leader(self, node: int) -> None:
         self.wait_until(lambda: self.leader() == node, f"node{node} as leader")
 
-    # Changes. Each returns once it is committed and the membership is simple again.
+    # Membership changes. Each returns once the change is committed and the configuration is no longer joint.
 
     def join(self, node: int) -> None:
         self.cluster.join(node, via=self.active_nodes[0])
@@ -176,7 +176,7 @@ class Administrator:
     def change(self, changes: list[Document]) -> None:
         """Requests changes of members. Raises Unavailable if they were refused."""
         reply = self.request(self.active_nodes[0], "POST", "/cluster/members", {"changes": changes})
-        if reply.status not in (200, 504):  # 504: it may have happened, and the caller checks that
+        if reply.status not in (200, 504):  # after 504 the change may have happened; the caller checks
             raise Unavailable(f"{changes} were refused: {reply.status} {reply.body.decode()}")
 
     def request(self, node: int, method: str, path: str, body: Document | None) -> HttpReply:
@@ -202,8 +202,9 @@ def grow(admin: Administrator, kill_after_ms: float | None = None) -> None:
 
 
 def shrink(admin: Administrator) -> list[str]:
-    """Shrinks the cluster to three voters; the leader leaves first. Returns the disturbances by nodes that left, which
-    keep running.
+    """Shrink the cluster to three voters, removing the leader first.
+
+    The removed nodes keep running. Return a message if they cause an election.
     """
     leader = admin.leader()
     with admin.step(f"the leader, node{leader}, is removed"):
@@ -215,7 +216,7 @@ def shrink(admin: Administrator) -> list[str]:
 
 
 def check_stability(admin: Administrator, for_ms: float) -> list[str]:
-    """Waits, and returns everything that changed although nothing should have."""
+    """Wait for `for_ms`, and return a message if the leader or the term changed in that time."""
     before = admin.leader(), admin.term()
     with admin.step("nothing happens for a while"):
         sleep_ms(for_ms)
@@ -224,7 +225,7 @@ def check_stability(admin: Administrator, for_ms: float) -> list[str]:
 
 
 def wipe_removed(admin: Administrator) -> None:
-    """Stops the nodes that were removed, and gives their places empty disks."""
+    """Stop the removed nodes and delete their data, so that they can join again as new members."""
     for node in set(range(NODES)) - set(admin.active_nodes):
         admin.cluster.terminate(node)
         shutil.rmtree(admin.cluster.data_of(node))

@@ -1,14 +1,13 @@
-"""Runs a year of an operator's work in a few minutes, under a steady load. No request may fail, and no write may be
-lost.
+"""Performs an operator's tasks on a cluster under a steady load. No request may fail, and no write may be lost.
 
-    python -m bench.faults.operations [--rate 100] [--quick]
+    python -m bench operations [--rate 100] [--quick]
 
 Five machines (network namespaces) run a cluster as docs/operations.md describes, and everything is done with the
 commands on that page. Meanwhile clients send equal numbers of writes and linearizable reads to all members in turn, and
-try the next member if one refuses or does not answer. A request has failed if no member carried it out within 10 s. The
+try the next member if one refuses or does not answer. A request has failed if no member executed it within 10 s. The
 longest gap is the longest time in which no request succeeded. The time of the slowest request includes all of its
-tries. A write is lost if it was acknowledged and a scan after the step does not show it. The exit status is 0 only if
-nothing is lost, and no request failed except while the majority was lost. It needs root, iproute2, nftables and
+attempts. A write is lost if it was acknowledged and a scan after the step does not show it. The exit status is 0 only
+if nothing is lost, and no request failed except while the majority was lost. It needs root, iproute2, nftables and
 e2fsprogs.
 """
 
@@ -47,7 +46,7 @@ DISK_BYTES = 1_024 * MIB
 SETTLE_MS = 1_000
 """Time after a step that still counts as part of it, since its effects may come a little later."""
 OUTAGE_MS = 3_000
-"""How long a fault lasts before anybody reacts."""
+"""How long a fault lasts before the operator reacts."""
 INVALID_CONFIG = 2
 """Exit status of a command with an invalid configuration."""
 _POLL_MS = 50
@@ -87,7 +86,7 @@ class OperatorRun:
         self.use_members(self.members)
         self.rows: list[StepResult] = []
         self.unavoidable = 0
-        """Requests that failed while no node could have served them."""
+        """The number of requests that failed while the cluster had no majority."""
 
     # Measuring.
 
@@ -113,12 +112,12 @@ class OperatorRun:
         return [key for key, value in acknowledged.items() if found.get(key) != value]
 
     def use_members(self, members: Sequence[int]) -> None:
-        """Tells the clients which nodes to use from now on."""
+        """Direct the loads to these nodes from now on."""
         self.members = list(members)
         for load in self.loads:
             load.set_members(members)
 
-    # The year.
+    # The steps.
 
     def upgrade(self) -> None:
         """Upgrades from the released program to this one, downgrades again, and upgrades once more."""
@@ -143,7 +142,7 @@ class OperatorRun:
                 self.cluster.wait_until_healthy(node)
 
     def dead_host(self) -> None:
-        """Cuts the power of the leader's host. No other host is told."""
+        """Cut the power of the leader's host. Its connections go silent without being closed."""
         cluster = self.cluster
         cluster.cli(0, "transfer", "node4")
         with self.step("the leader's host loses its power"):
@@ -284,7 +283,7 @@ def run(steps: Sequence[Callable[[OperatorRun], None]], rate: float) -> Operator
         operator = OperatorRun(cluster, rate)
         print(TABLE_HEADER)
         with contextlib.ExitStack() as load:
-            with cluster.on_client_host():  # the thread of the load starts there, and stays
+            with cluster.on_client_host():  # the load's thread inherits this network namespace
                 load.enter_context(running(*operator.loads))
             sleep_ms(SETTLE_MS)
             for step in steps:

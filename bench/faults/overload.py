@@ -1,18 +1,18 @@
 """Sends three times as many requests as five nodes can handle, for a minute, while one follower is stopped.
 
-    python -m bench.faults.overload [--seconds 60] [--store etcd] [--cases "http writes" "http mixed" "redis writes"]
+    python -m bench overload [--seconds 60] [--store etcd] [--cases "http writes" "http mixed" "redis writes"]
 
 The offered load rises in steps until throughput stops growing: that is the peak. Then all processes of one follower are
 stopped (SIGSTOP), and the other four nodes are offered three times the peak. When the follower runs again, half the
-peak is offered. Requests start at their rate, whatever happens to the others (bench/load/paced.py), on 2,500
-connections to each node. A request that finds no free connection waits for one. Its time includes the wait, and it may
-never start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
+peak is offered. Requests start on schedule, whatever happens to the others (bench/load/paced.py), on 2,500 connections
+to each node. A request that finds no free connection waits for one. Its latency includes the wait, and it may never
+start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
 
-The exit status is 0 only if at least 70 % of the peak was still carried out, no process grew or used more than
-MEMORY_MB_MAX, no leader changed, and the slowest hundredth of requests was soon as fast as before. Every other request
-must have been refused in time (429 or 503 with Retry-After; over Redis' protocol TRYAGAIN or CLUSTERDOWN). Requests
-that never began are counted, but are no fault: at this rate all connections are busy even if an answer takes half a
-second, and no node has heard of the other requests.
+The exit status is 0 only if throughput stayed above 70 % of the peak, no process grew or used more than MEMORY_MB_MAX,
+the leader did not change, and the 99th percentile of the latency soon returned to normal. Every other request must have
+been refused in time (429 or 503 with Retry-After; TRYAGAIN or CLUSTERDOWN over the Redis protocol). Requests that never
+started are counted, but are not a violation: at this rate all connections are busy even if a reply takes half a second,
+and no node has received those requests.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ GROWTH_MB_MAX = 16
 end.
 """
 ANSWER_MS_MAX = 4_500
-"""The time after which a node gives up (`api.request_timeout_ms`)."""
+"""The time limit for any reply, which allows for a node's `api.request_timeout_ms`."""
 _REQUESTS = 20_000
 """The number of requests that are prepared; they are sent repeatedly."""
 _CONNECTIONS = 2_500
@@ -56,13 +56,13 @@ _STEP_S = 3.0
 _BEFORE_S = 5.0
 """The length of the load at half the peak before the overload."""
 _AFTER_S = 60.0
-"""The follower that was stopped has a minute of writes to catch up with, on the same processors."""
+"""The length of the load after the overload. The stopped follower must catch up on a minute of writes meanwhile."""
 
 AnyCluster = LocalCluster | EtcdCluster
 
 
 class OverloadProtocol(NamedTuple):
-    """A protocol, and how clients use it."""
+    """The port, request encodings and expected refusals of one protocol."""
 
     port: Callable[[AnyCluster, int], int]
     """Returns the port of a node."""
@@ -128,7 +128,7 @@ class MemorySampler:
             f"{name} {node}": pid for node in range(cluster.nodes) for name, pid in cluster.pids(node).items()
         }
         self.samples: dict[str, list[float]] = {name: [] for name in self._pids}
-        """In MB."""
+        """The resident memory of each process in MB, one sample per second."""
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._sample)
 
@@ -152,8 +152,9 @@ class MemorySampler:
 
     @property
     def growth_mb(self) -> tuple[float, str]:
-        """Returns the largest growth from the second quarter, when all buffers have been used, to the end, and where it
-        was.
+        """The largest growth of any process from the second quarter of the samples to the end, and that process's name.
+
+        By the second quarter, all buffers have been used.
         """
         return max(
             (max(sizes[len(sizes) // 2 :]) - max(sizes[len(sizes) // 4 : len(sizes) // 2 + 1]), name)
@@ -162,7 +163,7 @@ class MemorySampler:
 
 
 def find_peak(clients: PacedClients, requests: Sequence[bytes]) -> float:
-    """Returns the highest number of requests per second that are carried out, however many are offered."""
+    """Raise the offered load until throughput stops growing, and return the highest throughput per second."""
     peak, rate, failed = 0.0, float(_FIRST_RATE), 0
     while failed < 2:
         tally = clients.offer(requests, rate, _STEP_S)
@@ -176,12 +177,12 @@ def find_peak(clients: PacedClients, requests: Sequence[bytes]) -> float:
 
 class OverloadOutcome(NamedTuple):
     peak: float
-    """Requests carried out per second."""
+    """The highest throughput, in requests per second."""
     before: LoadStats
-    """At half the peak."""
+    """The load at half the peak, before the overload."""
     during: LoadStats
     after: LoadStats
-    """At half the peak again."""
+    """The load at half the peak, after the overload."""
     memory: MemorySampler
     leaders: tuple[tuple[int, int], tuple[int, int]]
     """The leader and its term, before and after the overload."""
@@ -207,7 +208,7 @@ class OverloadOutcome(NamedTuple):
         return None
 
     def faults(self, refusals: frozenset[str]) -> list[str]:
-        """Returns a sentence about each promise that was broken."""
+        """Return a message for each limit that was violated."""
         others = (self.during.counts().keys() | self.after.counts().keys()) - refusals - {DONE}
         (most_mb, largest), (grown_mb, growing) = self.memory.peak_mb, self.memory.growth_mb
         found = {f"some requests ended with {outcome}": True for outcome in sorted(others)} | {
@@ -278,7 +279,7 @@ def _leader(cluster: AnyCluster) -> tuple[int, int]:
 
 @contextlib.contextmanager
 def high_priority() -> Iterator[None]:
-    """Gives this process priority for the processor, if permitted, since real clients have their own machines."""
+    """Raise this process's CPU priority during the block, if permitted, since real clients have their own machines."""
     before = os.getpriority(os.PRIO_PROCESS, 0)
     with contextlib.suppress(PermissionError):
         os.setpriority(os.PRIO_PROCESS, 0, -15)

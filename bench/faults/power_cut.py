@@ -55,7 +55,7 @@ SETTINGS = {
     "log.retain_bytes": str(64 * KIB),
     "storage.memtable_bytes": str(256 * KIB),
 }
-"""Such small limits that files are created and finished all the time."""
+"""Tiny limits, so that files are created and closed all the time."""
 FLUSH_INTERVALS_MS = (100, 1_000, 10_000)
 """Chosen at random for each start: data that is flushed often and data that is hardly ever flushed fail in different
 ways.
@@ -67,20 +67,20 @@ _POLL_MS = 10
 
 
 class StartTimes(NamedTuple):
-    """Times since the start of the launcher."""
+    """The times from launching the cluster until it served reads."""
 
     serving_ms: float
-    """When a linearizable read was answered."""
+    """The time until a linearizable read was answered."""
     all_up_ms: float
-    """When every node had answered a stale read."""
+    """The time until every node had answered a stale read."""
 
 
 class RecoveryFailed(Exception):
-    """Raised when nodes did not come up by themselves."""
+    """Raised when nodes do not recover without manual help."""
 
 
 class PowerCuts:
-    """Owns the disk and everything on it, until `close`."""
+    """Runs cycles of starts and power cuts on one loop disk, which it owns until `close`."""
 
     def __init__(self, nodes: int, seed: int, *, is_control: bool) -> None:
         self.seed = seed
@@ -114,8 +114,9 @@ class PowerCuts:
         self._set_up()
 
     def cycle(self, number: int) -> list[str]:
-        """Starts the cluster, looks for lost writes, applies load, and cuts the power. Returns what was wrong. Raises
-        RecoveryFailed.
+        """Start the cluster, check for lost writes, apply load, and cut the power.
+
+        Returns a message for each violation. Raises RecoveryFailed if the cluster does not come up.
         """
         if number % FRESH_EVERY == 0:
             self.reset_disk()
@@ -219,7 +220,7 @@ class PowerCuts:
     """The process that syncs the log."""
 
     def _create_cluster(self, directory: Path) -> LocalCluster | EtcdCluster:
-        # On the same disk, the syncs of the monitor would also save what the nodes did not sync.
+        # Keep the monitor's history on another disk. Its syncs would also persist data that the nodes did not sync.
         settings = {"monitor.history_dir": str(self.directory / "monitor.history")}
         if not self._is_control:
             settings |= SETTINGS
@@ -305,7 +306,7 @@ class PowerCuts:
 
 
 class EtcdPowerCuts(PowerCuts):
-    """Does the same with etcd, whose settings stay unchanged."""
+    """Runs the same cycles on etcd, with its default settings."""
 
     _log_writer = "etcd"
 

@@ -1,15 +1,15 @@
 """Kills processes of the nodes again and again under a steady load of writes. Their supervisors restart them.
 
-    python -m bench.faults.process_kills [--kills 50] [--processes storage] [--seed S] [--nodes 5]
+    python -m bench process-kills [--kills 50] [--processes storage] [--seed S] [--nodes 5]
 
 Each kill (-9) hits the api, consensus or storage process of a random node. The time to serving is measured from the
-kill until that node carries out a write again, for which it needs all three. RocksDB loses what it had not flushed, and
+kill until that node executes a write again, for which it needs all three. RocksDB loses what it had not flushed, and
 the entries since then must be applied again exactly once. At the end every acknowledged write must be there, the
 revision must equal the number of writes that took effect, and all nodes must have the same state.
 
 Then the supervision itself is tested. In one case a node's files name pids that now belong to other processes, which no
-command may touch. In the other a process is killed whenever it comes up, and the supervisor must give up and say why.
-The exit status is 0 only if all of this went well.
+command may touch. In the other a process is killed whenever it comes up, and the supervisor must give up and report
+why. The exit status is 0 only if all of this went well.
 
 Planted bug that this test caught (docs/durability.md): storage that comes up one entry ahead of its data.
 """
@@ -37,7 +37,7 @@ PROCESSES = ("api", "consensus", "storage")
 SETTINGS = {
     "storage.memtable_bytes": str(256 * KIB),
     "storage.flush_interval_ms": "1000",
-    # Each kill must count as the first one: a process that is killed repeatedly is restarted with growing delays.
+    # Disable the backoff, which would delay the restart of a process that is killed repeatedly.
     "supervisor.backoff_max_ms": "100",
     "supervisor.crash_loop_restarts": "1000",
 }
@@ -74,7 +74,7 @@ def _wait_until_served(cluster: LocalCluster, node: int) -> None:
 
 
 def check_pid_reuse(cluster: LocalCluster) -> list[str]:
-    """Checks commands on a dead node whose pids all belong to other processes by now. Returns what was wrong."""
+    """Check that commands on a dead node spare unrelated processes that have reused its pids. Return any violations."""
     node = load(cluster.config_path, environment={}).node(0)
     pids = set(cluster.pids(0).values())
     cluster.kill(0)
@@ -101,7 +101,9 @@ def _rename_pids(path: Path, old: set[int], new: int) -> None:
 
 
 def crash_loop() -> tuple[int, list[str]]:
-    """Kills a process whenever it comes up. Returns how often it was restarted, and what was wrong."""
+    """Kill storage whenever it comes up, until the supervisor gives up. Return the number of restarts, and any
+    violations.
+    """
     settings = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": str(_RESTARTS_MAX)}
     with LocalCluster(1, settings=settings) as cluster:
         node = load(cluster.config_path, environment={}).node(0)

@@ -33,7 +33,10 @@ _PAUSE_MS = 10
 
 
 class LockWorker:
-    """One process. After an error it goes on with the next node, and first finds out what its last command has done."""
+    """A client that increments the counter under the lock.
+
+    After an error it moves to the next node, and first finds out whether its last command took effect.
+    """
 
     def __init__(self, ports: Sequence[int], first: int) -> None:
         clients = [redis.Redis(port=port, retry=Retry(NoBackoff(), 0), socket_timeout=10) for port in ports]
@@ -46,7 +49,7 @@ class LockWorker:
         token = uuid.uuid4().hex
         while not self._try(lambda client: client.lock(LOCK).acquire(blocking=False, token=token)):
             if self._retry(lambda client: client.get(LOCK)) == token.encode():
-                break  # it was taken by the try that had no answer
+                break  # an attempt that got no reply has acquired the lock
             sleep_ms(_PAUSE_MS)
         value = int(self._retry(lambda client: client.get(COUNTER)) or 0)
         self._retry(lambda client: client.set(COUNTER, value + 1))
@@ -56,12 +59,13 @@ class LockWorker:
     def _release(client: redis.Redis, token: str) -> bool:
         lock = client.lock(LOCK)
         lock.local.token = token.encode()
-        with contextlib.suppress(redis.exceptions.LockNotOwnedError):  # it was released by the try that had no answer
+        # an attempt that got no reply has released the lock
+        with contextlib.suppress(redis.exceptions.LockNotOwnedError):
             lock.release()
         return True
 
     def _try(self, call: Callable[[redis.Redis], Any]) -> Any:
-        """The answer, or None after an error."""
+        """Return the result of `call`. After an error, move to the next node and return None."""
         try:
             return call(self._client)
         except redis.RedisError:

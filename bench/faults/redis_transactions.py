@@ -1,12 +1,12 @@
-"""Counts with WATCH and MULTI through redis-py while leaders are killed, and checks that each transaction was told the
-truth.
+"""Increments a counter with WATCH and MULTI while leaders are killed, and checks each transaction's reported outcome.
 
-    python -m bench.faults.redis_transactions [--minutes 5] [--every 5] [--nodes 5] [--workers 8]
+    python -m bench redis-transactions [--minutes 5] [--every 5] [--nodes 5] [--workers 8]
 
-Workers read a counter under WATCH, and increment it in a transaction that also writes a unique mark. After each failure
-they continue with the next node. The leader is killed (-9) every few seconds. In the end there must be a mark for every
-transaction that was reported as done, and none for one that was reported as refused, and the counter must equal the
-number of marks. So no increment was lost, and none counted twice. The exit status is 0 only then.
+Workers use redis-py to read a counter under WATCH, and increment it in a transaction that also writes a unique mark.
+After each failure they continue with the next node. The leader is killed (-9) every few seconds. In the end there must
+be a mark for every transaction that was reported as done, and none for one that was reported as refused, and the
+counter must equal the number of marks. So no increment was lost, and none counted twice. The exit status is 0 only
+then.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ReportedOutcomes(NamedTuple):
 
 
 def count(cluster: LocalCluster, worker: int, is_over: threading.Event) -> ReportedOutcomes:
-    """Adds 1 again and again."""
+    """Increment the counter in transactions until `is_over` is set, and return their outcomes."""
     ports = [cluster.ports((worker + node) % cluster.nodes)["native"] for node in range(cluster.nodes)]
     never = Retry(NoBackoff(), 0)
     clients = [redis.Redis(port=port, retry=never, socket_timeout=_SOCKET_TIMEOUT_S) for port in ports]
@@ -96,7 +96,7 @@ def kill_leaders(cluster: LocalCluster, minutes: float, every_s: float) -> int:
 
 
 def faults_of(reported: ReportedOutcomes, marks: set[str], counter: int) -> list[str]:
-    """Returns a sentence for each promise that was broken."""
+    """Return a message for each way in which the stored marks and counter contradict the reported outcomes."""
     found = []
     if lost := reported.done - marks:
         found.append(f"{len(lost)} transactions were told as done and are not there, such as {min(lost)}")

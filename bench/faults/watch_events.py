@@ -45,8 +45,8 @@ _BATCH = 25
 _BETWEEN_TRIES_S = 0.02
 _REVISIONS_PER_S = 1_500
 _STANDSTILL_S = 60.0
-"""The time after the last write for which a watcher may stand still before it is given up. On a busy machine watchers
-that lag need longer than that in total.
+"""How long a watcher may make no progress after the last write. This is not a total limit, because on a busy machine a
+lagging watcher needs longer to catch up.
 """
 _FINISH_S = 600.0
 _LEAVE_SHARE = 0.0005
@@ -74,7 +74,7 @@ SETTINGS = {
 
 
 class HistoryWriter:
-    """Writes until `revisions` have taken effect."""
+    """Writes until `revisions` writes have taken effect, and records the changes of each revision."""
 
     def __init__(self, ports: list[int], revisions: int, rng: random.Random) -> None:
         self._ports = ports
@@ -118,7 +118,7 @@ class HistoryWriter:
                 return None
             if path != "/batch" or all(result["status"] == 200 for result in answer["results"]):
                 return answer
-            # If some of a batch must be retried, all of it is, since those that are done change nothing.
+            # Retry the whole batch. The idempotency key keeps completed operations from being repeated.
             await asyncio.sleep(_BETWEEN_TRIES_S)
 
     def _key(self) -> str:
@@ -164,7 +164,10 @@ class HistoryWriter:
 
 
 class WatcherGroup:
-    """Runs all watchers. They end once each has seen the last revision or stands still. The last one is a sleeper."""
+    """Runs all watchers, each until it has seen the last revision or stops making progress.
+
+    The last watcher sleeps between its connections, so that the history it needs gets compacted.
+    """
 
     def __init__(
         self, ports: list[int], watchers: int, writer: HistoryWriter, sleep_revisions: int, rng: random.Random
@@ -195,7 +198,7 @@ class WatcherGroup:
         self.is_over = True
 
     async def _sleep(self) -> None:
-        """Sleeps until much has happened, or nothing more will."""
+        """Sleep until `sleep_revisions` more revisions are written, or the writer is done."""
         until = len(self._writer.history) + self._sleep_revisions
         while len(self._writer.history) < until and not self._writer.is_done.is_set():
             await asyncio.sleep(0.05)
@@ -221,7 +224,7 @@ class WatcherGroup:
         ]
 
     def check(self) -> list[str]:
-        """Returns a sentence about every broken property, and about every watcher that did not reach the end."""
+        """Return a message for each violated property, and for each watcher that did not reach the last revision."""
         found = [message for story in self.stories() for message in broken(story)]
         return found + [
             f"watcher {number} has come to {watcher.position}, not {self._writer.last};"
@@ -236,7 +239,7 @@ async def _no_pause() -> None:
 
 
 class NodeKiller:
-    """Disturbs the nodes, in one way after another, while writers and watchers run."""
+    """Kills and restarts nodes and their processes in a fixed rotation, while writers and watchers run."""
 
     def __init__(self, cluster: LocalCluster, writer: HistoryWriter, away_revisions: int, rng: random.Random) -> None:
         self._cluster = cluster

@@ -1,4 +1,4 @@
-"""A cluster of real nodes on loopback, started by the launcher as a user would; for system tests and campaigns."""
+"""Runs a cluster of real nodes on loopback, started by the launcher as a user would start it."""
 
 from __future__ import annotations
 
@@ -29,20 +29,18 @@ from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(os.environ.get("BENCH_PROGRAM") or ROOT).resolve()
-"""The checkout whose nodes run if the caller names no other: this one, or its compiled copy (`make compiled`)."""
+"""The checkout whose nodes run by default: this one, or the one in BENCH_PROGRAM, such as its compiled copy."""
 _POLL_MS = 20
 TIMEOUT_MS = 120_000
-"""The time limit for things that usually take a moment. A busy machine may need longer, and a success does not wait for
-the limit.
-"""
+"""The timeout for operations that usually take a moment. It is generous because the machine may be busy."""
 _COMMAND_TIMEOUT_S = 300
-"""The time limit for commands. Only a hang exceeds it."""
+"""The timeout for launcher commands. Only a command that hangs exceeds it."""
 
 
 class HttpReply(NamedTuple):
     status: int
     headers: dict[str, str]
-    """Names in lower case."""
+    """The response headers, with names in lower case."""
     body: bytes
 
     @property
@@ -52,8 +50,10 @@ class HttpReply(NamedTuple):
 
 
 def kill_now(pids: Mapping[str, int], process: str | None = None) -> None:
-    """Kills the processes of one node, or only `process`, with SIGKILL. `pids` has the form that LocalCluster.pids
-    returns. The supervisor is killed first, and its children die with it, so some may be gone before their turn.
+    """Kill the processes of one node, or only `process`, with SIGKILL.
+
+    `pids` is a result of `LocalCluster.pids`. The supervisor is killed first. Its children die with it, so some may
+    already be gone.
     """
     for name, pid in sorted(pids.items(), reverse=True):
         if process in (None, name):
@@ -71,7 +71,7 @@ def _is_alive(pid: int | None) -> bool:
 def wait_until(
     condition: Callable[[], object], what: str, within_ms: float = TIMEOUT_MS, poll_ms: float = _POLL_MS
 ) -> None:
-    """Returns once `condition` is true. Nodes that do not answer are asked again. Raises TimeoutError."""
+    """Poll until `condition` is true, ignoring Unavailable and Unknown. Raises TimeoutError that names `what`."""
     deadline_ns = deadline_after_ms(within_ms)
     while True:
         with contextlib.suppress(Unavailable, Unknown):
@@ -83,7 +83,7 @@ def wait_until(
 
 
 class Cluster(ABC):
-    """A cluster of any store. Leaving the `with` ends everything that it has started."""
+    """The base class for clusters of VaultDB and of etcd. A `with` block starts the cluster and closes it on exit."""
 
     nodes: int
 
@@ -95,7 +95,7 @@ class Cluster(ABC):
 
     @abstractmethod
     def status(self, node: int) -> dict[str, Any]:
-        """Returns what the node says. `leader_id` is None or -1 if it knows no leader."""
+        """Return the status that the node reports. Its `leader_id` is None or -1 if the node knows no leader."""
 
     def __enter__(self) -> Self:
         try:
@@ -111,7 +111,7 @@ class Cluster(ABC):
     def leader(
         self, *, but: int | None = None, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS
     ) -> int:
-        """Returns the leader, other than `but`, that a majority of `among` (default: all nodes) agree on."""
+        """Wait until a majority of `among` (default: all nodes) agree on a leader other than `but`, and return it."""
         queried = range(self.nodes) if among is None else among
         found: list[int] = []
 
@@ -127,8 +127,9 @@ class Cluster(ABC):
         return found[0]
 
     def leader_of_all(self) -> int:
-        """Returns the leader once all nodes are up and follow it. With others down a fault would cost the quorum, which
-        is a different measurement.
+        """Wait until all nodes are up and follow the same leader, and return it.
+
+        Call this before injecting a fault: if other nodes were still down, the fault could cost the quorum.
         """
         found: set[int | None] = set()
 
@@ -142,7 +143,7 @@ class Cluster(ABC):
 
 
 class LocalCluster(Cluster):
-    """Owns a temporary data directory and everything that runs on it, until `close`."""
+    """A VaultDB cluster on loopback, run by the launcher. It owns a temporary data directory, which `close` deletes."""
 
     def __init__(
         self,
@@ -154,8 +155,10 @@ class LocalCluster(Cluster):
         host: str = "127.0.0.1",
         is_secure: bool = False,
     ) -> None:
-        """Starts nothing yet. `settings` are `section.field` overrides; `program` is the checkout that runs. With
-        `is_secure`, the cluster has the encryption and tokens of `config init --secure`.
+        """Write the configuration file, without starting any node.
+
+        `settings` overrides fields by their `section.field` names, and `program` is the checkout to run. With
+        `is_secure`, the cluster uses encryption and tokens, as after `config init --secure`.
         """
         self.nodes = nodes
         self.host = host
@@ -174,19 +177,19 @@ class LocalCluster(Cluster):
 
     @cached_property
     def trust(self) -> tls.Trust | None:
-        """None if the nodes do not use TLS."""
+        """The CA with which clients verify the nodes, or None if the nodes do not use TLS."""
         return tls.Trust(str(self.directory / "keys/ca.crt")) if self._root_token else None
 
     # Starting and stopping.
 
     def start(self) -> None:
         """Starts the cluster, and returns once it serves."""
-        # Nodes that a test kills stay down. Earlier releases leave them down anyway, and do not know the setting.
+        # Killed nodes must stay down. Earlier releases never restart them, and reject this setting.
         stays_down = ("--set", "cluster.self_healing=false") if self._program == PROGRAM else ()
         self.launch("start", "--detach", *stays_down)
 
     def stop(self) -> None:
-        """Stops the cluster, and returns once nothing runs any more."""
+        """Stop the cluster, and return once all its processes have exited."""
         self.launch("stop")
 
     def kill(self, node: int, process: str | None = None) -> None:
@@ -232,11 +235,12 @@ class LocalCluster(Cluster):
                 process.kill()
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    # Inspecting it.
+    # Inspection.
 
     def processes(self) -> list[psutil.Process]:
-        """Returns every running process that has a file in this cluster's directory open. All of them have their log
-        open.
+        """Return all processes that have a file open in the cluster's directory.
+
+        This finds every process of the cluster, because each keeps its log open.
         """
         found = []
         for process in psutil.process_iter():
@@ -262,7 +266,7 @@ class LocalCluster(Cluster):
         return self.request(node, "GET", "/status").json
 
     def full_status(self, node: int) -> dict[str, Any]:
-        """Like `status`, but asks again if consensus or storage was too slow to describe itself."""
+        """Return the node's status, retrying until it includes the sections of consensus and storage."""
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while True:
             found = self.status(node)
@@ -284,14 +288,14 @@ class LocalCluster(Cluster):
         raise TimeoutError(f"the nodes' digests differ after {within_ms} ms: {found}")
 
     def differing_states(self, *, among: Sequence[int] | None = None) -> list[str]:
-        """Returns a sentence if `among` (default: all nodes) do not reach the same state, else nothing."""
+        """Return a list with an error message if `among` (default: all nodes) do not reach the same state, else []."""
         try:
             self.digests(among=among)
         except TimeoutError as error:
             return [str(error)]
         return []
 
-    # Using it.
+    # Requests.
 
     def request(
         self,
@@ -303,7 +307,7 @@ class LocalCluster(Cluster):
         *,
         timeout_s: float = 10.0,
     ) -> HttpReply:
-        """Sends one request on a new connection. Raises Unavailable if nothing was sent, Unknown if no answer came."""
+        """Send one request on a new connection. Raises Unavailable if it was not sent, and Unknown if no reply came."""
         try:
             connection = self._connect(node, timeout_s)
         except OSError as error:
@@ -319,7 +323,7 @@ class LocalCluster(Cluster):
             connection.close()
 
     def login(self) -> dict[str, str]:
-        """Returns the headers that every request needs."""
+        """Return the headers that authenticate a request. They are empty if the cluster needs no token."""
         return tokens.headers(self._root_token)
 
     def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:

@@ -11,7 +11,7 @@ _CONNECT_TIMEOUT_S = 0.2
 
 
 class TimedConnection(Connection):
-    """Limits the time to connect, since a host without power does not refuse a connection but never answers."""
+    """A connection with a short connect timeout. A host without power never answers, instead of refusing to connect."""
 
     async def _connect(self) -> None:
         try:

@@ -25,7 +25,10 @@ _PORTS = {"http": 11000, "peer": 12000, "native": 13000}
 
 
 class Deployment(HostCluster):
-    """Node i starts on machine i. Machines without a founder are spares."""
+    """A cluster that is set up and administered with `vaultdb` commands.
+
+    Node i starts on machine i. Machines without a founder are spares.
+    """
 
     init_options: Sequence[str] = ()
     """Options of `config init`, with which the configuration file is made."""
@@ -38,7 +41,7 @@ class Deployment(HostCluster):
         disks: dict[int, Path] | None = None,
         settings: dict[str, str] | None = None,
     ) -> None:
-        """`disks` maps machines to directories, for machines with a different disk from this process."""
+        """`disks` maps a machine to the directory that serves as its disk. By default that is a temporary directory."""
         self._disks = disks or {}
         self._dead: set[int] = set()
         super().__init__(machines, founders=founders, settings=settings)
@@ -82,7 +85,7 @@ class Deployment(HostCluster):
         return subprocess.CompletedProcess(arguments, command.returncode, output)
 
     def spawn_vaultdb(self, node: int, *arguments: str) -> subprocess.Popen[str]:
-        """Starts a command like `vaultdb`, without waiting for it."""
+        """Start a `vaultdb` command on the machine of `node`, without waiting for it."""
         program = [sys.executable, str(ROOT / "launcher.py")]
         environment = {**os.environ, "PYTHONUNBUFFERED": "1", **self._environment(node)}
         with self.network.inside(self.machine_of(node)):
@@ -139,7 +142,7 @@ class Deployment(HostCluster):
             return connection.getresponse().read()
 
     def cut_power(self, node: int) -> None:
-        """Cuts the power of the machine. Other machines are not told that their connections to it are gone."""
+        """Cut the power of the node's machine. Its connections go silent without being closed."""
         machine = self.machine_of(node)
         self._dead.add(machine)
         pids = self.pids(node)

@@ -31,10 +31,12 @@ _POLL_MS = 10
 
 
 class LoopDisk:
-    """Owns a temporary directory with the image and the mount point, until `close`."""
+    """An ext4 file system on a loop device. Its image and mount point are in a temporary directory that `close`
+    deletes.
+    """
 
     def __init__(self, size_bytes: int) -> None:
-        """Raises OSError with the message of mkfs or mount."""
+        """Create and mount the file system. Raises OSError with the message of mkfs or mount."""
         self._directory = Path(tempfile.mkdtemp(prefix="vdb"))
         self.image = self._directory / "image"
         self.path = self._directory / "disk"

@@ -40,11 +40,12 @@ def missing_requirement() -> str | None:
 
 
 class EtcdCluster(Cluster):
-    """Owns its directory and processes until `close`."""
+    """A cluster of etcd processes. `close` kills them and deletes their data."""
 
     def __init__(self, nodes: int = 5, *, directory: Path | None = None, network: Network | None = None) -> None:
-        """Starts nothing yet. The network is closed with the cluster. Raises FileNotFoundError if etcd is not
-        installed.
+        """Prepare the cluster without starting it. `close` also closes `network`.
+
+        Raises FileNotFoundError if etcd is not installed.
         """
         if reason := missing_requirement():
             raise FileNotFoundError(reason)
@@ -55,7 +56,7 @@ class EtcdCluster(Cluster):
         self._base_port = 0 if network else free_ports(2 * nodes)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self._numbers: dict[str, int] = {}
-        """The numbers of the members, by the ids that etcd gives them."""
+        """Maps etcd's member ids to node numbers."""
 
     @property
     def network(self) -> Network:
@@ -74,7 +75,7 @@ class EtcdCluster(Cluster):
         return "http://{}:{}".format(*self._address(node, port))
 
     def on_client_host(self) -> contextlib.AbstractContextManager[None]:
-        """Puts this thread on the clients' host."""
+        """Return a context in which this thread is in the network namespace of the clients."""
         return contextlib.nullcontext() if self._network is None else self._network.inside(self.nodes)
 
     # Starting and stopping.
@@ -149,7 +150,7 @@ class EtcdCluster(Cluster):
         if self._network is not None:
             self._network.close()
 
-    # Inspecting it.
+    # Inspection.
 
     def status(self, node: int) -> dict[str, Any]:
         """Returns the status. As in VaultDB's /status, `leader_id` is the number of a node in this cluster, or None."""
@@ -174,7 +175,7 @@ class EtcdCluster(Cluster):
             sleep_ms(_POLL_MS)
         raise TimeoutError(f"the members' hashes differ after {within_ms} ms: {found}")
 
-    # Using it.
+    # Requests.
 
     def connection(self, node: int, timeout_s: float) -> EtcdConnection:
         return EtcdConnection(*self.http_address(node), timeout_s=timeout_s)

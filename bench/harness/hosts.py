@@ -1,8 +1,8 @@
 """Runs nodes on separate hosts (network namespaces), each with its own /etc/hosts and a DNS server that never answers.
 
-    with Hosts(3) as cluster:
-        cluster.network.cut()       packets between all of them are lost, silently
-        cluster.forget_names()      names are known to nobody but the DNS server from now on
+    with HostCluster(3) as cluster:
+        cluster.network.cut()        all packets between the hosts are silently dropped
+        cluster.clear_etc_hosts()    from now on, every lookup of a name goes to the DNS server
 
 The kernel kills the nodes when the thread that started them ends.
 """
@@ -23,10 +23,14 @@ _MOUNT_ETC = 'for file in "$0"/*; do mount --bind "$file" "/etc/${file##*/}" || 
 
 
 class HostCluster(StandaloneCluster):
-    """Every node has the address `vault<id>.internal`. Requests to a node are sent from its own host."""
+    """A cluster in which node i runs on its own host, `vault<i>.internal`. Requests to a node are sent from that
+    host.
+    """
 
     def __init__(self, nodes: int = 3, *, founders: int | None = None, settings: dict[str, str] | None = None) -> None:
-        """Raises OSError or CalledProcessError if the machine lacks something; `network.why_not` says what."""
+        """Raises OSError or CalledProcessError if network namespaces are unavailable; see
+        `network.missing_requirement`.
+        """
         self.network = Network(nodes + 1)
         self._programs: dict[int, Path] = {}
         self._machines: dict[int, int] = {}
@@ -38,8 +42,9 @@ class HostCluster(StandaloneCluster):
             self.write_etc_hosts(node)
 
     def etc(self, node: int) -> Path:
-        """Returns the directory with the files of its host's /etc. Nodes see changes inside a file, but not a file that
-        replaces it.
+        """Return the directory whose files are mounted over those in /etc on the node's host.
+
+        A running node sees a file being modified in place, but not a file being replaced.
         """
         return self.directory / f"etc{node}"
 
@@ -51,19 +56,17 @@ class HostCluster(StandaloneCluster):
         return self._machines.get(node, node)
 
     def move(self, node: int, machine: int) -> None:
-        """Moves the node to another host, where it runs from its next start on. Its name leads to the new address on
-        every host.
-        """
+        """Move the node to another host from its next start on, and point its name to the new address on every host."""
         self._machines[node] = machine
         for other in range(self.nodes):
             self.write_etc_hosts(other)
 
     def http_address(self, node: int) -> tuple[str, int]:
-        """Returns the address and port, for callers that cannot resolve its name."""
+        """Return the IP address and HTTP port of the node, for callers that cannot resolve its name."""
         return self.network.address(self.machine_of(node)), self.ports(node)["http"]
 
     def on_client_host(self) -> contextlib.AbstractContextManager[None]:
-        """Puts this thread on a host without a node, where clients run."""
+        """Return a context in which this thread is on the clients' host, which runs no node."""
         return self.network.inside(self.nodes)
 
     def program_of(self, node: int) -> Path:
@@ -74,7 +77,7 @@ class HostCluster(StandaloneCluster):
         self._programs[node] = program
 
     def write_etc_hosts(self, node: int, **other: str) -> None:
-        """Writes the names that the node knows. `other` gives wrong addresses for some hosts, by `vault<id>`."""
+        """Write the /etc/hosts of the node. `other` overrides the addresses of some hosts, by the name `vault<id>`."""
         found = {f"vault{host}": self.network.address(self.machine_of(host)) for host in range(self.nodes)} | other
         lines = [f"{address} {name}.internal\n" for name, address in found.items()]
         (self.etc(node) / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines), encoding="ascii")
@@ -88,7 +91,7 @@ class HostCluster(StandaloneCluster):
         self.network.close()
 
     def connection(self, node: int, timeout_s: float) -> TimedConnection:
-        """Returns a connection. It is made on the host of the event loop's thread: see `on_client_host`."""
+        """Return a connection, which is opened on the host of the event loop's thread: see `on_client_host`."""
         return TimedConnection(*self.http_address(node), timeout_s=timeout_s)
 
     def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
@@ -102,8 +105,6 @@ class HostCluster(StandaloneCluster):
             return super()._spawn(node, [*self._namespace_prefix(node), *command], output)
 
     def _namespace_prefix(self, node: int) -> list[str]:
-        """Returns the start of a command line, with which the command sees the files of `etc` and ends with this
-        thread.
-        """
+        """Return a command prefix that mounts the files of `etc(node)`, and kills the command when this thread ends."""
         private_mounts = ["unshare", "--mount", "--propagation", "slave"]
         return ["setpriv", "--pdeathsig", "KILL", *private_mounts, "sh", "-c", _MOUNT_ETC, str(self.etc(node))]

@@ -28,7 +28,7 @@ import psutil
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 _OUTER = "VDB_BENCH_OUTER_PID_NAMESPACE"
-"""Set only inside: the outer pid namespace."""
+"""An environment variable that holds the outer pid namespace. It is set only for the isolated process."""
 _UNSHARE = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 _STOP_TIMEOUT_S = 20.0
 _GONE_WITHIN_MS = 10_000
@@ -37,13 +37,11 @@ _POLL_MS = 5
 _CLONE_NEWNS = 0x20000
 
 SKIPPED = 77
-"""Exit status of a harness that cannot run here, as in automake's tests."""
+"""The exit status of a benchmark that cannot run on this machine, as in automake's tests."""
 
 
 def missing_requirement(*programs: str, needs_disk: bool = True) -> str | None:
-    """Returns what this machine lacks for an isolated harness that uses `programs`, as a sentence, or None if it can
-    run.
-    """
+    """Return the reason why `isolated` or one of `programs` cannot run on this machine, or None if all can."""
     disk_programs = ("mkfs.ext4", "mount", "umount") if needs_disk else ()
     wanted = ("unshare", "setpriv", *disk_programs, *programs)
     missing = [name for name in wanted if shutil.which(name) is None]
@@ -70,7 +68,7 @@ def isolated(module: str, main: Callable[[], int]) -> int:
     try:
         return child.wait()
     except KeyboardInterrupt:
-        # Ctrl-C in a terminal has reached the harness too, which may clean up and report.
+        # Ctrl-C in a terminal has also reached the child. Give it time to clean up and report.
         with contextlib.suppress(subprocess.TimeoutExpired):
             child.wait(_STOP_TIMEOUT_S)
         return 130
@@ -88,19 +86,20 @@ def keep_mounts_private() -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(_CLONE_NEWNS) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    for propagation in ("--make-rprivate", "--make-rshared"):  # first separates it from the outside, then shares within
+    # detach from the outer namespace first, then share with child namespaces
+    for propagation in ("--make-rprivate", "--make-rshared"):
         subprocess.run(["mount", propagation, "/"], capture_output=True, check=True)
 
 
 def processes() -> list[psutil.Process]:
-    """Returns all processes in this namespace except the harness and its init."""
+    """Return all processes in this pid namespace, except this process and init."""
     if not _is_inside():
         raise RuntimeError("outside of a namespace of its own a harness does not touch all processes")
     return [process for process in psutil.process_iter() if process.pid not in (1, os.getpid())]
 
 
 def kill_all() -> None:
-    """Kills all of them with kill -9, and returns when they have ended."""
+    """Kill all other processes in this pid namespace with SIGKILL, and return when they have exited."""
     deadline_ns = deadline_after_ms(_GONE_WITHIN_MS)
     while left := [process for process in processes() if _is_alive(process)]:
         for process in left:
@@ -126,8 +125,10 @@ def _is_inside() -> bool:
 
 
 def _fork_from_init() -> None:
-    """Forks and returns in the child. The first process of the namespace reaps processes until the child has ended, and
-    ends with the same status.
+    """Fork, and return in the child.
+
+    The parent is pid 1 of the namespace. It reaps processes until the child has exited, and then exits with the same
+    status.
     """
     child = os.fork()
     if child != 0:

@@ -1,8 +1,8 @@
 """Simulates a bad network in front of a node's port: every request arrives, but some replies do not.
 
-A reply is dropped when its first bytes arrive, so the node has carried out the request, and the client sees its
-connection break. If the client had several requests in progress on the connection, it is unknown how many of the others
-were carried out.
+A reply is dropped when its first bytes arrive, so the node has executed the request, and the client sees its connection
+break. If the client had several requests in flight on the connection, it is unknown how many of the others were
+executed.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ _CHUNK_BYTES = 1 << 16
 
 
 class LossyProxy:
-    """Runs within one event loop, from `start` to `close`."""
+    """A TCP proxy that drops a share of the replies. It runs in one event loop, from `start` to `close`."""
 
     def __init__(
         self, port: int, share: float, generator: random.Random, *, host: str = "127.0.0.1", spared: int = 0
     ) -> None:
-        """Forwards to `port` of this machine, and drops `share` of the replies. If `host` is a different loopback
-        address from the node's, the proxy has the same port, so a client finds it where it looks for the node. The
-        first `spared` replies of a connection always arrive, for a greeting without which no request follows.
+        """Forward to `port` on 127.0.0.1, and drop `share` of the replies.
+
+        If `host` is another loopback address, the proxy listens there on the same port number as the node. The first
+        `spared` replies of each connection are never dropped, so that a handshake can complete.
         """
         self._host = host
         self.spared = spared
@@ -92,7 +93,7 @@ def served(proxies: Sequence[LossyProxy]) -> Iterator[None]:
 
 
 class _ProxiedConnection:
-    """The connection of one client, and the one to the node that was made for it. They end together."""
+    """A client's connection and the matching connection to the node. When one closes, so does the other."""
 
     def __init__(
         self,

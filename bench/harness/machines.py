@@ -1,8 +1,7 @@
 """Runs nodes on separate hosts, each with its own small disk, wall clock and uptime.
 
-Unlike the other clusters in bench/, this one is inspected and changed while nodes may be broken, so nothing here waits
-for a node that does not answer. The kernel kills the nodes when the thread that started them ends, and then unmounts
-their disks.
+Unlike its base classes, this cluster is inspected and changed while nodes may be broken, so no method waits for a node
+that does not answer. The kernel kills the nodes when the thread that started them ends, and then unmounts their disks.
 """
 
 from __future__ import annotations
@@ -29,9 +28,9 @@ from vaultdb.limits import MIB
 
 MEMBERS = 5
 SPARES = 2
-"""Hosts without a node, for clusters that grow."""
+"""The default number of hosts without a node, for clusters that grow."""
 RELEASED = "d98ede6"
-"""A commit that users run. Nodes are downgraded to it, and upgraded again."""
+"""The commit of a released version, for upgrades and downgrades."""
 DISK_BYTES = 192 * MIB
 _NO_RESTART_CODES = {2, ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG}
 """Exit codes after which packaging/vaultdb.service does not restart a node."""
@@ -42,7 +41,7 @@ _STOP_S = 3.0
 
 
 def missing_requirement() -> str | None:
-    """Returns what this machine lacks for a site and its faults, as a sentence, or None if it lacks nothing."""
+    """Return the reason why this machine cannot run a MachineCluster and its faults, or None if it can."""
     if not Path("/proc/self/ns/time").exists():
         return "no time namespaces here"
     if subprocess.run(["git", "cat-file", "-e", f"{RELEASED}^{{commit}}"], cwd=ROOT, capture_output=True).returncode:
@@ -59,12 +58,16 @@ class MemberAddress(NamedTuple):
 
 
 class MachineCluster(deployment.Deployment):
-    """Nodes 0 to 4 are the initial members. Hosts have addresses but no names, since clients resolve none."""
+    """A deployment whose disks and clocks can be made to fail.
+
+    Nodes 0 to 4 are the initial members. Hosts are configured by IP address, because clients cannot resolve their
+    names.
+    """
 
     def __init__(
         self, *, spares: int = SPARES, disk_bytes: int = DISK_BYTES, settings: dict[str, str] | None = None
     ) -> None:
-        """`spares`: how many hosts have no node."""
+        """`spares` is the number of additional hosts, which start without a node."""
         self.members = set(range(MEMBERS))
         isolation.keep_mounts_private()
         with contextlib.ExitStack() as made:
@@ -163,7 +166,7 @@ class MachineCluster(deployment.Deployment):
             if _BUG in line
         ]
 
-    # Changing them.
+    # Starting and stopping.
 
     def kill(self, node: int, process: str | None = None) -> None:
         """Kills the node or one of its processes, if it runs."""
@@ -184,8 +187,9 @@ class MachineCluster(deployment.Deployment):
             self.run(node)
 
     def keep_running(self, *, but: Collection[int]) -> list[str]:
-        """Restarts nodes that ended by themselves, as a service does. Returns a sentence about each node that must stay
-        down, with its last words.
+        """Restart nodes that have exited, except those in `but`, as systemd would.
+
+        Return a message, with the node's last output, for each node whose exit code forbids a restart.
         """
         final = []
         for node, process in list(self._processes.items()):
@@ -204,7 +208,9 @@ class MachineCluster(deployment.Deployment):
         shutil.rmtree(self.data_of(node), ignore_errors=True)
 
     def _namespace_prefix(self, node: int) -> list[str]:
-        """Also gives the node an uptime of its own, since the monotonic clocks of machines differ."""
+        """Extend the prefix to give each machine a different uptime, as the monotonic clocks of real machines
+        differ.
+        """
         return [
             *super()._namespace_prefix(node),
             "unshare",
@@ -214,6 +220,8 @@ class MachineCluster(deployment.Deployment):
         ]
 
     def _environment(self, node: int) -> dict[str, str]:
-        """With bytecode, or each start would compile everything anew."""
+        """Add the machine's wall clock, and enable bytecode caching, without which each start would compile all
+        modules.
+        """
         clock = self.clocks[self.machine_of(node)].environment
         return {**super()._environment(node), **clock, "PYTHONDONTWRITEBYTECODE": ""}

@@ -1,14 +1,15 @@
-"""Simulates a network of hosts on one machine. Each host is a network namespace. A bridge in another namespace joins
-them, and can drop packets.
+"""Simulates a network of hosts on one machine.
+
+Each host is a network namespace. A bridge in another namespace connects them, and packets can be dropped.
 
     network = Network(3)
-    with network.inside(0): ...     what this thread opens and starts belongs to host 0
-    network.cut((0, 1))             host 1 gets no packet of host 0 any more, and nobody is told so
-    network.cut((1, 0), percent=20) host 0 gets most packets of host 1, chosen at random
+    with network.inside(0): ...       sockets and processes that this thread creates belong to host 0
+    network.cut((0, 1))               packets from host 0 to host 1 are silently dropped
+    network.cut((1, 0), percent=20)   a random fifth of the packets from host 1 to host 0 are dropped
     network.heal()
 
-Nothing in it has a name outside, and no packet leaves it, so runs do not collide. The kernel removes each namespace
-with its last process and descriptor, however this process ends. It needs root, iproute2 and nftables.
+The namespaces are anonymous and no packet leaves them, so concurrent runs do not collide. The kernel removes each
+namespace with its last process and descriptor, however this process ends. It needs root, iproute2 and nftables.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ table inet cut {{
     }}
 }}
 """
-"""Replaces the previous rules in one step."""
+"""An nftables script that replaces the previous rules atomically."""
 _ALL = 100
 _DROP_ALL = """
 table inet silence {
@@ -50,7 +51,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def missing_requirement() -> str | None:
-    """Returns what this machine lacks for such a network, as a sentence, or None if it can have one."""
+    """Return the reason why this machine cannot create such a network, or None if it can."""
     missing = [name for name in ("ip", "nft", "unshare", "setpriv", "mount") if shutil.which(name) is None]
     if missing:
         return f"{', '.join(missing)} not found"
@@ -62,14 +63,14 @@ def missing_requirement() -> str | None:
 
 
 class Network:
-    """Owns the namespaces until `close`. Hosts are numbered from 0."""
+    """A set of connected network namespaces, which exist until `close`. Hosts are numbered from 0."""
 
     def __init__(self, hosts: int) -> None:
-        """Raises OSError or CalledProcessError."""
+        """Create the namespaces and the bridge. Raises OSError or CalledProcessError on failure."""
         self._switch = _new_namespace()
         self._hosts = [_new_namespace() for _ in range(hosts)]
         self.losses: collections.Counter[tuple[Link, int]] = collections.Counter()
-        """How often each link is cut, with the percentage of dropped packets."""
+        """The number of active cuts for each pair of a link and a percentage of dropped packets."""
         with _in_namespace(self._switch):
             _run("ip", "link", "add", "bridge", "type", "bridge")
             _run("ip", "address", "add", f"{BLACKHOLE_ADDRESS}/24", "dev", "bridge")
@@ -139,7 +140,7 @@ def _new_namespace() -> int:
         except OSError as error:
             found.append(error)
 
-    thread = threading.Thread(target=make)  # this thread never leaves the namespace
+    thread = threading.Thread(target=make)  # unshare moves the calling thread, so use a throwaway one
     thread.start()
     thread.join()
     if isinstance(found[0], OSError):

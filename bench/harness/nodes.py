@@ -26,8 +26,9 @@ _STOP_TIMEOUT_S = 60.0
 
 
 class StandaloneCluster(LocalCluster):
-    """A cluster without a launcher: this object is the parent of every node. Nodes from `founders` on are not in the
-    configuration, but can `join`.
+    """A cluster without a launcher: each node is a child process of this one.
+
+    Only the first `founders` nodes are in the configuration. The others can `join`.
     """
 
     def __init__(
@@ -67,7 +68,7 @@ class StandaloneCluster(LocalCluster):
     # Starting and stopping.
 
     def start(self) -> None:
-        """Starts the founders. Returns once they serve and the cluster is formed, that is, knows all of them."""
+        """Start the founders. Return once they serve and every one of them is registered in the log."""
         for node in self.founders:
             self.run(node)
         self.wait_until_up(self.founders)
@@ -83,10 +84,10 @@ class StandaloneCluster(LocalCluster):
             self._processes[node] = self._spawn(node, command, errors)
 
     def _relay_prefix(self, node: int) -> list[str]:
-        """Returns the start of a command line that sends the node's connections to the others through the relays.
+        """Return a command prefix that redirects the node's peer connections through the relays.
 
-        If its file named the relays, the node would know two addresses of each other node, since nodes tell each other
-        where they listen. Then it could find a way around a cut link.
+        The relays cannot be named in its configuration, because nodes announce their own addresses. The node would then
+        know two addresses for each peer, and could bypass a cut link.
         """
         if self._partitions is None:
             return []
@@ -97,8 +98,9 @@ class StandaloneCluster(LocalCluster):
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
 
     def join(self, node: int, via: int) -> None:
-        """Starts a node that asks `via` to join the cluster, or has joined before. Returns once it is up, at least as a
-        learner.
+        """Start a node that joins the cluster through the node `via`, or has joined before.
+
+        Returns once it is up, at least as a learner.
         """
         ports = [part for kind, port in self.ports(node).items() for part in (f"--{kind}-port", str(port))]
         seed = f"{'http' if self.trust is None else 'https'}://127.0.0.1:{self.base_port + via}"

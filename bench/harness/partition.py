@@ -1,15 +1,14 @@
 """Creates partitions between real nodes without privileges, with a TCP relay on every directed link.
 
     with Partitions({0: 12000, 1: 12001, 2: 12002}) as partitions:
-        partitions.ports[0, 1]      where node 0 must connect to reach node 1
-        partitions.cut(0, 1)        node 1 hears nothing from node 0 any more; node 0 still hears node 1
+        partitions.ports[0, 1]      the port to which node 0 must connect to reach node 1
+        partitions.cut(0, 1)        node 1 receives nothing from node 0; node 0 still receives from node 1
 
-The connection from i to j carries only what i tells j, so stopping the relay from i to j is a one-way partition. Data
-stalls and no connection is closed: what is in the buffers arrives late, after `heal`, as it would from a network's
-queues. Connections made meanwhile are accepted and stall too; unlike with lost SYN packets, they continue as soon as
-the link is healed. All relays share one selector loop in a separate process (`python -m bench.harness.partition`),
-which reads each command as a line of JSON, answers with another line, and ends when its input ends. It uses loopback
-only, and every buffer is bounded.
+The connection from i to j carries only messages from i to j, so stopping its relay is a one-way partition. Data stalls
+and no connection is closed: buffered data arrives late, after `heal`, as it would from a network's queues. Connections
+made meanwhile are accepted and stall too; unlike with lost SYN packets, they continue as soon as the link is healed.
+All relays share one selector loop in a child process that runs this module. It reads each command as a line of JSON,
+replies with another line, and exits when its input ends. It uses loopback only, and every buffer is bounded.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _CONNECT_TIMEOUT_S = 1.0
 _STOP_TIMEOUT_S = 5.0
 
 Link = tuple[int, int]
-"""(from, to), by node id."""
+"""A directed link, as the ids of the sending and the receiving node."""
 
 
 class Partitions:
@@ -123,14 +122,14 @@ class RelayedConnection:
     def __init__(self, client: socket.socket) -> None:
         self.client = client
         self.server: socket.socket | None = None
-        """None until the link is open."""
+        """The connection to the target node, or None while the link has been cut since the client connected."""
         self.unsent: dict[socket.socket, bytearray] = {}
         """The unsent data, by the socket that it goes to."""
         self.is_ended = False
-        """One end has closed. What it sent is still delivered, then both are closed."""
+        """Whether one end has closed. The data that it sent is still delivered, and then both ends are closed."""
 
     def connect(self, port: int) -> None:
-        """Raises OSError."""
+        """Connect to the target node. Raises OSError on failure."""
         self.server = socket.create_connection((_HOST, port), _CONNECT_TIMEOUT_S)
         for end in (self.client, self.server):
             end.setblocking(False)
@@ -252,7 +251,7 @@ class Relay:
 
 
 class RelayProcess:
-    """All relays, and the commands on standard input."""
+    """The main loop of the child process, which runs all relays and executes commands from standard input."""
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()

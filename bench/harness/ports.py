@@ -7,7 +7,7 @@ import random
 import socket
 
 _PORTS = range(20_000, 32_000)
-"""Below the ports that the kernel assigns to connections."""
+"""The ports to choose from. They are below the kernel's range of ephemeral ports."""
 _TRIES = 1_000
 
 

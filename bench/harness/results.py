@@ -24,9 +24,9 @@ _SHOWN_MAX = 20
 @dataclass(frozen=True, slots=True)
 class CampaignResult:
     figures: Mapping[str, float]
-    """Figures by name. The name ends in the unit: `writes_acknowledged`, `gap_ms_max`."""
+    """The measured numbers. Each name includes the unit: `writes_acknowledged`, `gap_ms_max`."""
     faults: Sequence[str] = field(default_factory=list)
-    """A sentence about everything that broke a promise or made the run invalid. Empty if all is well."""
+    """A message for each violation, and for each reason why the run is invalid. Empty if the run passed."""
     seed: int | None = None
     """The seed that repeats the run, or None if nothing is random."""
 
@@ -74,7 +74,7 @@ def report(result: CampaignResult, path: Path | None = None) -> int:
 
 
 def read(path: Path) -> CampaignResult:
-    """Returns a result that `report` has written. Raises OSError if the harness did not get that far."""
+    """Return a result that `report` has written. Raises OSError if the campaign ended before it wrote one."""
     return CampaignResult(**json.loads(path.read_text(encoding="utf-8")))
 
 

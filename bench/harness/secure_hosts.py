@@ -52,9 +52,10 @@ class EncryptedHosts(HostCluster):
 
 
 class SecureHostCluster(EncryptedHosts):
-    """Each host has the directory `host<id>` for its /etc/vaultdb. `admin_dir` is where configuration and keys are
-    made, and where the key of the authority stays. Hosts from `founders` on have the configuration only, until
-    `start_joining`.
+    """A secured cluster in which each host gets only its own keys.
+
+    The directory `host<id>` is a host's /etc/vaultdb. The configuration and keys are created in `admin_dir`, where the
+    CA's key stays. Hosts from `founders` on have only the configuration, until `start_joining`.
     """
 
     def __init__(self, nodes: int = 5, *, founders: int | None = None) -> None:
@@ -74,12 +75,12 @@ class SecureHostCluster(EncryptedHosts):
         return self.admin_dir / "keys"
 
     def administer(self, *arguments: str, at: Path | None = None) -> str:
-        """Runs a command in the office, or in another directory, and returns its output."""
+        """Run a `vaultdb` command in `admin_dir`, or in the directory `at`, and return its output."""
         command = [sys.executable, str(ROOT / "launcher.py"), *arguments]
         return subprocess.run(command, cwd=at or self.admin_dir, check=True, capture_output=True, text=True).stdout
 
     def copy_keys(self, output: str, *nodes: int) -> None:
-        """Copies the files that the command said to copy to `nodes` (default: all)."""
+        """Copy key files to `nodes` (default: all), following the instructions in the `output` of a command."""
         for place, files in re.findall(r"^  (.+): (keys/.*)$", output, re.MULTILINE):
             for node in nodes or range(self.nodes):
                 if place in ("every host, first", self.network.address(node)):
@@ -89,7 +90,7 @@ class SecureHostCluster(EncryptedHosts):
                         shutil.copy(self.admin_dir / file, copied)
 
     def start_joining(self, node: int, token: str) -> None:
-        """Starts a new node as an operator would on its host, and returns at once. `token` is the one for joining."""
+        """Start a new node with a join token, as an operator would on its host, and return at once."""
         address, seed = self.network.address(node), f"https://{self.network.address(0)}:{_PORTS['http']}"
         ports = [part for kind, port in _PORTS.items() for part in (f"--{kind}-port", str(port))]
         os.environ[tokens.VARIABLE] = token
@@ -111,4 +112,5 @@ class SecureHostCluster(EncryptedHosts):
         return self.network.address(node)
 
     def ports(self, node: int) -> dict[str, int]:  # noqa: ARG002  # every host has the same
+        """every host uses the same ports"""
         return dict(_PORTS)

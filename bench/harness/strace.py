@@ -29,6 +29,8 @@ _EXITED = re.compile(r"^(\d+) +\S+ \+\+\+ exited with (\d+) \+\+\+$", re.MULTILI
 
 
 class SyscallFault:
+    """A context manager that makes a system call of a running process fail or take longer."""
+
     def __init__(self, pid: int, call: str, fault: str, *, path: Path | None = None) -> None:
         """`fault` has the syntax of strace's `inject`, and applies to every `call` of any thread. With `path`, it
         applies only to calls on that file.
@@ -57,7 +59,7 @@ class SyscallFault:
 
     def __exit__(self, *_: object) -> None:
         if not Path(f"/proc/{self.pid}").exists():
-            # strace ends by itself then; told to before, it may not have written down yet how the process ended.
+            # strace exits by itself in this case. If it is terminated first, it may not have logged the exit code yet.
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self._strace.wait(_LAST_LINE_WITHIN_S)
         self._detach()
@@ -81,7 +83,7 @@ class SyscallFault:
         self._strace.terminate()
         try:
             self._strace.wait(_DETACH_WITHIN_S)
-        except subprocess.TimeoutExpired:  # strace holds up a call; the kernel releases it
+        except subprocess.TimeoutExpired:  # strace is delaying a call; killing it makes the kernel release the call
             self._strace.kill()
             self._strace.wait()
 
@@ -95,7 +97,7 @@ class SyscallFault:
 
 
 def missing_requirement() -> str | None:
-    """Returns what this machine lacks for injections, as a sentence, or None if they work."""
+    """Return the reason why strace cannot inject faults on this machine, or None if it can."""
     if shutil.which("strace") is None:
         return "strace not found"
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as child:

@@ -31,6 +31,8 @@ def library(directory: Path) -> Path:
 
 
 class WallClock:
+    """An adjustable wall clock for the processes that are started with its `environment`."""
+
     def __init__(self, file: Path, library: Path) -> None:
         """`file` stores the offset from the machine's clock."""
         self._file = file

@@ -18,7 +18,7 @@ WARM_UP_SHARE = 0.2
 
 
 async def _call(client: Any, kind: str, key: str, value: bytes, limit: int) -> bool:
-    """Makes a call, and returns whether the answer is right."""
+    """Make one call, and return whether its result is correct."""
     if kind == "scan":
         return [entry.key async for entry in client.scan(start=key, limit=limit)][:1] == [key]
     if kind in ("read", "modify") and await client.get(key) != value:

@@ -1,4 +1,4 @@
-"""Defines how each system is asked to read and write records, so that `make bench` makes all of them do the same."""
+"""Encodes reads, writes and scans for each store and protocol, so that benchmarks give all of them the same work."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.cli.data.workloads import INSERT, MODIFY, READ, SCAN, UPDATE, scram
 
 KINDS = (READ, UPDATE, INSERT, SCAN, MODIFY)
 KEYS_PER_REQUEST = 100
-"""Records per request. etcd takes 128 operations in a transaction."""
+"""The number of records in a bulk request. etcd allows at most 128 operations in a transaction."""
 
 
 @cache
@@ -40,13 +40,13 @@ class WorkloadOperation(NamedTuple):
 
 
 class Dialect(Protocol):
-    """Builds requests as bytes, and the text that shows that an answer is right."""
+    """Encodes requests as bytes for one protocol, and provides the text that a correct reply contains."""
 
     greeting: str
-    """Sent first on each connection."""
+    """A command that is sent first on each connection, or an empty string."""
 
     def __init__(self, level: str = "linearizable") -> None:
-        """`level` is the consistency of reads: "linearizable", "stale", or "log": through the leader's log."""
+        """`level` is the consistency of reads: "linearizable", "stale", or "log" for reads through the Raft log."""
         ...
 
     def read(self, key: str) -> bytes: ...
@@ -63,7 +63,7 @@ class Dialect(Protocol):
 
 
 def requests(operations: Iterable[WorkloadOperation], dialect: Dialect) -> Iterator[TapeRequest]:
-    """Yields the requests. The kind of each is its index in KINDS."""
+    """Yield the requests that perform `operations`. The `kind` of each request is an index into KINDS."""
     for operation in operations:
         kind, key = KINDS.index(operation.kind), operation.key
         if operation.kind == SCAN:
@@ -80,6 +80,8 @@ def _http(method: str, path: str, body: str = "") -> bytes:
 
 
 class HttpDialect:
+    """Encodes requests for VaultDB's HTTP API."""
+
     greeting = ""
 
     def __init__(self, level: str = "linearizable") -> None:
@@ -110,13 +112,15 @@ class HttpDialect:
 
 
 class HttpPostDialect(HttpDialect):
-    """Writes a single key as a JSON object, too."""
+    """Encodes every write as `POST /key` with a JSON object, even a write of one key."""
 
     def write(self, keys: Sequence[str]) -> bytes:
         return self.post(keys)
 
 
 class RespDialect:
+    """Encodes requests for VaultDB's Redis port, where database 2 serves stale reads."""
+
     def __init__(self, level: str = "linearizable") -> None:
         self.greeting = "SELECT 2\r\n" if level == "stale" else ""
 
@@ -136,7 +140,7 @@ class RespDialect:
 
 
 class RedisServerDialect(RespDialect):
-    """Speaks to Redis itself, whose databases each have their own keys."""
+    """Encodes requests for a real Redis server. It never sends SELECT, since each database there has its own keys."""
 
     def __init__(self, level: str = "linearizable") -> None:  # noqa: ARG002
         super().__init__()
@@ -147,7 +151,7 @@ def _command(*words: str) -> bytes:
 
 
 class EtcdDialect:
-    """Uses etcd's JSON gateway."""
+    """Encodes requests for etcd's JSON gateway."""
 
     greeting = ""
 

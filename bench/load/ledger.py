@@ -1,10 +1,8 @@
-"""Makes writes whose outcome is known exactly: which were acknowledged, which may have happened, and which must not
-have.
+"""Generates writes and tracks which values each key may have, so that every read can be checked exactly.
 
-Each scribe has one connection and is the only one to write its keys, one write at a time, each with a unique value. An
-acknowledged write replaces the value of its key. A refused write must never be seen. A write of unknown outcome leaves
-two possible values, and its key is not written again until `check` has read which of them it has. So a key's value is
-always clearly right or wrong.
+Each writer has its own keys, and sends one write at a time, each with a unique value. An acknowledged write replaces
+the value of its key. A rejected write must never be visible. A write of unknown outcome leaves two possible values, and
+its key is not written again until `check` has read which of them it has.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ _RAW = (("Accept", "application/octet-stream"),)
 
 @dataclass(slots=True)
 class AllowedValues:
-    """The possible values of one key. None as a value means that the key does not exist."""
+    """The values that a read of one key may return. None means that the key does not exist."""
 
     acknowledged: str | None = None
     possible: list[str] = field(default_factory=list)
@@ -39,15 +37,15 @@ class AllowedValues:
 
 
 class Ledger:
-    """Everything that the scribes know. Call `run` as often as needed, and `check` in between."""
+    """A group of writers, and the allowed values of their keys. Call `run` as often as needed, and `check` in
+    between.
+    """
 
     def __init__(
         self, cluster: LoadTarget, rng: random.Random, *, writers: int = 6, keys: int = 64,
         value_bytes_max: int = 600, pause_s: float = 0.0, nodes: Sequence[int] | None = None,
     ) -> None:  # fmt: skip
-        """`keys` is the number of keys of each scribe, which it writes in turn. `pause_s` is the pause between two
-        writes of one scribe.
-        """
+        """`keys` is the number of keys per writer. `pause_s` is the pause between two writes of one writer."""
         self._cluster = cluster
         self.nodes = list(range(cluster.nodes) if nodes is None else nodes)
         """The nodes that get requests. The list may be replaced during a run, but not by an empty one."""
@@ -62,7 +60,7 @@ class Ledger:
         self.refused = 0
         self.reads = 0
         self.violations: list[str] = []
-        """Sentences about linearizable reads that returned a wrong value."""
+        """A message for each linearizable read that returned a wrong value."""
 
     async def run(self, until: asyncio.Event) -> None:
         await asyncio.gather(*(self._run_writer(number, until) for number in range(len(self._keys))))
@@ -130,11 +128,12 @@ class Ledger:
         possible = "".join(f" or {_short(one)}" for one in allowed.possible)
         return f"{key} is {_short(value)}, not {_short(allowed.acknowledged)}{possible}"
 
-    # Afterwards, when no scribe writes.
+    # Verification, while no writer is running.
 
     def check(self) -> list[str]:
-        """Reads every key linearizably, and returns a sentence about each value that is not allowed. The values that
-        were read are the expected ones from now on. Raises TimeoutError if a key cannot be read.
+        """Read every key linearizably, and return a message for each value that is not allowed.
+
+        The values that were read become the expected ones. Raises TimeoutError if a key cannot be read.
         """
         return asyncio.run(self._check_all())
 

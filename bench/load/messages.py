@@ -1,4 +1,6 @@
-"""One real message of every kind that a node accepts on its ports, as its clients and peers write them."""
+"""Provides a valid sample of every kind of message that a node accepts from clients and peers, as input for
+mutation.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,7 @@ READS: tuple[Request, ...] = (
     ScanPage(KeyRange(prefix="p"), limit=2),
     ScanPage(KeyRange(start="a", end="z"), ReadLevel("session", 1), reverse=True, keys_only=True),
 )
-"""Of every kind."""
+"""One read request of each kind."""
 WRITES: tuple[Request, ...] = (
     Put("price", b"100.50"),
     Put("price", b"", 60_000, if_revision=0),
@@ -60,7 +62,7 @@ WRITES: tuple[Request, ...] = (
     RevokeLease("1f"),
     OpenSession("name-1", 60_000),
 )
-"""Of every kind."""
+"""One write request of each kind."""
 _IDEMPOTENCY_KEY = WriteId("0a1b", 7, 5)
 _VIEWS = ("/", "/status", "/metrics", "/health/ready", "/digest", "/cluster/members", "/auth/self", "/keys?count=true")
 _WATCHES = (WatchRequest(KeyRange(prefix="p")), WatchRequest(KeyRange(start="a"), from_revision=1, conflate=True))
@@ -129,7 +131,7 @@ PEER_ITEMS: tuple[peers.PeerItem, ...] = (
     peers.VersionAnnouncement("0.1.0", [("peers", 3, 0)]),
     peers.PublicKeys(7, [(0, "3p7bfXt9wbTTW2HC7OQ1Nz+DQ8hbeGdNrfx+FG+IK08=")]),
 )
-"""One of every kind except InstallSnapshot, which is sent only in an Offer."""
+"""One peer message of each kind, except InstallSnapshot, which is sent only inside an Offer."""
 
 
 def peer_frames(sender: peers.Sender = SENDER) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Puts faults into real messages, for fuzzing and for bench/faults/garbage.py."""
+"""Mutates valid messages, for the fuzzers and the garbage campaign."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SPECIAL_BYTES = (
     b"%00",
     b'"',
 )
-"""Bytes with a meaning in most formats."""
+"""Byte strings that have a special meaning in most formats."""
 
 
 class Edit(NamedTuple):
@@ -64,8 +64,9 @@ _REPLACEMENTS: tuple[Any, ...] = (None, True, -1, 2**63, 1.5, "", "a", [], {}, b
 
 
 def structural_mutations(message: bytes) -> Iterator[bytes]:
-    """Yields each version of a JSON or msgpack message in which one place is replaced or removed. Yields nothing for
-    other formats.
+    """Yield every variant of a JSON or msgpack message in which one element is replaced or removed.
+
+    Yields nothing for messages in other formats.
     """
     read: Callable[[bytes], Any]
     write: Callable[[Any], bytes]

@@ -21,13 +21,13 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monoto
 
 ANSWER_TIMEOUT_S = 10.0
 _SILENCE_S = 0.2
-"""After so long a silence, an answer counts as complete."""
+"""The silence after which a reply of unknown length counts as complete."""
 _READ_BYTES = 65_536
 _EVENTS_MAX = 1_024
 DONE, NO_ANSWER, HUNG_UP = "done", "no answer", "hung up"
 
 ReplyClassifier = Callable[[bytes], str | None]
-"""Returns DONE, or how the request was refused, or None if the answer is still incomplete."""
+"""Classifies a reply: returns DONE, or the kind of refusal, or None if the reply is still incomplete."""
 
 _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 
@@ -49,7 +49,7 @@ def classify_http(answer: bytes) -> str | None:
 
 
 def classify_redis(answer: bytes) -> str | None:
-    """Judges answers of one line, and values. Returns DONE, or the first word of the error."""
+    """Classify a Redis reply that is one line or one bulk string. Return DONE, or the first word of the error."""
     line, _, rest = answer.partition(b"\r\n")
     if not answer.endswith(b"\r\n") or (
         line.startswith(b"$") and int(line[1:]) >= 0 and len(rest) != int(line[1:]) + 2
@@ -59,7 +59,7 @@ def classify_redis(answer: bytes) -> str | None:
 
 
 class RepeatedRequest(NamedTuple):
-    """A request that is repeated. All answers have the length of the first one."""
+    """A request to send repeatedly. All its replies must have the same length."""
 
     port: int
     request: bytes
@@ -86,7 +86,7 @@ class LoadStats:
         self.late_s = 0.0
         """The time from the last scheduled request to the last answer."""
         self.ended: list[dict[str, array[float]]] = [{}]
-        """For each second, the times in ms of the requests that were answered in it, by verdict."""
+        """The latencies in ms of the requests that ended in each second, by outcome."""
 
     def add(self, outcome: str, took_ms: float, second: int) -> None:
         while len(self.ended) <= second:
@@ -94,14 +94,14 @@ class LoadStats:
         self.ended[second].setdefault(outcome, array("d")).append(took_ms)
 
     def times_ms(self, *outcomes: str) -> list[float]:
-        """Returns the sorted times of answers with these verdicts, or of all answers if none are named."""
+        """Return the sorted latencies of requests with these outcomes, or of all requests if none are given."""
         found = (
             times for second in self.ended for outcome, times in second.items() if not outcomes or outcome in outcomes
         )
         return sorted(took for times in found for took in times)
 
     def counts(self) -> dict[str, int]:
-        """Returns the number of answers by verdict."""
+        """Return the number of requests by outcome."""
         found: dict[str, int] = {}
         for second in self.ended:
             for outcome, times in second.items():
@@ -119,14 +119,14 @@ def percentile(sorted_times: Sequence[float], share: float) -> float:
 
 
 class _PacedConnection:
-    """One connection."""
+    """One client connection, with the state of its request in flight."""
 
     __slots__ = ("due_ns", "port", "received", "sent_ns", "socket", "unsent")
 
     def __init__(self, port: int, greeting: bytes) -> None:
         self.port = port
         self.due_ns = 0.0
-        """0 while the connection is idle."""
+        """The scheduled start of the request in flight, or 0 if the connection is idle."""
         self.sent_ns = 0
         self.received = b""
         self.unsent = memoryview(b"")
@@ -144,7 +144,10 @@ class _PacedConnection:
 
 
 class PacedClients:
-    """Keeps connections open from one load to the next. The one that has been idle longest gets the next request."""
+    """A pool of connections that send requests on a schedule.
+
+    The connections stay open from one load to the next. The one that has been idle longest gets the next request.
+    """
 
     def __init__(
         self, ports: Sequence[int], connections: int, classify: ReplyClassifier, greeting: bytes = b""
@@ -169,8 +172,10 @@ class PacedClients:
         self._epoll.close()
 
     def offer(self, requests: Sequence[bytes], per_second: float, seconds: float, late_s: float = 0.0) -> LoadStats:
-        """Starts `requests` in turn, again and again, at this rate. Requests for which no connection was free may start
-        up to `late_s` after the last scheduled time. Returns when all are answered, or after `timeout_s` without that.
+        """Send `requests` in rotation at this rate for `seconds`, and return the outcomes.
+
+        A request that found no free connection may start up to `late_s` after the end. Returns when all requests are
+        answered, or after waiting `timeout_s` for that.
         """
         gc.disable()  # collection would only cause pauses: nothing here has cycles
         try:
@@ -206,8 +211,9 @@ class PacedClients:
         return stats
 
     def _read_replies(self, stats: LoadStats, begun_ns: int, rest_ns: float) -> None:
-        """Reads the answers that arrive in this time, or are there already. An epoll alone waits for whole
-        milliseconds.
+        """Wait up to `rest_ns` for replies, and read those that have arrived.
+
+        The wait uses select, because epoll's timeout has a resolution of whole milliseconds.
         """
         if rest_ns > 0:
             select.select((self._epoll,), (), (), rest_ns / NS_PER_S)
@@ -265,7 +271,7 @@ class PacedClients:
 
 
 def measure(repeated: RepeatedRequest, per_second: float, seconds: float, connections: int) -> PacedResult:
-    """Sends the question at this rate. Raises OSError if an answer does not come."""
+    """Send the request repeatedly at this rate. Raises OSError if a reply does not come."""
     answer_bytes = _answer_bytes(repeated)
     classify: ReplyClassifier = lambda answer: DONE if len(answer) >= answer_bytes else None  # noqa: E731
     with PacedClients([repeated.port], connections, classify, repeated.greeting) as clients:

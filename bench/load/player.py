@@ -1,8 +1,7 @@
-"""Generates load at little cost: requests are prepared in advance, then sent again and again, and their answers
-counted.
+"""Generates maximum load at little CPU cost, by replaying a tape of prepared requests and counting the replies.
 
-player.c does that with bytes: wrk cannot tell the time of a read from that of a write, and redis-benchmark cannot mix
-them. client_player.py does it with the calls of a Python client.
+player.c replays raw bytes. It exists because wrk cannot report the latencies of reads and writes separately, and
+redis-benchmark cannot mix them. client_player.py replays calls of a Python client.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _SHOWN_BYTES = 500
 
 class TapeRequest(NamedTuple):
     kind: int
-    """Below 8; each has its own figures."""
+    """A number below 8. Latencies are reported separately for each kind."""
     text: bytes
     expected: bytes = b""
     """Text that the answer must contain."""
@@ -35,7 +34,7 @@ class TapeRequest(NamedTuple):
 
 class TapeCall(NamedTuple):
     number: int
-    """Below 8; each has its own figures."""
+    """A number below 8. Latencies are reported separately for each number."""
     kind: str
     """The kind of operation, as vaultdb/cli/data/workloads.py names it."""
     key: str
@@ -53,11 +52,11 @@ class Latencies(NamedTuple):
 class PlayResult(NamedTuple):
     kinds: dict[int, Latencies]
     seconds: float
-    """The time in which they were answered."""
+    """The length of the measurement, without the warm-up."""
     answers: int
     """Answers to all requests, including those before and after the measured time."""
     faults: list[str]
-    """Requests that were refused or answered wrongly."""
+    """Messages about requests that were refused or got a wrong reply."""
 
     @property
     def answered(self) -> int:

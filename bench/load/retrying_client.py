@@ -1,4 +1,4 @@
-"""A client that asks one node after another until it gets a final answer."""
+"""A client that retries a request on one node after another until it gets a final reply."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class RetryingClient:
     def __init__(
         self, targets: Sequence[int], first: int = 0, *, connect: Callable[[int, float], Connection] = _to_port
     ) -> None:
-        """`targets` are ports of this machine, or whatever else `connect` accepts."""
+        """`targets` are loopback ports, or other numbers that `connect` accepts. `first` is the index to start with."""
         self._targets = targets
         self._connect = connect
         self._cursor = first
         self._connections: dict[int, Connection] = {}
         self.retried = 0
-        """The number of tries that followed one of unknown outcome."""
+        """The number of retries after an attempt of unknown outcome."""
 
     async def request(self, method: str, path: str, body: bytes = b"", headers: HeaderList = ()) -> Response:
         """Returns the first answer that is neither 429 nor 5xx. Raises Unavailable if there is none."""

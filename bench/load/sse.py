@@ -34,7 +34,7 @@ class SseWatch:
     async def open(
         cls, host: str, port: int, query: str, *, last_event_id: int | None = None, limit_bytes: int = _READ_BYTES
     ) -> Self:
-        """`limit_bytes` is how much is read from the connection ahead of `events`."""
+        """Start a watch. `limit_bytes` limits how much is read from the connection ahead of the consumer."""
         place = hosts.with_port(host, port)
         try:
             reader, writer = await asyncio.open_connection(host, port, limit=limit_bytes)

@@ -24,11 +24,13 @@ _READS_AT_ONCE = 8
 
 
 class Runnable(Protocol):
+    """A load that `running` can drive. It stops when the event is set."""
+
     async def run(self, until: asyncio.Event) -> None: ...
 
 
 class LoadTarget(Protocol):
-    """A store that gets requests: VaultDB or another one, on loopback or on separate hosts."""
+    """A cluster that a load can send requests to: VaultDB or etcd, on loopback or on separate hosts."""
 
     nodes: int
 
@@ -38,7 +40,9 @@ class LoadTarget(Protocol):
 
 
 class SteadyLoad(ABC):
-    """Tries each request on one node after another until one answers 200, or gives it up."""
+    """Starts requests at a fixed rate. Each is retried on one node after another until it succeeds or 10 s have
+    passed.
+    """
 
     try_timeout_s = 3.0
 
@@ -46,18 +50,16 @@ class SteadyLoad(ABC):
         """Starts `rate` requests per second, to `nodes` in turn (default: all nodes)."""
         self._cluster = cluster
         self.nodes = list(range(cluster.nodes) if nodes is None else nodes)
-        """The list may be replaced during a run, but not by an empty one."""
+        """The nodes that get requests. The list may be replaced during a run, but not by an empty one."""
         self._interval_s = 1 / rate
         self._idle: dict[int, list[Connection]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._count = 0
         self.given_up = 0
         self.refused = 0
-        """Tries that were answered with anything but 200 or 504, or for which the node could not be reached. Nothing
-        happened.
-        """
+        """The number of attempts that had no effect: the node was unreachable, or replied with neither 200 nor 504."""
         self.unknown = 0
-        """Tries without an answer, or answered with 504."""
+        """The number of attempts that got no reply, or 504."""
         self.times: list[tuple[int, int]] = []
         """(begun, ended) of each request that succeeded, in monotonic nanoseconds, in the order of their ends."""
 
@@ -135,11 +137,11 @@ class SteadyLoad(ABC):
 
 
 class Writer(SteadyLoad):
-    """Writes. Each one has a new key."""
+    """Writes a new key with each request, so that retries are harmless."""
 
     acknowledged: dict[str, str]
     latest: tuple[str, str] | None = None
-    """The last write that was acknowledged."""
+    """The key and value of the last write that was acknowledged."""
 
     def __init__(self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None) -> None:
         super().__init__(cluster, rate, nodes)
@@ -161,7 +163,7 @@ class Reader(SteadyLoad):
         super().__init__(cluster, rate, nodes)
         self._writer = writer
         self.stale = 0
-        """Reads that did not see that write."""
+        """The number of reads that did not return the acknowledged value."""
 
     def _prepare(self, number: int) -> tuple[str, str, str]:  # noqa: ARG002
         return "GET", *(self._writer.latest or ("nothing-yet", ""))

@@ -23,7 +23,7 @@ _CHUNK_BYTES = 1 << 16
 
 
 class ResumingWatcher:
-    """Watches `query`, over several connections."""
+    """Watches `query`, reconnecting to the next node whenever a connection ends."""
 
     def __init__(
         self, nodes: Sequence[tuple[str, int]], query: str, first: int, leave_share: float, generator: random.Random
@@ -42,10 +42,12 @@ class ResumingWatcher:
         self.position: int | None = None
         self.last_failure = "nothing failed"
         self.gaps = 0
-        """How often it had to start anew, because no node had the history that it lacked."""
+        """How often the watcher had to start over because no node still had the history that it needed."""
 
     async def run(self, is_over: Callable[[], bool], pause: Callable[[], Awaitable[None]]) -> None:
-        """Watches until `is_over`. Pauses before the next connection if it left the last one by itself."""
+        """Watch until `is_over` returns True. After closing a connection voluntarily, await `pause` before
+        reconnecting.
+        """
         while not is_over():
             try:
                 if await self._watch(is_over):
@@ -56,7 +58,7 @@ class ResumingWatcher:
             await asyncio.sleep(_BETWEEN_TRIES_S)
 
     async def _watch(self, is_over: Callable[[], bool]) -> bool:
-        """Watches on one connection. Returns whether it left by itself."""
+        """Watch on one connection. Return True if the watcher closed it, and False if the node did."""
         watching = Watching(self.position)
         async with aclosing(self._frames(*self._nodes[self._cursor % len(self._nodes)])) as frames:
             async for frame in frames:

@@ -1,4 +1,4 @@
-"""Runs wrk, a load generator that supports TLS, and parses its report. Without TLS, bench/load/player.py tells more."""
+"""Runs wrk and parses its report. It is used only to measure TLS, which player.c does not support."""
 
 from __future__ import annotations
 

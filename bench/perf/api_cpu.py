@@ -28,7 +28,7 @@ _HEADERS = b"HTTP/1.1\r\nHost: 127.0.0.1\r\nUser-Agent: bench\r\nAccept: */*\r\n
 
 
 def _with_body(body: bytes) -> bytes:
-    """Returns a request from its second part on."""
+    """Return the rest of an HTTP request after the method and path: version, headers and body."""
     return _HEADERS + b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
 
 
@@ -70,7 +70,7 @@ def send_all(ports: Sequence[int], requests: Sequence[bytes], connections: int) 
 
 
 def cpu_us(cluster: LocalCluster, request: bytes, requests: int, connections: int) -> float:
-    """Returns the processor time of the api process per request."""
+    """Return the CPU time of the api process per request, in µs."""
     pids = [cluster.pids(0)["api"]]
     before = CpuUsage.of(pids)
     send_all([cluster.ports(0)["native" if request.startswith(b"*") else "http"]], [request] * requests, connections)

@@ -41,7 +41,11 @@ _HANDSHAKES = 200
 
 
 class EncryptedCluster(LocalCluster):
-    """`files` are fields of [security], with paths relative to its directory. The files are created."""
+    """A local cluster with TLS, CURVE or both, but without tokens.
+
+    `files` maps fields of [security] to paths relative to the cluster's directory. The keys and certificates are
+    generated.
+    """
 
     def __init__(self, nodes: int, files: dict[str, str], settings: dict[str, str] | None = None) -> None:
         super().__init__(nodes, settings=settings)
@@ -54,7 +58,7 @@ class EncryptedCluster(LocalCluster):
 
     @property
     def settings(self) -> list[str]:
-        """The options that every command needs."""
+        """The `--set` options that every launcher command for this cluster needs."""
         return self._settings
 
     def settings_with(self, files: dict[str, str]) -> list[str]:

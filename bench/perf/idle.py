@@ -34,7 +34,7 @@ def processor_seconds(processes: list[psutil.Process]) -> float:
 
 @contextlib.contextmanager
 def page(cluster: LocalCluster) -> Iterator[None]:
-    """Reads the stream of the monitor's page."""
+    """Keep the event stream of the monitor's page open during the block, as a browser does."""
     with socket.create_connection((cluster.host, cluster.monitor_port)) as stream:
         stream.sendall(f"GET /api/stream HTTP/1.1\r\nHost: {cluster.host}\r\n\r\n".encode())
 

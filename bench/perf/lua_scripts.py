@@ -1,6 +1,6 @@
-"""Measures Lua scripts over the Redis protocol: their rate beside that of SETs, and other clients while one is harmful.
+"""Measures Lua scripts: their throughput compared with SET, and the latency of other clients while a script misbehaves.
 
-    python -m bench.perf.lua_scripts [--nodes 5] [--requests 4000] [--rounds 5] [--seconds 10]
+    python -m bench lua-scripts [--nodes 5] [--requests 4000] [--rounds 5] [--seconds 10]
 
 The script is the one with which most libraries release a lock: it deletes a key if the key has a certain value. Each
 round sets as many keys as it then deletes. Each figure is the median of the rounds.
@@ -29,7 +29,7 @@ HARMFUL = {
     "a slow pattern": "return string.find(string.rep('a', 100000), string.rep('.-', 50) .. 'b')",
 }
 _PAUSE_MS = 5
-"""Between the requests of a client whose latency is measured."""
+"""The pause between the requests of a client whose latency is measured."""
 
 
 def encoded(*words: str) -> bytes:

@@ -79,7 +79,7 @@ def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: in
     engine = Engine(path, settings)
     machine = StateMachine(CachedStore(engine, ValueCache(settings.cache_bytes)))
     flusher = Flusher(engine, settings, DiskSpace(path, reserve_bytes=0))
-    noise = os.urandom(value_bytes + limits.MIB)  # incompressible, as far as a block goes
+    noise = os.urandom(value_bytes + limits.MIB)  # random, so that RocksDB cannot compress a block
     print(f"{'keys':>12}{'put/s':>10}{'us':>7}{'us, all':>9}{'amplif.':>9}{'disk MB':>9}{'RSS MB':>8}  files per level")
     first_rate = worst_rate = rate = 0.0
     for first, end in steps(keys_count):
@@ -127,7 +127,7 @@ def figures(engine: Engine) -> str:
 
 
 def measure_start(title: str, path: Path, settings: StorageSettings) -> None:
-    """Measures a start in a new process, which ends without closing anything."""
+    """Measure the time to open the database and read a key. A child process does so, and exits without closing it."""
     for file in path.iterdir():
         with file.open("rb") as opened:
             os.fsync(opened.fileno())

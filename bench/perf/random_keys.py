@@ -30,7 +30,7 @@ WRITES_EVERY_S = 0.5
 _CONNECTIONS = 16
 _PIPELINED = 16
 _STALE = "2"
-"""The database whose reads are answered by the node that was asked, without the leader."""
+"""The number of the Redis database that serves stale reads."""
 _KEYS_AT_ONCE = 500
 
 
@@ -40,7 +40,7 @@ def key(number: int) -> bytes:
 
 
 class BulkClient:
-    """One connection."""
+    """A minimal Redis client for MSET and MGET."""
 
     def __init__(self, address: tuple[str, int]) -> None:
         self._socket = socket.create_connection(address, timeout=60)

@@ -28,16 +28,18 @@ _VALUE = b"x" * 100
 
 
 class RequestTemplate(NamedTuple):
+    """A kind of request whose cost is measured, and how to recognize the end of its reply."""
+
     request: Callable[[int], bytes]
-    """Returns the request with this number."""
+    """Builds the request with the given sequence number."""
     answer_end: bytes = b"}"
     port: str = "http"
     pipeline: int = 1
-    """The number of requests that are sent at once."""
+    """The number of requests that are sent before any reply is read."""
 
 
 def _over_http(request_line: bytes, body: bytes = b"") -> RequestTemplate:
-    """`request_line` may have a place for the request's number."""
+    """Return the template of an HTTP request. A `%d` in `request_line` is replaced by the sequence number."""
     rest = b" " + _HTTP % (len(body), body)
     return RequestTemplate(lambda number: (request_line % number if b"%d" in request_line else request_line) + rest)
 
@@ -51,7 +53,7 @@ def _over_redis(answer_end: bytes, *parts: bytes) -> RequestTemplate:
 
 
 KEYS = 1_000
-"""Keys from `budget0` on that have a value."""
+"""The number of keys that are written before the measurement: `budget0`, `budget1` and so on."""
 OPERATIONS = {
     "put": _over_http(b"PUT /key/budget", _VALUE),
     "post": _over_http(b"POST /key", b'{"budget": "%b"}' % _VALUE),
@@ -65,7 +67,7 @@ OPERATIONS = {
 
 
 class CpuUsage(NamedTuple):
-    """The work of some processes, in total or between two measurements."""
+    """The context switches and CPU time of a group of processes, in total or between two measurements."""
 
     switches: float = 0
     """Voluntary context switches."""
@@ -73,7 +75,7 @@ class CpuUsage(NamedTuple):
 
     @classmethod
     def of(cls, pids: list[int]) -> Self:
-        """Returns the work of all threads of these processes."""
+        """Return the usage so far of all threads of these processes, read from /proc."""
         switches = cpu_ns = 0
         for pid in pids:
             for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -90,7 +92,7 @@ class CpuUsage(NamedTuple):
 
 
 class RequestCostMeter:
-    """Measures a running cluster of five."""
+    """Measures the cost of requests in a running cluster, which it first fills with KEYS keys."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
@@ -108,8 +110,10 @@ class RequestCostMeter:
         self._idle = {part: usage.per(idle_s) for part, usage in self._idle.items()}
 
     def measure(self, operation: str, requests: int) -> dict[str, CpuUsage]:
-        """Returns the cost of one request, for each part of the cluster. Of `get stale, first` there may be fewer than
-        KEYS requests, one time.
+        """Return the cost of one request for each part of the cluster.
+
+        `get stale, first` measures the first read of each key, so it can be measured only once, and with fewer than
+        KEYS requests.
         """
         request, answer_end, port, pipeline = OPERATIONS[operation]
         address = (self._cluster.host, self._cluster.ports(self._entry_node)[port])
@@ -131,7 +135,7 @@ class RequestCostMeter:
         return {part: done.minus(self._idle[part], seconds).per(requests) for part, done in usage.items()}
 
     def _measure_during(self, action: Callable[[], None]) -> tuple[dict[str, CpuUsage], float]:
-        """Returns the work of each part during the action, and the action's duration in seconds."""
+        """Run `action`. Return the usage of each part of the cluster during it, and its duration in seconds."""
         before, begun_ns = {part: CpuUsage.of(pids) for part, pids in self._parts.items()}, monotonic_ns()
         action()
         seconds = (monotonic_ns() - begun_ns) / NS_PER_S

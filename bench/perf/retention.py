@@ -1,12 +1,13 @@
-"""Measures what rules of retention cost a storage process, and plays two days of which one is kept.
+"""Measures the cost of retention rules in the storage process, and simulates two days of which one is retained.
 
-    python -m bench.perf.retention [--revisions 10000000] [--keys 10000] [--dir DIRECTORY]
+    python -m bench retention [--revisions 10000000] [--keys 10000] [--dir DIRECTORY]
 
-First the processor time of a put without a rule, with a rule for other keys, and with one for all keys: in turn, so
-that a busy machine disturbs all of them alike. Then two days of log time with `--revisions` puts each, as fast as they
-go, of which a rule keeps the last day. Each line tells the rows kept, the memory of the process, and the time of a read
-at a random time that is kept. All of these reads are checked. Meanwhile the changes are followed as a watch does; at
-the end, the last day is replayed from what is kept, and must be what the watch has seen.
+It first measures the CPU time of a put without a rule, with a rule for other keys, and with a rule for all keys. The
+three alternate, so that a busy machine affects them alike. Then it simulates two days of log time with `--revisions`
+puts each, at full speed, under a rule that retains the last day. Each line of output shows the rows retained, the
+memory of the process, and the time of a read at a random retained time. All of these reads are verified. Meanwhile the
+changes are followed as a watch would follow them. At the end, the last day is replayed from the retained history, and
+must match what the watch has seen.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ _WATCH_BATCH = 5_000
 
 
 class EmbeddedStorage:
-    """The parts of a storage process, without its sockets."""
+    """The state machine, cache and RocksDB of a storage process, running in this process without sockets."""
 
     def __init__(self, path: Path, *rules: PrefixRule) -> None:
         settings = StorageSettings()
@@ -118,7 +119,10 @@ def measure_puts(directory: Path) -> None:
 
 
 class SimulatedDays:
-    """Puts at an even pace. Each revision determines its key, its value and its time, so nothing is remembered."""
+    """Applies puts at an even pace of log time.
+
+    The key, value and time of a put are computed from its revision, so reads can be verified without storing anything.
+    """
 
     def __init__(self, storage: EmbeddedStorage, revisions_a_day: int, keys: int) -> None:
         self._storage = storage
@@ -127,7 +131,7 @@ class SimulatedDays:
         self._first = self._unseen = storage.machine.revision + 1
         self._random = random.Random(2)
         self._watched: Counter[int] = Counter()
-        """By the hour, the sum of the checksums of the changes that the watch has seen."""
+        """The sum of the checksums of the changes that the watch has seen, for each hour."""
 
     def apply_batch(self) -> None:
         storage = self._storage

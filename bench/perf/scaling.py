@@ -37,7 +37,7 @@ from vaultdb import config
 
 SCALE = 10
 CAP_BYTES = 512 * 10**6
-"""The limit of data for each process of the node."""
+"""The RLIMIT_DATA of each process of the node."""
 COST_MAX = 1.5
 """The largest allowed cost of a unit of work at ten times the size, relative to the usual size."""
 _VALUE = "x" * 100
@@ -52,7 +52,7 @@ _TRANSACTIONS = 10
 class WorkCost(NamedTuple):
     units: int
     seconds: float
-    """Processor time."""
+    """The CPU time of the node and the client together."""
     grown_mb: float
     """The memory growth of the process that grew most."""
 
@@ -62,7 +62,7 @@ class WorkCost(NamedTuple):
 
 
 class MeasuredNode:
-    """One node, with measurements of what its work costs."""
+    """A cluster of one node, with methods to send it requests and to measure their cost."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
@@ -78,7 +78,7 @@ class MeasuredNode:
         before = {}
         for pid in self.pids():
             resource.prlimit(pid, resource.RLIMIT_DATA, (CAP_BYTES, CAP_BYTES))
-            Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")  # resets the peak
+            Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")  # resets the peak resident set size
             before[pid] = _cpu_seconds(pid), _peak_mb(pid)
         client_seconds = _client_cpu_seconds()
         units = work(self, size)
@@ -118,7 +118,7 @@ def _peak_mb(pid: int) -> float:
     return int(text.partition("VmHWM:")[2].split()[0]) * 1_024 / 1e6
 
 
-# The kinds of work. Each function does as much as its size says, and returns the number of units.
+# The workloads. Each function does an amount of work given by `size`, and returns the number of units done.
 
 
 def load(node: MeasuredNode, size: int) -> int:
@@ -155,7 +155,7 @@ def start(node: MeasuredNode, _: int) -> int:
 
 
 def open_scans(node: MeasuredNode, size: int) -> int:
-    """Opens scans that take turns. Each has its own view."""
+    """Open `size` scans, each with its own snapshot, and read their pages in rotation."""
     cursors = [node.request_json("GET", "/keys?prefix=key-&limit=20")["cursor"] for _ in range(size)]
     for _ in range(_PAGES):
         cursors = [node.request_json("GET", f"/keys?cursor={cursor}&limit=20")["cursor"] for cursor in cursors]
@@ -163,7 +163,7 @@ def open_scans(node: MeasuredNode, size: int) -> int:
 
 
 def watches(node: MeasuredNode, size: int) -> int:
-    """Opens watches that all see all writes."""
+    """Open `size` watches, each of which receives all writes."""
 
     async def run() -> None:
         opened = [await SseWatch.open("127.0.0.1", node.port, "prefix=watched") for _ in range(size)]
@@ -177,7 +177,7 @@ def watches(node: MeasuredNode, size: int) -> int:
 
 
 def connections(node: MeasuredNode, size: int) -> int:
-    """Opens connections that each send a few requests."""
+    """Open `size` connections, each of which sends a few requests."""
     request = b"GET /key/key-000000001 HTTP/1.1\r\nHost: localhost\r\n\r\n"
     with PacedClients([node.port], size, paced.classify_http) as clients:
         tally = clients.offer([request], _RATE, size * _REQUESTS_PER_CONNECTION / _RATE, paced.ANSWER_TIMEOUT_S)
@@ -258,7 +258,7 @@ KINDS = (
 
 
 def memory_mb_max(usual: WorkCost) -> float:
-    """Returns the memory that ten times the work may take."""
+    """Return how much the memory may grow at ten times the usual size, in MB."""
     return max(_NOISE_MB, SCALE * usual.grown_mb)
 
 

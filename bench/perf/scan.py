@@ -96,14 +96,14 @@ def report(title: str, done: ScanPass) -> None:
 
 
 class StorageUnderTest:
-    """Runs a storage process, and plays the two processes that it talks to."""
+    """Runs a real storage process, and stands in for the api and consensus processes that it talks to."""
 
     def __init__(self, directory: Path) -> None:
         path = directory / "config.toml"
         path.write_text(_CONFIG.format(data_dir=directory / "data"), encoding="utf-8")
         self._node = config.load(path, environment={}).node(0)
         os.close(make_private_dir(self._node.runtime_dir, levels=2))
-        # Not forked, since this process may have had RocksDB's threads, for which a child would wait forever.
+        # Spawn instead of fork: a forked child would wait forever for any RocksDB threads of this process.
         self._process = multiprocessing.get_context("spawn").Process(target=_run, args=(path,))
         self._process.start()
         assert self._process.pid is not None

@@ -1,11 +1,10 @@
-"""Measures how fast one storage process can apply and read, without sockets: state machine, cache and RocksDB in one
-thread.
+"""Measures how fast storage applies and reads, without sockets: state machine, cache and RocksDB in one thread.
 
-    python bench/perf/storage.py [--keys 200000] [--value-bytes 100] [--dir DIRECTORY]
+    python -m bench storage [--keys 200000] [--value-bytes 100] [--dir DIRECTORY]
 
-Each line of output is one run over all keys, in random order: the rate by the clock, and the processor time of this
-thread, which tells more on a shared machine. The garbage collector is configured as in the real process. A "turn" is
-what the process applies between two RocksDB batches.
+Each line of output is one run over all keys, in random order. It shows the rate by the clock, and the CPU time of this
+thread, which is more reliable on a shared machine. The garbage collector is configured as in the real process. A "turn"
+is everything that the process applies in one RocksDB batch.
 """
 
 from __future__ import annotations
@@ -163,8 +162,9 @@ def put_entries(keys: list[bytes], value: bytes, per_command: int, commands_per_
 def idempotent_entries(
     session: bytes, keys: list[bytes], value: bytes, per_command: int, commands_per_batch: int
 ) -> list[bytes]:
-    """Returns entries as one client with this many open calls sends them: each turn has seen the answers of the
-    previous one.
+    """Return log entries with the writes of one client session that has `commands_per_batch` calls in flight.
+
+    Each entry acknowledges the replies to the previous one.
     """
     entries, next_number = [], 1
     for batch in in_groups(keys, per_command * commands_per_batch):

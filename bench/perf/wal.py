@@ -68,7 +68,7 @@ def main() -> None:
 
 
 class Layout:
-    """Appends to the file. The other layouts are compared with this one."""
+    """The baseline layout: each record is appended to the end of the file."""
 
     def __init__(self, path: Path) -> None:
         self.fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)

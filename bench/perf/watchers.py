@@ -1,8 +1,9 @@
 """Measures what watches cost writers: put throughput of a real cluster with and without them, and memory per watch.
 
-`python -m bench.perf.watchers --watchers 2000 --seconds 10`. Separate processes hold the watches. On a machine with few
-cores they compete with the nodes, so the figure includes their own cost. Phases alternate, so that a slow minute of the
-machine does not count as a cost of watches.
+    python -m bench watchers [--watchers 2000] [--seconds 10]
+
+Separate processes hold the watches. On a machine with few cores they compete with the nodes, so the figure includes
+their own cost. Phases alternate, so that a slow minute of the machine does not count as a cost of watches.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ def _measure(cluster: LocalCluster, options: argparse.Namespace) -> None:
             with_watches.append(asyncio.run(_put(port, options.seconds)))
             busy_bytes = api.memory_full_info().uss
             seen = _collect_counts(readers)
-        if number == 0:  # freed memory is not given back, so later rounds say nothing
+        if number == 0:  # freed memory is not returned to the system, so only the first round shows the growth
             each = (held_bytes - idle_bytes) / options.watchers
         print(
             f"round {number + 1}: {without[-1]:,.0f} puts/s without, {with_watches[-1]:,.0f} with {options.watchers:,}"
@@ -119,7 +120,7 @@ def _watchers(port: int, options: argparse.Namespace) -> Iterator[list[subproces
 
 
 def _collect_counts(readers: list[subprocess.Popen[str]]) -> dict[str, float]:
-    """Returns what the readers have seen, after the last write."""
+    """Return the number of events that the readers have received, and their largest lag."""
     events = 0
     lag_ms = 0.0
     for reader in readers:

@@ -1,1 +1,4 @@
-"""The scorecard: what clients of VaultDB can rely on, as targets that are measured (docs/reliability.md)."""
+"""Measures the reliability targets of docs/reliability.md by running the fault campaigns.
+
+`rows.py` defines the targets, `main.py` runs the campaigns, and `page.py` updates the table on the page.
+"""

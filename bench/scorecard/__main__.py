@@ -1,11 +1,11 @@
-"""Measures what clients can rely on, row by row, and compares it with the targets.
+"""Runs the fault campaigns, and compares their results with the reliability targets.
 
-    python -m bench.scorecard [--rows 4 5] [--quick] [--update docs/reliability.md]
+    python -m bench scorecard [--rows 4 5] [--quick] [--update docs/reliability.md]
 
-Each row runs one or two of the harnesses in bench/ and tests/, some of them against etcd too; `rows.py` lists them. In
-full they take over 2 hours. With --quick each does less, and without --rows only those that catch the most run, in 10
-to 15 minutes. With --update the page gets the rows that were measured and keeps its others. The exit status is 0 only
-if all measured rows meet their targets.
+Each row of the scorecard runs one or more campaigns, some of them against etcd too; `rows.py` lists them. In full they
+take over 2 hours. With --quick each does less, and without --rows only those that catch the most run, in 10 to 15
+minutes. With --update the measured rows are replaced on the page, and the others are kept. The exit status is 0 only if
+all measured rows meet their targets.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from bench.scorecard.page import Cells
 from bench.scorecard.rows import ROWS, CampaignRun, ScorecardRow
 
 _TIMEOUT_FACTOR = 4
-"""A harness may take this many times as long as it should."""
+"""A campaign is aborted after this multiple of its expected duration."""
 
 
 class Unmeasured(Exception):
-    """Raised when a harness could not run here, or gave no result."""
+    """Raised when a campaign could not run on this machine, or wrote no result."""
 
 
 class ScorecardRunner:
@@ -80,7 +80,7 @@ class ScorecardRunner:
 
 
 def _shown(text: str, found: CampaignResult) -> str:
-    """Returns the figures, as far as the harness measured them."""
+    """Fill the figures into the format string `text`, or report that the campaign broke off before measuring them."""
     try:
         return text.format_map(found.figures)
     except KeyError:

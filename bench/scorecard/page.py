@@ -24,7 +24,7 @@ class Cells(NamedTuple):
     etcd_figure: str = ""
     verdict: str = ""
     run: str = ""
-    """The seed, commit and load."""
+    """The seed, the commit and the machine's load average during the run."""
 
 
 def read(page: Path) -> dict[int, Cells]:

@@ -9,12 +9,12 @@ Figures = Mapping[str, float]
 
 
 class CampaignRun(NamedTuple):
-    """A harness that writes its `bench.harness.results.Result` to --json."""
+    """The command line of a campaign that writes a `CampaignResult` to the file given with --json."""
 
     module: str
     arguments: str = ""
     quick: str | None = None
-    """Arguments of the short form. None means the same ones."""
+    """The arguments for --quick, or None if they are the same."""
 
 
 class ScorecardRow(NamedTuple):
@@ -23,21 +23,21 @@ class ScorecardRow(NamedTuple):
     """The row's title, for a reader who is choosing a store."""
     target: str
     minutes: int
-    """The length of the full form, for each store."""
+    """The expected duration of the full run, for each store."""
     runs: tuple[CampaignRun, ...]
-    """The harnesses, run one after another. Figures of the same name are added up."""
+    """The campaigns, which run one after another. Figures of the same name are added up."""
     figure: str
     """A format string for the figures, and for `wrong`, the number of faults."""
     is_met: Callable[[Figures], bool]
-    """Called only if no run reported a fault."""
+    """Returns whether the figures meet the target. It is called only if no campaign reported a violation."""
     etcd_figure: str | None = None
     """A format string for the figures of etcd, which the same runs measure with `--store etcd`."""
     is_quick: bool = False
-    """Whether the row is part of the short form."""
+    """Whether the row runs with --quick."""
 
 
 def _no_faults(_: Figures) -> bool:
-    """Returns True, because everything that breaks the promise is already reported as a fault."""
+    """Return True, for targets that require nothing but the absence of violations."""
     return True
 
 

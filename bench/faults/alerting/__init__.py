@@ -1,1 +1,5 @@
-"""A quarter of an hour in which things go wrong, to see whether an operator is told: `make night`."""
+"""Injects one fault after another into a monitored cluster, and checks that the operator is alerted correctly.
+
+`main.py` has the command line, `scenarios.py` the faults with their expected messages, and `run.py` executes them.
+`observers.py` polls the four places that report findings. `cluster.py` runs the nodes, the monitor and a webhook.
+"""

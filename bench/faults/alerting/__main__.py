@@ -1,12 +1,12 @@
-"""Lets things go wrong on five hosts, one after the other, and judges whether an operator is told in time.
+"""Injects faults into five hosts, one after another, and checks that the operator is alerted in time.
 
-    python -m bench.faults.alerting [--situations slow-disk,frozen-node] [--quiet-minutes 60]
+    python -m bench alerting [--scenarios slow-disk,frozen-node] [--quiet-minutes 60]
 
-Five secured nodes run on separate hosts (network namespaces), with a monitor and a receiver of its alerts. Within 10 s
-of the beginning of each situation, `vaultdb health`, `GET /cluster/health` on another node, the monitor and the
-receiver must say the right words, and the receiver just once. The end must be told as well, and nothing else may be
-said. The exit status is 0 if all of this is so, and 77 if this machine cannot run it. It needs root, iproute2,
-nftables, e2fsprogs, strace and a C compiler.
+Five secured nodes run on separate hosts (network namespaces), with a monitor and a webhook that receives its alerts.
+Within 10 s of the start of each fault, `vaultdb health`, `GET /cluster/health` on another node, the monitor and the
+webhook must report the expected message, and the webhook only once. The end of the fault must be reported too, and
+there must be no false alarm. The exit status is 0 if all of this holds, and 77 if this machine cannot run it. It takes
+a quarter of an hour, and needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations

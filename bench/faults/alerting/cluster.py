@@ -1,6 +1,4 @@
-"""Runs five secured nodes on separate hosts. On a host without a node there are a monitor, a receiver of its alerts,
-and a program that writes all the time.
-"""
+"""Runs five secured nodes on separate hosts, and on the clients' host a monitor, its webhook and a steady load."""
 
 from __future__ import annotations
 
@@ -41,7 +39,7 @@ class ReceivedAlert(NamedTuple):
     """One finding in a message to the webhook."""
 
     at_ns: int
-    """When it arrived, by the monotonic clock."""
+    """The time of arrival, by the monotonic clock."""
     event: str
     message: str
     subject: tuple[str, str, str]
@@ -72,7 +70,7 @@ class WebhookReceiver:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def current(self) -> list[str]:
-        """Returns the sentences of all findings that have begun and not ended."""
+        """Return the messages of all findings that have begun and not ended."""
         found: dict[tuple[str, str, str], str] = {}
         for alert in list(self.alerts):
             if alert.event == "begun":
@@ -87,12 +85,12 @@ class WebhookReceiver:
 
 
 class MonitoredCluster(EncryptedHosts, MachineCluster):
-    """The hosts share a directory with all keys, of which each node reads its own."""
+    """A secured cluster with a monitor. The hosts share one directory of keys, from which each node reads its own."""
 
     init_options = ("--secure",)
 
     def __init__(self, *, quiet_s: float, is_released: bool) -> None:
-        """`quiet_s`: how long nothing happens in the quiet phase. `is_released`: the nodes first run the released
+        """`quiet_s` is the length of the quiet scenario. With `is_released`, the nodes start with the released
         version.
         """
         super().__init__(spares=0, disk_bytes=DISK_BYTES)
@@ -159,7 +157,10 @@ class MonitoredCluster(EncryptedHosts, MachineCluster):
         return self._request_monitor("POST", "/api/login", kind, json.dumps({"token": self.token}))[0]
 
     def _request_monitor(self, method: str, path: str, headers: dict[str, str], body: str = "") -> tuple[str, bytes]:
-        """Returns the cookie and the body of the answer. Raises Unavailable if there is none for a long time."""
+        """Send a request to the monitor, and return the cookie and body of the reply.
+
+        Retries until it succeeds, and raises Unavailable after TIMEOUT_MS.
+        """
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while True:
             client = connection(_LOOPBACK, _MONITOR_PORT, self.trust, _ANSWER_TIMEOUT_S)
@@ -180,7 +181,7 @@ class MonitoredCluster(EncryptedHosts, MachineCluster):
                 raise Unavailable(f"the monitor does not answer: {fault}\n{log[-2_000:]}")
             sleep_ms(_POLL_MS)
 
-    # A disk that fills.
+    # Filling a disk.
 
     def fill(self, node: int, full_in_s: float) -> None:
         """Fills the disk of the node from now on, evenly and slowly, until `stop_filling`."""
@@ -203,11 +204,13 @@ class MonitoredCluster(EncryptedHosts, MachineCluster):
             yield
         path.unlink()
 
-    # The program that writes and reads.
+    # The background load.
 
     @contextlib.contextmanager
     def _writer(self) -> Iterator[None]:
-        """Uses all nodes. Disks and links show how good they are only when they are used."""
+        """Write and read through all nodes during the block. Slow disks and lossy links are only detected under
+        load.
+        """
         nodes = [f"{address.host}:{address.http}" for address in self.addresses().values()]
         keys = cycle(f"night/{number}" for number in range(_KEYS))
 
@@ -224,7 +227,7 @@ class MonitoredCluster(EncryptedHosts, MachineCluster):
 
 @contextlib.contextmanager
 def _repeated(every_s: float, action: Callable[[], None]) -> Iterator[None]:
-    """Does it in a thread during the block."""
+    """Call `action` every `every_s` seconds in a separate thread during the block."""
     is_over = threading.Event()
 
     def repeat() -> None:

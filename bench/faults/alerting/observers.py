@@ -1,4 +1,4 @@
-"""The four places that tell an operator what is wrong, asked at the same time until they do."""
+"""Polls the four places that report findings: `vaultdb health`, `/cluster/health`, the monitor and its webhook."""
 
 from __future__ import annotations
 
@@ -23,17 +23,23 @@ _POLLS_MAX = 400
 
 
 class Observation(NamedTuple):
+    """The moment at which an observer began or stopped reporting a message."""
+
     at_ns: int
-    """When the question was sent whose answer has the words. How long a command takes depends on the machine."""
+    """When the poll that saw the change was sent. Its end is not used, because a command's duration depends on the
+    machine.
+    """
     message: str
-    """Empty when the words are gone."""
+    """The matching message, or an empty string if the poll waited for the message to disappear."""
 
 
 class Observers:
+    """Polls several observers concurrently for an expected message."""
+
     def __init__(self, cluster: MonitoredCluster) -> None:
         self._cluster = cluster
         self.messages: list[str] = []
-        """All that anybody has said."""
+        """Every message that any observer has reported."""
         self._sources: dict[str, Callable[[int], list[str]]] = {
             HEALTH: self._from_command,
             CLUSTER: self._from_route,
@@ -44,8 +50,9 @@ class Observers:
     def wait(
         self, pattern: str, observers: Collection[str], node: int, within_s: float, *, is_gone: bool = False
     ) -> dict[str, Observation]:
-        """Waits until each of `who` says the words, a regular expression, or with `is_gone` until none does any more.
-        Those that have not by then are left out. `node` is the one that is asked.
+        """Wait until each of `observers` reports a message that matches `pattern`, or with `is_gone` no longer does.
+
+        Return an observation for each observer that did so within `within_s`. `node` is the node to query.
         """
         deadline_ns = deadline_after_ms(1000 * within_s)
         with ThreadPoolExecutor(len(ALL)) as threads:
@@ -69,7 +76,7 @@ class Observers:
                 return Observation(sent_ns, output)
             if ms_until(deadline_ns) < 0:
                 return None
-            # A long watch must not be what keeps the machine busy.
+            # Poll less often during a long wait, so that the polling itself does not load the machine.
             sleep_ms(max(_POLL_MS, min(_PAUSE_MS_MAX, ms_until(deadline_ns) / _POLLS_MAX)))
 
     def _from_command(self, node: int) -> list[str]:

@@ -1,4 +1,4 @@
-"""Lets one situation after the other begin and end, and notes who says what about it, and when."""
+"""Runs the scenarios in order, and records which observer reports what, and when."""
 
 from __future__ import annotations
 
@@ -15,25 +15,27 @@ from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_
 REPORTED_WITHIN_S = 10.0
 QUIET_S = 45.0
 _GRACE_S = 60.0
-"""For how long something is waited for that is late already."""
+"""How much longer to wait for a report that is already late."""
 _POLL_MS = 200
 _BEFORE_FILLING = ("upgrade", "quiet")
-"""As long as these last, no disk fills."""
+"""The scenarios during which the disk of FILLING_NODE is not being filled yet."""
 _TABLE_HEADER = "| situation | words | named after | another node led after | end told after |\n|---|---|---|---|---|"
 
 
 @dataclass
 class ScenarioResult:
+    """The measurements of one scenario, which make one row of the printed table."""
+
     what: str
     message: str = ""
     reported_s: dict[str, float] = field(default_factory=dict)
     moved_s: float | None = None
-    """After what time another node led."""
+    """The time until another node became leader, or None if that was not expected or did not happen."""
     ended_s: dict[str, float] = field(default_factory=dict)
     missed: list[str] = field(default_factory=list)
-    """Sentences that were missing or too late."""
+    """A message for each report that was missing or late."""
     false_alarms: list[str] = field(default_factory=list)
-    """Sentences that were false alarms."""
+    """A message for each false or repeated alarm."""
 
     @property
     def violations(self) -> list[str]:
@@ -48,13 +50,15 @@ class ScenarioResult:
 
 
 class ScenarioRunner:
+    """Runs scenarios on a cluster, and compares what the observers report with what each scenario expects."""
+
     def __init__(self, cluster: MonitoredCluster, within_s: float = REPORTED_WITHIN_S) -> None:
-        """`within_s`: how soon everybody must say what is wrong."""
+        """`within_s` is the default time limit for all observers to report a fault."""
         self._cluster = cluster
         self._within_s = within_s
         self._observers = Observers(cluster)
         self.always_allowed: list[str] = []
-        """Words that are true all the time."""
+        """Patterns of messages that are correct in every scenario, such as the forecast for the filling disk."""
 
     def run(self, name: str) -> ScenarioResult:
         scenario, row = SCENARIOS[name], ScenarioResult(SCENARIOS[name].what)
@@ -92,12 +96,13 @@ class ScenarioRunner:
         if not expectation.pattern:
             self._observers.wait("$^", ALL, expectation.node, expectation.within_s or 0)
             return
-        by = [observer for observer in expectation.observers if is_first or observer != WEBHOOK]  # which is told once
+        # the webhook is notified only once
+        by = [observer for observer in expectation.observers if is_first or observer != WEBHOOK]
         within_s = expectation.within_s or self._within_s
         observations = self._observers.wait(expectation.pattern, by, self._other(expectation), within_s + _GRACE_S)
         row.message = min(
             (one.message for one in observations.values()), key=len, default=row.message
-        )  # without a command
+        )  # the shortest has no suggested command
         row.reported_s = row.reported_s or _seconds(observations, begun_ns)
         row.missed += [f"{observer} does not tell it" for observer in by if observer not in observations]
         row.missed += [
@@ -122,7 +127,7 @@ class ScenarioRunner:
     def _false_alarms(
         self, scenario: Scenario, expectations: Iterable[Expectation], messages: Iterable[str]
     ) -> list[str]:
-        """Returns what was said and is wrong."""
+        """Return a message for each report that the scenario neither expects nor allows."""
         right = [
             *self.always_allowed,
             *scenario.allowed,
@@ -138,7 +143,7 @@ class ScenarioRunner:
         return [f"somebody says: {one}" for one in dict.fromkeys(wrong)]
 
     def _settle(self) -> None:
-        """Waits until nobody has anything to say, so that the next situation is told apart."""
+        """Wait until all findings have ended, so that they are not attributed to the next scenario."""
         deadline_ns = deadline_after_ms(1000 * _GRACE_S)
         while ms_until(deadline_ns) > 0:
             messages = [one["sentence"] for one in self._cluster.monitor_state()["findings"]]
@@ -166,7 +171,7 @@ def _seconds(observations: dict[str, Observation], since_ns: int) -> dict[str, f
 
 
 def run(names: Collection[str], within_s: float = REPORTED_WITHIN_S, quiet_s: float = QUIET_S) -> list[ScenarioResult]:
-    """Returns a row for each situation, in this order. An upgrade must be the first."""
+    """Run the named scenarios in order, and return their results. `upgrade`, if present, must be the first."""
     with MonitoredCluster(quiet_s=quiet_s, is_released="upgrade" in names) as cluster:
         runner, rows = ScenarioRunner(cluster, within_s), []
         print(_TABLE_HEADER, flush=True)

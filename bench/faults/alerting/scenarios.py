@@ -1,12 +1,12 @@
-"""The troubles of a night, each with the words in which the operator must be told.
+"""Defines the fault scenarios, each with the message that the operator must get.
 
-    @situation("a clock is 30 s off")
-    def clock(site: Site) -> Iterator[Telling]:
-        ...                             begin it
-        yield Telling(3, "The clock of node3 is 30s ahead of")
-        ...                             end it
+    @scenario("a clock is 30 s off")
+    def clock(cluster: MonitoredCluster) -> Iterator[Expectation]:
+        ...                             inject the fault
+        yield Expectation(3, "The clock of node3 is 30s ahead of")
+        ...                             undo it
 
-The run goes on after `yield` once everybody says these words, or the time for that is over.
+A scenario resumes after `yield` once all observers report the message, or the time limit has passed.
 """
 
 from __future__ import annotations
@@ -25,42 +25,44 @@ from vaultdb.limits import KIB
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 FILLING_NODE = 4
-"""The node whose disk is filling during the whole night. It is hardly restarted, since a node remembers only since its
-start how its disk has filled.
+"""The node whose disk fills up during the whole run. Scenarios avoid restarting it, because a restart discards the
+history on which its forecast is based.
 """
 FULL_IN_S = 3.3 * 3600
 _RESTARTED_S = 240
-"""When the rolling restart is over at the latest, after which the node has to watch its disk anew."""
+"""The latest time at which the rolling restart ends. The node then collects the history of its disk usage anew."""
 _NO_LEADER = ("There is no leader", "There is no quorum", "No node ")
 _STARTED_S = 20
-"""How soon everybody must say what only the start of a node brings to light."""
+"""The time limit for reporting a fault that is only detected when a node starts."""
 _DOWN_S = 5
-"""It is right to say that a node is down if that lasts so long."""
+"""The downtime after which it is correct to report a node as down."""
 _KILL_EVERY_MS = 20_000
 _KILLS = 6
 
 
 class Expectation(NamedTuple):
+    """A message that the observers must report while a fault lasts."""
+
     node: int
-    """The node that is concerned."""
+    """The affected node."""
     pattern: str
-    """A regular expression; empty: nobody may say anything for `within_s`."""
+    """A regular expression for the message. If it is empty, nothing may be reported for `within_s`."""
     observers: Collection[str] = ALL
     within_s: float | None = None
-    """When everybody must have said it; None: as soon as always."""
+    """The time limit for all observers to report the message, or None for the default."""
     since_ns: int | None = None
-    """Since when it is so, by the monotonic clock; None: since now."""
+    """When the fault began, by the monotonic clock, or None for now."""
     moves_leader: bool = False
-    """Another node must lead soon."""
+    """Whether another node must become leader within the time limit."""
 
 
 class Scenario(NamedTuple):
     what: str
     run: Callable[[MonitoredCluster], Iterator[Expectation]]
     allowed: Collection[str]
-    """Words that may be said too, since they are true."""
+    """Patterns of further messages that are correct in this scenario."""
     forbidden: Collection[str]
-    """Words that nobody may say, nor write into a log."""
+    """Patterns of messages that must be neither reported nor logged."""
 
 
 SCENARIOS: dict[str, Scenario] = {}
@@ -92,7 +94,7 @@ def _slow_disk(cluster: MonitoredCluster, delay_ms: int, pattern: str) -> Iterat
 
 @scenario("an upgrade")
 def upgrade(cluster: MonitoredCluster) -> Iterator[Expectation]:
-    """The site was founded with the released version."""
+    """Upgrade one node after another from the released version, with which the cluster was started."""
     for node in range(cluster.nodes):
         yield from _restarted(cluster, node, lambda node: cluster.install(node, ROOT))
 
@@ -109,7 +111,7 @@ def rolling_restart(cluster: MonitoredCluster) -> Iterator[Expectation]:
 
 
 def _restarted(cluster: MonitoredCluster, node: int, change: Callable[[int], None]) -> Iterator[Expectation]:
-    """`change` is made while the node does not run."""
+    """Stop the node, call `change`, and start the node again."""
     begun_ns = monotonic_ns()
     cluster.terminate(node)
     change(node)
@@ -163,7 +165,7 @@ def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
         cluster.kill(node)
         cluster.restart(node)
         starts = cluster.status(node)["starts"]
-        if starts and starts["last_hour"] > STARTS_MAX:  # after a quiet hour, one more start is no finding
+        if starts and starts["last_hour"] > STARTS_MAX:  # after a quiet hour, a single restart is not reported
             yield Expectation(node, rf"node{node} was started \d+ times in the last hour; last end: SIGKILL")
         sleep_ms(_KILL_EVERY_MS)
     cluster.restart_service(node)
@@ -179,7 +181,7 @@ def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
     ),
 )
 def damaged_log(cluster: MonitoredCluster) -> Iterator[Expectation]:
-    """The node may be rebuilt by itself, and is as soon as the other one is back."""
+    """Damage the log of a node. Its automatic rebuild must wait until another node, which is down, is back."""
     node = _follower(cluster)
     asked = (node + 1) % cluster.nodes
     other = next(other for other in range(cluster.nodes) if other not in (node, asked, cluster.leader(), FILLING_NODE))
@@ -225,8 +227,9 @@ def clock(cluster: MonitoredCluster) -> Iterator[Expectation]:
 
 @scenario("a disk will be full in three hours")
 def filling_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
-    """It has been filling since the run began: a forecast goes no further than 20 times as far as the node has watched
-    its disk (vaultdb/api/status/host.py).
+    """Expect a forecast for the disk that has been filling since the run began.
+
+    This comes last, because a node forecasts at most 20 times as far ahead as it has observed its disk.
     """
     pattern = f"The disk of node{FILLING_NODE} will be full in about 3 hours"
     yield Expectation(FILLING_NODE, pattern, within_s=FULL_IN_S / 20 + _RESTARTED_S, since_ns=cluster.filling_since_ns)

@@ -13,7 +13,7 @@ from bench.perf.ycsb.rows import HTTP
 
 
 def draw(found: YcsbResults, names: Sequence[str], directory: Path) -> None:
-    """`names` are those of VaultDB and etcd."""
+    """Write the chart to `directory`. `names` holds the names of VaultDB and etcd in `found`."""
     rows = [row for row, by_name in found.items() if row.setup == HTTP and set(names) <= by_name.keys()]
     bars = pygal.HorizontalBar(
         title=f"{HTTP.name}: operations a second",

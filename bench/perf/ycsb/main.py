@@ -241,7 +241,7 @@ def main() -> int:
         print(f"WRONG: {fault}", file=sys.stderr)
     if arguments.update and not faults and len(names) == 3:
         report.update(arguments.update, section)
-        from bench.perf.ycsb import chart  # its library is installed for development only
+        from bench.perf.ycsb import chart  # pygal is only a development dependency
 
         chart.draw(found, names[:2], arguments.update.parent)
     return 1 if faults else 0

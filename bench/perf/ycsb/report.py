@@ -1,4 +1,4 @@
-"""Formats the results of `make bench` as Markdown, with a table for each way of access."""
+"""Formats the results of `make bench` as Markdown, with a table for each client setup."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
 
 
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:
-    """Compares this version with the other one, as `names` has them. The ratio is computed for each round."""
+    """Return a table that compares the two versions in `names`. Ratios are computed round by round."""
     lines = [
         f"| | {names[0]} /s | {names[1]} /s | ratio | of the rounds | processor time | of the rounds |",
         "|---|---|---|---|---|---|---|",

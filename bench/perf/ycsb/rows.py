@@ -1,4 +1,4 @@
-"""The rows of `make bench`: a YCSB workload, and the way in which clients send it."""
+"""Defines the rows that `make bench` measures. Each combines a YCSB workload with a client setup."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from vaultdb.cli.data import workloads
 
 PUT, POST = "PUT", "POST /key"
 WORKLOADS = workloads.WORKLOADS | dict.fromkeys((PUT, POST), workloads.YcsbWorkload({workloads.UPDATE: 1.0}))
-"""Those of YCSB, and updates alone, in VaultDB's two forms."""
+"""The YCSB workloads, and two that only update: one with PUT and one with `POST /key`."""
 
 
 class ClientSetup(NamedTuple):
-    """A way for users to reach the store."""
+    """The protocol, concurrency and pipelining with which clients send a workload."""
 
     name: str
     protocol: str
@@ -38,7 +38,7 @@ class YcsbRow(NamedTuple):
     level: str = "linearizable"
     """The consistency of reads: "linearizable", "stale", or "log", which goes through the leader's log."""
     distribution: str = "zipfian"
-    """"zipfian", "uniform", or "once", with which no record is read twice."""
+    """How keys are chosen: "zipfian", "uniform", or "once", which reads no record twice."""
 
     def __str__(self) -> str:
         level = {"linearizable": "", "stale": ", stale", "log": ", through the log"}[self.level]
@@ -46,7 +46,7 @@ class YcsbRow(NamedTuple):
 
 
 COLD = YcsbRow(HTTP, "C", distribution="once")
-"""Measured first, before any node has read a record."""
+"""The row that is measured first, before any node has cached a record."""
 ROWS = (
     *(YcsbRow(HTTP, name) for name in "ABC"),
     YcsbRow(HTTP, "C", distribution="uniform"),

@@ -29,7 +29,7 @@ class SystemUnderTest(NamedTuple):
     version: str
     ports: Mapping[str, list[int]]
     dialects: Mapping[str, type[Dialect]]
-    """By protocol: "http" or "redis"."""
+    """The request encoding for each protocol, "http" or "redis"."""
     pids: list[int]
     """The pids of all processes that serve."""
     program: Path | None = None
@@ -40,7 +40,7 @@ class SystemUnderTest(NamedTuple):
 def vaultdb(
     program: Path = PROGRAM, name: str = "VaultDB", commit: str = "HEAD", *, is_kept: bool = False
 ) -> Iterator[SystemUnderTest]:
-    """`is_kept`: under a rule of retention for all keys."""
+    """Run five nodes of the checkout `program`. With `is_kept`, a retention rule covers all keys."""
     shown = subprocess.run(["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True).stdout
     compiled = ", compiled" if any(program.glob("vaultdb/raft/*.so")) else ""
     with LocalCluster(NODES, program=program) as cluster:
