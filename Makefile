@@ -1,15 +1,23 @@
-# Every command that README names. The virtual environment is made on first use, from hash-locked requirements.
+# The virtual environment is created on first use, from hash-locked requirements.
+# Benchmarks and fault campaigns have their own entry point: `python -m bench` lists them.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: run demo test test-long test-fast check chaos chaos-full scorecard checkers overload growth garbage fuzz bench budget bench-prevote bench-members bench-snapshot bench-keys bench-restart bench-scan bench-watchers leader-kills idle power-cut disk-faults byte-flips process-kills exactly-once redis-lock watched-counter watch-events operations night simulate planted-bugs docs dist compiled deb lock tools bench-tools proxies valkey clean
+.PHONY: run demo help check test test-long chaos bench docs dist deb lock clean tools proxies valkey
 
-run: $(VENV)/run.stamp
+run: $(VENV)/run.stamp ## start a local cluster of five nodes
 	$(BIN)/python launcher.py
 
-demo: $(VENV)/run.stamp
+demo: $(VENV)/run.stamp ## load real prices while the leader is killed, and verify them
 	$(BIN)/python launcher.py demo
+
+help: ## list these targets
+	@sed -n 's/^\([a-z-]*\):.* ## /\1:/p' Makefile | awk -F: '{ printf "make %-10s %s\n", $$1, $$2 }'
+	@echo
+	@echo "$(BIN)/python -m bench             lists all benchmarks and fault campaigns"
+	@echo "$(BIN)/python -m tests.simulation  runs simulated clusters with random faults"
+	@echo "$(BIN)/python -m tests.fuzzing     fuzzes the parsers"
 
 # `test` has every promise in a quick form, for after each change. `test-long` has what takes minutes: campaigns of faults
 # against real clusters, and the many variants of a story of which `test` has one (the marker `long`). Most of the time
@@ -17,11 +25,10 @@ demo: $(VENV)/run.stamp
 # without, each of some thousand processes compiles what it imports.
 WORKERS ?= 3
 PYTEST = PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
-test: $(VENV)/dev.stamp tools valkey
+test: $(VENV)/dev.stamp tools valkey ## run the quick tests
 	$(PYTEST) -m "not long"
 
-test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp $(VENV)/lowest/stamp $(VENV)/lowest-client/stamp \
-  $(VENV)/typescript/stamp tools proxies valkey
+test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp $(VENV)/lowest/stamp $(VENV)/lowest-client/stamp $(VENV)/typescript/stamp tools proxies valkey ## run the long tests
 	$(PYTEST) -m long
 
 # Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
@@ -36,160 +43,33 @@ $(VENV)/typescript/stamp: $(TYPESCRIPT) $(VENV)/dev.stamp
 	mkdir -p $(@D) && cp $(TYPESCRIPT) $(@D)
 	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund && touch $@; fi
 
-test-fast: $(VENV)/dev.stamp
-	$(BIN)/python -m pytest -m "not system"
-
-check: $(VENV)/dev.stamp
+check: $(VENV)/dev.stamp ## run the linter, the formatter's check and the type checker
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# MINUTES=10 instead of SEEDS goes on for so long.
-SEEDS ?= 2000
-MINUTES ?=
-simulate: $(VENV)/dev.stamp
-	$(BIN)/python -m tests.simulation $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS))
-
-planted-bugs: $(VENV)/dev.stamp
-	$(BIN)/python -m tests.simulation --bugs
-
-# Everything at once on real processes, judged by what clients saw (docs/reliability.md). Wants root. SEED repeats the faults of a run.
+# See docs/reliability.md. SEED=<number> repeats the faults of an earlier run.
 SEED ?=
-chaos chaos-full: export PYTHONDONTWRITEBYTECODE =
-chaos: $(VENV)/dev.stamp tools
-	$(BIN)/python -m bench.chaos $(if $(SEED),--seed $(SEED))
+chaos: $(VENV)/dev.stamp ## run clients and all kinds of faults at once, and check every reply (root)
+	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED))
 
-chaos-full: MINUTES = 30
-chaos-full: $(VENV)/dev.stamp tools
-	$(BIN)/python -m bench.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
-
-# ROWS="4 5" measures these alone, QUICK=1 a selection in 10 to 15 minutes; all in full take over two hours.
-ROWS ?=
-QUICK ?=
-scorecard: export PYTHONDONTWRITEBYTECODE =
-scorecard: $(VENV)/dev.stamp tools bench-tools
-	$(BIN)/python -m bench.scorecard $(if $(ROWS),--rows $(ROWS)) $(if $(QUICK),--quick) $(if $(PAGE),--update $(PAGE))
-
-# Judges recorded histories with known verdicts, in the formats of Porcupine's tests.
-HISTORIES ?= $(or $(CHECKERS_HISTORIES),tests/bench/checkers/histories)
-checkers: $(VENV)/run.stamp
-	$(BIN)/python -m bench.checkers $(HISTORIES)
-
-overload: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.overload
-
-growth: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.scaling
-
-garbage: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.garbage
-
-# Coverage-guided, of all parsers, or of one: TARGET=http_connection.
-TARGET ?=
-fuzz: $(VENV)/fuzz.stamp
-	$(BIN)/python -m tests.fuzzing $(if $(MINUTES),--minutes $(MINUTES)) $(if $(TARGET),--target $(TARGET))
-
-# YCSB's workloads beside etcd and Redis. FULL=1: all of them, and a million keys; COMPARE=<commit>: beside that version instead.
-# PAGE=docs/benchmarks.md puts the result there. COMPILED=1 measures the compiled build. ROWS=<pattern>: only the rows
-# that match. KEPT=1: under a rule of retention for all keys.
-PAGE ?=
+# FULL=1 runs all workloads on a million keys. COMPARE=<commit> compares with that version instead of etcd and Redis.
+# PAGE=docs/benchmarks.md writes the result there. COMPILED=1 measures the compiled build. ROWS=<pattern> selects rows.
+# KEPT=1 adds a retention rule for all keys.
 FULL ?=
 COMPARE ?=
+PAGE ?=
 COMPILED ?=
+ROWS ?=
 KEPT ?=
 bench: export BENCH_PROGRAM = $(if $(COMPILED),build/compiled)
-bench: $(VENV)/dev.stamp bench-tools $(if $(COMPILED),compiled)
-	$(BIN)/python -m bench.perf.ycsb.main $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
+bench: $(VENV)/dev.stamp ## run the YCSB workloads, compared with etcd and Redis
+	$(if $(COMPILED),$(BIN)/python packaging/compiled.py)
+	$(BIN)/python -m bench ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
 	  $(if $(ROWS),--rows "$(ROWS)") $(if $(KEPT),--kept)
 
-KILLS ?= 20
-READS ?= 0
-leader-kills: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.leader_kills --kills $(KILLS) --reads $(READS)
-
-budget: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.request_cost
-
-bench-prevote: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.prevote
-
-bench-members: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.membership
-
-MIB ?= 256
-bench-snapshot: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.snapshot_transfer --mib $(MIB)
-
-KEYS ?= 10000000
-bench-keys: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.many_keys --keys $(KEYS)
-
-RESTART_KEYS ?= 1000000
-bench-restart: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.restart --keys $(RESTART_KEYS)
-
-SCAN_KEYS ?= 1000000
-bench-scan: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.scan --keys $(SCAN_KEYS) --writes
-
-WATCHERS ?= 2000
-bench-watchers: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.watchers --watchers $(WATCHERS)
-
-idle: $(VENV)/run.stamp
-	$(BIN)/python -m bench.perf.idle --pages 1
-
-# The table of routes in docs/http.md, after a route was added or changed.
-docs: $(VENV)/dev.stamp
+docs: $(VENV)/dev.stamp ## regenerate the table of routes in docs/http.md
 	$(BIN)/python -m tests.documentation.routes_table
-
-# What durability is shown by (docs/durability.md). power-cut wants root, disk-faults strace.
-CYCLES ?= 100
-power-cut: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.power_cut --control
-	$(BIN)/python -m bench.faults.power_cut --cycles $(CYCLES)
-
-disk-faults: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.disk_faults
-
-FLIPS ?= 200
-byte-flips: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.byte_flips --flips $(FLIPS)
-
-# What the data model promises: each write once, and watches without a gap.
-INCREMENTS ?= 20000
-exactly-once: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.exactly_once --control
-	$(BIN)/python -m bench.faults.exactly_once --increments $(INCREMENTS)
-
-# A counter under a lock of redis-py, while leaders are killed.
-LOCK_SECONDS ?= 300
-redis-lock: $(VENV)/dev.stamp
-	$(BIN)/python -m bench.faults.redis_lock --seconds $(LOCK_SECONDS)
-
-KILLING_MINUTES ?= 5
-watched-counter: $(VENV)/dev.stamp
-	$(BIN)/python -m bench.faults.redis_transactions --minutes $(KILLING_MINUTES)
-
-REVISIONS ?= 50000
-watch-events: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.watch_events --revisions $(REVISIONS)
-
-process-kills: KILLS = 50
-process-kills: $(VENV)/run.stamp
-	$(BIN)/python -m bench.faults.process_kills --kills $(KILLS)
-
-# A year of an operator's work under load (docs/reliability.md). Wants root, iproute2, nftables and e2fsprogs.
-operations: $(VENV)/dev.stamp
-	$(BIN)/python -m bench.faults.operations
-
-# A night in which things go wrong: is the operator told? (docs/reliability.md). Wants root. SITUATIONS=slow-disk,clock: these alone. QUIET_MINUTES=60: for so
-# long nothing goes wrong at first.
-SITUATIONS ?=
-QUIET_MINUTES ?=
-night: export PYTHONDONTWRITEBYTECODE =
-night: $(VENV)/dev.stamp tools
-	$(BIN)/python -m bench.faults.alerting $(if $(SITUATIONS),--situations $(SITUATIONS)) $(if $(QUIET_MINUTES),--quiet-minutes $(QUIET_MINUTES))
 
 $(VENV)/run.stamp: requirements.lock
 	@$(PYTHON) environment.py run
@@ -197,15 +77,11 @@ $(VENV)/run.stamp: requirements.lock
 $(VENV)/dev.stamp: requirements-dev.lock $(VENV)/run.stamp
 	@$(PYTHON) environment.py dev
 
-$(VENV)/fuzz.stamp: requirements-fuzz.lock $(VENV)/dev.stamp
-	@$(PYTHON) environment.py fuzz
-
-# What some tests, and the benchmarks, need beside Python, as program:package of Debian's, or file:package; installed where that is possible.
+# Debian packages that some tests need, as program:package or file:package. They are installed if the user is root.
 tools: TOOLS = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump redis-cli:redis-tools \
   cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev debootstrap:debootstrap promtool:prometheus
-bench-tools: TOOLS = etcd:etcd-server redis-server:redis-server cc:gcc
 proxies: TOOLS = nginx:nginx haproxy:haproxy apache2:apache2
-tools bench-tools proxies:
+tools proxies:
 	@packaging/install_tools.sh $(TOOLS)
 
 # The tests compare scripts with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
@@ -214,23 +90,19 @@ valkey: $(VENV)/dev.stamp
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
 	  || echo "MISSING, so scripts will NOT be compared with Valkey: valkey-server 9, or micromamba to install it"
 
-# dist/: wheels and source distributions of `vaultdb` and of `vaultdb-client`, and a wheel of `vaultdb` with compiled modules,
-# which takes some minutes and a C compiler. VAULTDB_COMPILED=0 does without.
+# Builds `vaultdb` and `vaultdb-client`, and a wheel of `vaultdb` with compiled modules. That wheel takes some minutes and
+# a C compiler; VAULTDB_COMPILED=0 omits it.
 dist: export VAULTDB_COMPILED ?= 1
-dist: $(VENV)/dev.stamp
+dist: $(VENV)/dev.stamp ## build wheels and source distributions in dist/
 	@packaging/build_dist.sh
 
-# build/compiled, a copy of this checkout with its hot modules compiled; takes some minutes and a C compiler.
-compiled: $(VENV)/dev.stamp
-	$(BIN)/python packaging/compiled.py
-
-# dist/vaultdb_VERSION_ARCHITECTURE.deb, on Debian: docs/operations.md.
-deb:
+# See docs/operations.md.
+deb: ## build a Debian package in dist/
 	@packaging/build_deb.sh
 
 # Resolves the newest versions that pyproject.toml allows, and for a test the lowest. Needs uv and npm.
 COMPILE = uv pip compile --generate-hashes --universal --no-emit-index-url --no-header --no-annotate
-lock:
+lock: ## update the lock files of all dependencies
 	$(COMPILE) pyproject.toml -o requirements.lock
 	$(COMPILE) pyproject.toml --extra dev -c requirements.lock -o requirements-dev.lock
 	$(COMPILE) --group fuzz -o requirements-fuzz.lock
@@ -239,5 +111,5 @@ lock:
 	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements-lowest-client.lock
 	npm install --prefix tests/clients/typescript --package-lock-only --omit-lockfile-registry-resolved --ignore-scripts --no-audit
 
-clean:
+clean: ## delete the virtual environment, builds and caches
 	rm -rf $(VENV) $(VENV).unfinished build .mypy_cache .pytest_cache .ruff_cache .hypothesis

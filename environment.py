@@ -2,7 +2,7 @@
 
     python environment.py run     the packages of requirements.lock; .venv/run.stamp tells that they are there
     python environment.py dev     those of requirements-dev.lock, for tests and checks; .venv/dev.stamp
-    python environment.py fuzz    that of requirements-fuzz.lock, for `make fuzz`; .venv/fuzz.stamp
+    python environment.py fuzz    that of requirements-fuzz.lock, for tests/fuzzing; .venv/fuzz.stamp
 
 A stamp that is older than what it depends on is out of date, as make sees it. This file needs no package, and
 Python 3.6 can read it and say that it is too old.

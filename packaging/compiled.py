@@ -1,6 +1,6 @@
 """The compiled build: mypyc makes C of the modules that a write runs through, which saves a fifth of its CPU time.
 
-    python packaging/compiled.py [DIRECTORY]      a copy of this checkout with compiled modules (`make compiled`)
+    python packaging/compiled.py [DIRECTORY]      a copy of this checkout with compiled modules
 
 setup.py calls `extensions` for the wheels that `make dist` builds. Nothing is ever compiled beside the sources that
 somebody works on: Python would import it in their place, also after they were changed.

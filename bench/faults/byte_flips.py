@@ -1,6 +1,6 @@
 """Flips one byte after another in the files of a node, and checks that no client ever gets a wrong value because of it.
 
-    python -m bench.faults.byte_flips [--flips 200] [--seed S] [--nodes 3] [--kinds log sst ...]
+    python -m bench byte-flips [--flips 200] [--seed S] [--nodes 3] [--kinds log sst ...]
 
 For each flip a random node is killed or stopped, one byte in one of its files is changed, and the node is started again
 under load. The kind of file is drawn first: log segment, SST, MANIFEST or CURRENT, other files of RocksDB, snapshots,
@@ -22,7 +22,6 @@ import asyncio
 import contextlib
 import random
 import signal
-import sys
 from collections import Counter
 from collections.abc import Sequence
 from enum import StrEnum
@@ -366,7 +365,3 @@ def main() -> int:
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS))
     arguments = results.parse(parser)
     return results.report(campaign(arguments.flips, arguments.seed, arguments.nodes, arguments.kinds), arguments.json)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

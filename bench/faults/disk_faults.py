@@ -1,6 +1,6 @@
 """Injects disk faults into a real cluster under a steady load of writes. No acknowledged write may be lost.
 
-    python -m bench.faults.disk_faults [--rate 100] [--only NAME ...] [--untimed]
+    python -m bench disk-faults [--rate 100] [--only NAME ...] [--untimed]
 
 strace injects each fault into the log of a consensus process, or into RocksDB's files. After a failed write or sync the
 process must exit at once with code 74, without retrying a sync of the log. After a failed read it must exit with code
@@ -17,7 +17,6 @@ processes; otherwise it prints the reason and exits with status 77.
 from __future__ import annotations
 
 import contextlib
-import sys
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -344,7 +343,3 @@ def main() -> int:
         figures.update(found.figures)
         violations += found.faults
     return results.report(CampaignResult(figures, violations), arguments.json)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

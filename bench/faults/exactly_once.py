@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import sys
 import threading
 from typing import Any
 
@@ -267,7 +266,3 @@ def main() -> int:
     else:
         found = campaign(arguments.increments, arguments.orders, arguments.drop, arguments.seed, arguments.nodes)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,6 +1,6 @@
 """Sends garbage to every port of real nodes while clients use them, and checks that the clients notice nothing.
 
-    python -m bench.faults.garbage [--seed S] [--megabytes 100] [--cases 5000] [--connections 2000]
+    python -m bench garbage [--seed S] [--megabytes 100] [--cases 5000] [--connections 2000]
 
 Two clusters of three nodes run with a light load each, one without encryption and one with TLS and CURVE. The ports for
 HTTP, Redis' protocol and peers receive random bytes, sequences of real messages with faults in them, and requests that
@@ -29,11 +29,11 @@ import psutil
 import zmq
 
 from bench.harness import results
+from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from bench.harness.results import CampaignResult
 from bench.load import messages
 from bench.load.mutations import mutate
 from bench.load.steady import Writer, running
-from bench.perf.encryption import CURVE, TLS, EncryptedCluster
 from vaultdb.client._core.requests import Put
 from vaultdb.client._transport import http_format, native_format
 from vaultdb.consensus.peers import format as peers
@@ -289,7 +289,3 @@ def main() -> int:
     arguments = results.parse(parser)
     found = campaign(arguments.cases, arguments.megabytes, arguments.connections, arguments.seed)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

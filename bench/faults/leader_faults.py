@@ -1,7 +1,6 @@
 """Measures what clients see when something happens to the leader: the longest time in which no write succeeds.
 
-    python -m bench.faults.leader_faults [--faults kill pause ...] [--rounds 9] [--store etcd] [--rate 100] [--reads
-    100]
+    python -m bench leader-faults [--faults kill pause ...] [--rounds 9] [--store etcd] [--rate 100] [--reads 100]
 
 Five nodes on separate hosts (network namespaces) take writes at a fixed rate, in turn. Each round injects one fault
 into the leader, holds it for at least HOLD_MS, ends it, and waits until all nodes follow one leader again. The gap is
@@ -220,7 +219,3 @@ def main() -> int:
         return SKIPPED
     found = campaign(arguments.faults, arguments.rounds, arguments.rate, arguments.reads, arguments.store)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,6 +1,6 @@
 """Kills the leader again and again under a steady load of writes. No acknowledged write may be lost.
 
-    python -m bench.faults.leader_kills [--kills 20] [--rate 100] [--reads 100]
+    python -m bench leader-kills [--kills 20] [--rate 100] [--reads 100]
 
 Kills (-9) alternate between the whole node and its consensus process alone. The gap is the time from the kill until a
 write that started after it is acknowledged by a surviving node. With --reads, linearizable reads run beside the writes,
@@ -12,7 +12,6 @@ there at the end, on every node, and no read was stale.
 from __future__ import annotations
 
 import argparse
-import signal
 import statistics
 from typing import NamedTuple
 
@@ -94,7 +93,6 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second")
     parser.add_argument("--reads", type=float, default=0.0, help="linearizable reads begun per second")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     results, writer, reader, lost = campaign(arguments.kills, arguments.rate, arguments.reads)
     for what in ("node", "consensus", "all"):
         chosen = [kill for kill in results if what in ("all", kill.what)]
@@ -112,7 +110,3 @@ def main() -> int:
         print(f"reads    : {len(reader.times):,} answered, {reader.given_up} given up, {reader.stale} STALE")
     is_good = not lost and not writer.given_up and not (reader and (reader.given_up or reader.stale))
     return 0 if is_good else 1
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

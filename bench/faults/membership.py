@@ -1,7 +1,7 @@
 """Measures how long writes are held up when members join and leave and the leadership moves, under a steady load of
 writes.
 
-    python -m bench.faults.membership [--cycles 1] [--transfers 10] [--calm-minutes 0] [--rate 100] [--seed S]
+    python -m bench membership [--cycles 1] [--transfers 10] [--calm-minutes 0] [--rate 100] [--seed S]
 
 Three real nodes are grown to five over HTTP, with the new ones as learners first, and shrunk to three again. The leader
 is among those that leave, and each cycle replaces two nodes. In every second cycle the leader is killed (-9) while the
@@ -304,7 +304,3 @@ def main() -> int:
     arguments = results.parse(parser)
     found = campaign(arguments.cycles, arguments.transfers, arguments.calm_minutes, arguments.rate, arguments.seed)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

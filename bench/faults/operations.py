@@ -17,7 +17,6 @@ import argparse
 import contextlib
 import json
 import os
-import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
@@ -260,9 +259,18 @@ def _rows(stream: bytes) -> dict[str, str]:
 
 
 STEPS: list[Callable[[OperatorRun], None]] = [
-    OperatorRun.undisturbed, OperatorRun.upgrade, OperatorRun.rolling_restart, OperatorRun.dead_host, OperatorRun.replacement, OperatorRun.grow, OperatorRun.shrink,
-    OperatorRun.backup_and_restore, OperatorRun.invalid_config, OperatorRun.full_disk, OperatorRun.lost_quorum,
-]  # fmt: skip
+    OperatorRun.undisturbed,
+    OperatorRun.upgrade,
+    OperatorRun.rolling_restart,
+    OperatorRun.dead_host,
+    OperatorRun.replacement,
+    OperatorRun.grow,
+    OperatorRun.shrink,
+    OperatorRun.backup_and_restore,
+    OperatorRun.invalid_config,
+    OperatorRun.full_disk,
+    OperatorRun.lost_quorum,
+]
 QUICK: list[Callable[[OperatorRun], None]] = [
     OperatorRun.rolling_restart,
     OperatorRun.dead_host,
@@ -296,19 +304,14 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second, and as many reads")
     parser.add_argument("--quick", action="store_true", help="only some of the steps")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     if reason := network.missing_requirement():
         print(f"NOT RUN: {reason}", file=sys.stderr)
         return SKIPPED
     operator = run(QUICK if arguments.quick else STEPS, arguments.rate)
     failed, lost = operator.failed - operator.unavoidable, sum(row.lost for row in operator.rows)
     print(
-        f"{len(operator.writer.times):,} writes and {len(operator.reader.times):,} reads succeeded, {failed} requests failed"
-        f" ({operator.unavoidable} more without a majority), {lost} writes LOST;"
+        f"{len(operator.writer.times):,} writes and {len(operator.reader.times):,} reads succeeded,"
+        f" {failed} requests failed ({operator.unavoidable} more without a majority), {lost} writes LOST;"
         f" tries of unknown outcome: {operator.writer.unknown + operator.reader.unknown}"
     )
     return 1 if failed or lost else 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

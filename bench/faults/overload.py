@@ -319,7 +319,3 @@ def main() -> int:
     return results.report(
         CampaignResult(figures, [fault for one in found for fault in one.faults], arguments.seed), arguments.json
     )
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,7 +1,7 @@
 """Cuts the power of a whole cluster again and again under load. No acknowledged write may be lost.
 
-    python -m bench.faults.power_cut [--cycles 100] [--seed S] [--nodes 5] [--store etcd]
-    python -m bench.faults.power_cut --control [--cycles 10]
+    python -m bench power-cut [--cycles 100] [--seed S] [--nodes 5] [--store etcd]
+    python -m bench power-cut --control [--cycles 10]
 
 The launcher starts all nodes, as a user would, with their data on one ext4 file system in a file. A cut shuts that file
 system down at a random moment (EXT4_IOC_SHUTDOWN, journal not flushed), so all nodes lose everything that was not
@@ -29,7 +29,6 @@ import os
 import random
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -401,8 +400,4 @@ def main() -> int:
         found = campaign(cuts, cycles, is_control=arguments.control, evidence=arguments.keep)
         return results.report(found, arguments.json)
 
-    return isolated("bench.faults.power_cut", run)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    return isolated(run)

@@ -1,7 +1,7 @@
 """Measures what a follower's return costs the others, with PreVote and without: the write gap after a partition is
 healed.
 
-    python -m bench.faults.prevote [--rounds 5] [--nodes 5] [--election-ms 100] [--rate 200] [--only on]
+    python -m bench prevote [--rounds 5] [--nodes 5] [--election-ms 100] [--rate 200] [--only on]
 
 Real nodes talk through relays (bench.harness.partition). In each round one follower is cut off in both directions for
 100 of the longest election timeouts, and then healed, while writes go to the other nodes at a fixed rate. Without
@@ -114,7 +114,3 @@ def main() -> int:
     ]
     figures = {name: value for one in found for name, value in one.figures.items()}
     return results.report(CampaignResult(figures, [fault for one in found for fault in one.faults]), arguments.json)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -19,7 +19,6 @@ from __future__ import annotations
 import json
 import random
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -160,7 +159,3 @@ def main() -> int:
     arguments = results.parse(parser)
     found = campaign(arguments.kills, arguments.processes, arguments.seed, arguments.nodes)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

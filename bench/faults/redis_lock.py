@@ -1,6 +1,6 @@
 """Changes a counter under a lock of redis-py while leaders are killed, and checks that no change is lost.
 
-    python -m bench.faults.redis_lock [--seconds 300] [--kills-every 5] [--processes 8] [--nodes 5] [--seed S]
+    python -m bench redis-lock [--seconds 300] [--kills-every 5] [--processes 8] [--nodes 5] [--seed S]
 
 The lock has no timeout: it must hold until its owner releases it. Each process asks the nodes in turn, takes the lock,
 reads the counter, and writes it back with one more, by plain GET and SET. The leader is killed (-9) and started again
@@ -13,7 +13,6 @@ import contextlib
 import itertools
 import multiprocessing
 import random
-import sys
 import uuid
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -128,7 +127,3 @@ def main() -> int:
     arguments = results.parse(parser)
     found = campaign(arguments.seconds, arguments.kills_every, arguments.processes, arguments.nodes, arguments.seed)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -12,8 +12,6 @@ then.
 from __future__ import annotations
 
 import argparse
-import signal
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
@@ -124,9 +122,9 @@ def campaign(minutes: float, every_s: float, nodes: int, workers: int) -> int:
     for fault in faults:
         print(f"WRONG: {fault}")
     print(
-        f"{len(reported.done):,} transactions done, {len(reported.refused):,} refused and {len(reported.unknown):,} of unknown"
-        f" outcome, of which {len(marks & reported.unknown):,} had happened; {kills} leaders of {nodes} nodes killed;"
-        f" {len(faults)} WRONG"
+        f"{len(reported.done):,} transactions done, {len(reported.refused):,} refused"
+        f" and {len(reported.unknown):,} of unknown outcome, of which {len(marks & reported.unknown):,} had happened;"
+        f" {kills} leaders of {nodes} nodes killed; {len(faults)} WRONG"
     )
     return 1 if faults or not kills or not reported.done else 0
 
@@ -138,9 +136,4 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--workers", type=int, default=8)
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     return campaign(arguments.minutes, arguments.every, arguments.nodes, arguments.workers)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

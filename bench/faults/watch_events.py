@@ -1,7 +1,7 @@
 """Runs watchers through kills, restarts, installed snapshots and compacted history, and checks that no event is
 missing, repeated or out of order.
 
-    python -m bench.faults.watch_events [--revisions 50000] [--watchers 10] [--seed S] [--nodes 5]
+    python -m bench watch-events [--revisions 50000] [--watchers 10] [--seed S] [--nodes 5]
 
 Writers put, delete and transact with Idempotency-Keys until they know the revision of every write, so the whole history
 is known. Meanwhile leaders and other nodes, or only their storage or api, are killed (-9) and started again. One node
@@ -17,7 +17,6 @@ import asyncio
 import itertools
 import json
 import random
-import sys
 import threading
 from collections import Counter
 from functools import partial
@@ -318,7 +317,3 @@ def main() -> int:
     arguments = results.parse(parser)
     found = campaign(arguments.revisions, arguments.watchers, arguments.seed, arguments.nodes)
     return results.report(found, arguments.json)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -2,7 +2,7 @@
 ends.
 
     def main() -> int: ...
-    raise SystemExit(isolated("bench.faults.power_cut", main))
+    raise SystemExit(isolated(main))
 
 The program runs itself again inside the namespaces. It gets its own directory for temporary files, which is removed
 afterwards. When the kernel ends the namespaces, it kills every process in them and unmounts what they mounted,
@@ -55,14 +55,14 @@ def missing_requirement(*programs: str, needs_disk: bool = True) -> str | None:
     return None
 
 
-def isolated(module: str, main: Callable[[], int]) -> int:
-    """Runs `main` by `python -m module` in its own namespaces, with the same arguments. Returns the exit status."""
+def isolated(main: Callable[[], int]) -> int:
+    """Run this process's command line again in new namespaces, where it calls `main`. Return the exit status."""
     if _is_inside():
         _fork_from_init()
         return main()
     directory = tempfile.mkdtemp(prefix="vdb")
     environment = {**os.environ, "TMPDIR": directory, _OUTER: _pid_namespace()}
-    command = ["setpriv", "--pdeathsig", "KILL", *_UNSHARE, sys.executable, "-m", module, *sys.argv[1:]]
+    command = ["setpriv", "--pdeathsig", "KILL", *_UNSHARE, sys.executable, *sys.orig_argv[1:]]
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     child = subprocess.Popen(command, env=environment)
     try:

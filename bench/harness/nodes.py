@@ -92,7 +92,7 @@ class StandaloneCluster(LocalCluster):
         if self._partitions is None:
             return []
         ports = {self.ports(dst)["peer"]: port for (src, dst), port in self._partitions.ports.items() if src == node}
-        return [str(ROOT / "bench" / "redirected.py"), json.dumps(ports)]
+        return [str(Path(__file__).with_name("redirect_ports.py")), json.dumps(ports)]
 
     def _spawn(self, _node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)

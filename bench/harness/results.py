@@ -1,7 +1,8 @@
-"""Stores the findings of one run of a harness, to print them for people and to write them as JSON for the scorecard.
+"""Defines the options and the result of a campaign, which is printed and also written as JSON for the scorecard.
 
-def main() -> int:
-    parser = results.parser(__doc__)                     with --seed and --json
+A campaign's `main` uses it like this:
+
+    parser = results.parser(__doc__)                     adds --seed and --json
     parser.add_argument("--kills", type=int, default=50)
     arguments = results.parse(parser)
     return results.report(campaign(arguments.kills, arguments.seed), arguments.json)

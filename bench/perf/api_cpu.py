@@ -1,6 +1,6 @@
 """The processor time that the api process spends on one request, at one and at many connections.
 
-    python -m bench.perf.api_cpu [--requests 20000] [--rounds 3] [--beside ../older]
+    python -m bench api-cpu [--requests 20000] [--rounds 3] [--beside ../older]
 
 It runs one node, so that only the api's own work is measured. Keep-alive clients request one small key again and again;
 each sends its next request when it has the answer. With --beside, another checkout is measured in turns with this one,
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import selectors
-import signal
 import socket
 import statistics
 from collections.abc import Sequence
@@ -83,7 +82,6 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--beside", type=Path, help="another checkout of VaultDB")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     programs = [ROOT, *([options.beside.resolve()] if options.beside else [])]
     with ExitStack() as stack:
         clusters = [stack.enter_context(LocalCluster(1, program=program)) for program in programs]
@@ -99,7 +97,3 @@ def main() -> int:
                 medians = map(statistics.median, zip(*rounds, strict=True))
                 print(f"{name:18}{connections:4} conn." + "".join(f"{median:12.1f}" for median in medians), flush=True)
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

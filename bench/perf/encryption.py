@@ -1,7 +1,7 @@
 """Measures the cost of encryption: HTTP with TLS, and CURVE between nodes, compared with a cluster without either.
 
-    python -m bench.perf.encryption [--seconds 6] [--rounds 1]
-    python -m bench.perf.encryption --wakeups
+    python -m bench encryption [--seconds 6] [--rounds 1]
+    python -m bench encryption --wakeups
 
 Three clusters of three nodes run at the same time and are measured in turns, so that changes in the machine's speed
 affect all of them. wrk generates the load on a follower. It keeps its connections open, and the time to open them
@@ -14,21 +14,15 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import signal
 import statistics
 
-from bench.harness.cluster import LocalCluster
+from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from bench.load import wrk
 from bench.load.dialects import HttpDialect, key_of, value_of
 from bench.perf.request_cost import RequestCostMeter
-from vaultdb import config
-from vaultdb.cluster.provisioning import credentials
-from vaultdb.net.tls import Trust
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 NODES = 3
-TLS = {"cert_file": "keys/{name}.crt", "key_file": "keys/{name}.key", "ca_file": "keys/ca.crt"}
-CURVE = {"peer_key_file": "keys/{name}.peer-key", "peers_file": "keys/peers"}
 CLUSTERS: dict[str, dict[str, str]] = {"plain": {}, "TLS": TLS, "CURVE": CURVE}
 KEYS = [key_of(record) for record in range(10_000)]
 OPERATIONS = {
@@ -38,31 +32,6 @@ OPERATIONS = {
 }
 CONNECTIONS = (1, 128)
 _HANDSHAKES = 200
-
-
-class EncryptedCluster(LocalCluster):
-    """A local cluster with TLS, CURVE or both, but without tokens.
-
-    `files` maps fields of [security] to paths relative to the cluster's directory. The keys and certificates are
-    generated.
-    """
-
-    def __init__(self, nodes: int, files: dict[str, str], settings: dict[str, str] | None = None) -> None:
-        super().__init__(nodes, settings=settings)
-        every = {f"security.{name}": f"{self.directory}/{file}" for name, file in (TLS | CURVE).items()}
-        credentials.generate(
-            config.load(self.config_path, overrides=[f"{name}={file}" for name, file in every.items()])
-        )
-        self._settings += self.settings_with(files)
-        self.trust = Trust(every["security.ca_file"]) if "cert_file" in files else None
-
-    @property
-    def settings(self) -> list[str]:
-        """The `--set` options that every launcher command for this cluster needs."""
-        return self._settings
-
-    def settings_with(self, files: dict[str, str]) -> list[str]:
-        return [part for name, file in files.items() for part in ("--set", f"security.{name}={self.directory}/{file}")]
 
 
 def connect_ms(cluster: EncryptedCluster, node: int) -> float:
@@ -114,12 +83,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--wakeups", action="store_true")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     if options.wakeups:
         count_wakeups()
     else:
         measure(options.seconds, options.rounds)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,7 @@
 """Measures the cost of five idle nodes: processor time in percent of one core, and memory as the sum of proportional
 set sizes.
 
-    python -m bench.perf.idle [--seconds 20] [--pages 1]
+    python -m bench idle [--seconds 20] [--pages 1]
 
 The monitor and the launcher are counted separately. `--pages` opens the monitor's page that many times, as browsers do.
 The exit status is 0 only if the nodes use less than 10 % of a core, and the monitor less than 3 %.
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import signal
 import socket
 import threading
 from collections.abc import Iterator
@@ -51,10 +50,9 @@ def page(cluster: LocalCluster) -> Iterator[None]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=20.0)
-    parser.add_argument("--pages", type=int, default=0)
+    parser.add_argument("--pages", type=int, default=1)
     arguments = parser.parse_args()
     seconds: float = arguments.seconds
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with LocalCluster(5) as cluster, contextlib.ExitStack() as pages:
         pids = {name: [cluster.pids(node)[name] for node in range(5)] for name in cluster.pids(0)}
         parts = {name: [psutil.Process(pid) for pid in found] for name, found in pids.items()}
@@ -74,7 +72,3 @@ def main() -> int:
     total, total_bytes = sum(used[name] for name in pids), sum(memory[name] for name in pids)
     print(f"{'nodes together':20} {len(nodes):2} processes  {total:5.2f} % of a core  {total_bytes / 1e6:6.1f} MB")
     return 0 if total < _NODES_PERCENT_MAX and used[_MONITOR] < _MONITOR_PERCENT_MAX else 1
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -9,7 +9,6 @@ round sets as many keys as it then deletes. Each figure is the median of the rou
 from __future__ import annotations
 
 import argparse
-import signal
 import statistics
 import threading
 from collections.abc import Callable
@@ -91,7 +90,6 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=10, help="for each harmful script")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with LocalCluster(options.nodes) as cluster:
         ports = [cluster.ports(node)["native"] for node in range(options.nodes)]
         port = ports[cluster.leader()]
@@ -110,7 +108,3 @@ def main() -> int:
             get_ms, set_ms = p99s_ms(port, script, options.seconds)
             print(f"{name:24}{get_ms:10.1f}{set_ms:12.1f}", flush=True)
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,6 +1,6 @@
 """Measures what many keys cost the storage process: state machine, cache and RocksDB in one thread, without sockets.
 
-    python -m bench.perf.many_keys [--keys 1000000] [--value-bytes 100] [--per-turn 100] [--dir DIRECTORY]
+    python -m bench many-keys [--keys 10000000] [--value-bytes 100] [--per-turn 100] [--dir DIRECTORY]
                               [--set storage.memtable_bytes=33554432 ...]
 
 New keys are written at full speed in random order, one per command, with `--per-turn` commands in a RocksDB batch.
@@ -45,7 +45,7 @@ _SCATTER = 0x9E3779B97F4A7C15
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--keys", type=int, default=10_000_000)
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--per-turn", type=int, default=100)
     parser.add_argument("--dir", type=Path, default=None)
@@ -146,7 +146,3 @@ def measure_start(title: str, path: Path, settings: StorageSettings) -> None:
         sys.stdout.flush()
         os._exit(0 if value is not None else 1)
     assert os.waitpid(child, 0)[1] == 0, "the first key is not there"
-
-
-if __name__ == "__main__":
-    main()

@@ -1,6 +1,6 @@
 """Measures GETs and SETs of random keys over Redis' protocol, on all nodes at once, beside writes.
 
-    python -m bench.perf.random_keys [--nodes 5] [--keys 100000] [--rounds 5] [--requests 300000] [--program DIR]
+    python -m bench random-keys [--nodes 5] [--keys 100000] [--rounds 5] [--requests 300000] [--program DIR]
 
 `redis-benchmark` runs beside each node, with 16 connections and 16 requests pipelined on each. Meanwhile 200 of the
 keys are written per second, in batches of 100. Each line has the rate of all nodes together, and the processor time
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import random
-import signal
 import socket
 import statistics
 import subprocess
@@ -123,7 +122,6 @@ def main() -> int:
     parser.add_argument("--program", type=Path, default=ROOT, help="The checkout that runs.")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.FIELD=VALUE", help="A setting.")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     settings = dict(setting.split("=", 1) for setting in options.set)
     with LocalCluster(options.nodes, settings=settings, program=options.program.resolve()) as cluster:
         measurement = RandomKeysBenchmark(cluster, options.keys)
@@ -138,7 +136,3 @@ def main() -> int:
             print(f"{command}: {rate:,.0f}/s of {options.keys:,} keys; processor time of one: {costs}", flush=True)
             print(f"memory of all nodes (sum of PSS): {measurement.memory_bytes() / 1e6:,.0f} MB", flush=True)
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

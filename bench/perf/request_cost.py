@@ -1,6 +1,6 @@
 """Counts the work that one request of a single client costs: how often each process is woken, and its processor time.
 
-    python -m bench.perf.request_cost [--requests 300] [--program DIR]
+    python -m bench request-cost [--requests 300] [--program DIR]
 
 It runs five nodes, with one connection to a follower and one request at a time. The work of the idle nodes in the same
 time is subtracted. Wake-ups (voluntary context switches of all threads) hardly depend on what else the machine does;
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import signal
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -151,7 +150,6 @@ def main() -> int:
     parser.add_argument("--requests", type=int, default=300)
     parser.add_argument("--program", type=Path, default=ROOT, help="The checkout that runs.")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with LocalCluster(5, program=options.program.resolve()) as cluster:
         budget = RequestCostMeter(cluster)
         found = {operation: budget.measure(operation, options.requests) for operation in OPERATIONS}
@@ -161,7 +159,3 @@ def main() -> int:
     for part, usages in (rows | {"all": [total(usages) for usages in found.values()]}).items():
         print(f"{part:20}" + "".join(f"{usage.switches:11.1f}{usage.cpu_us:7.0f}" for usage in usages))
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,6 +1,6 @@
 """Measures how long a node with many keys takes from its start until it serves, after a clean stop and after kill -9.
 
-    python -m bench.perf.restart [--keys 1000000] [--rounds 5]
+    python -m bench restart [--keys 1000000] [--rounds 5]
 
 Three nodes are loaded through consensus, in random order. Then one of them is stopped and started again, and
 immediately asked for a key: with a stale read, which it answers alone, and with a linearizable read, for which it must
@@ -75,7 +75,6 @@ def main() -> int:
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=5)
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with LocalCluster(3) as cluster:
         load(cluster, arguments.keys)
         configuration = config.load(cluster.config_path, environment={})
@@ -93,7 +92,3 @@ def main() -> int:
                 print(f"after {way:12} first {name:12} read: median {median:5.0f} ms, worst {max(times):5.0f} ms")
         cluster.digests()
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -207,7 +207,3 @@ def simulate_days(path: Path, revisions_a_day: int, keys: int) -> None:
         )
     print(f"the replay of {days.replay():,} changes is what the watch has seen")
     storage.close()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,7 @@
 """Checks whether time and memory grow faster than the work, by running everything that grows at ten times its usual
 size.
 
-    python -m bench.perf.scaling [--share 0.1]
+    python -m bench scaling [--share 0.1]
 
 One node does each kind of work at its usual size, and then at ten times that size: loading, scanning, counting, hashing
 and backing up keys, and starting with them; open scans, watches and connections; imported files; keys in one command;
@@ -21,8 +21,6 @@ import contextlib
 import http.client
 import json
 import resource
-import signal
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -298,13 +296,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--share", type=float, default=1.0, help="of the sizes")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     found = measure(options.share)
     print(f"{'':18}{'usual size':>12}{'us each':>10}{'grew MB':>9}{'ten times':>12}{'us each':>10}{'grew MB':>9}")
     for result in found:
         print(result.table_row())
     return 1 if any(result.violations() for result in found) else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

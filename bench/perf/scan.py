@@ -1,9 +1,9 @@
 """Measures how fast a real storage process streams a range, and whether its memory stays flat meanwhile.
 
-    python -m bench.perf.scan [--keys 1000000] [--value-bytes 100] [--dir DIRECTORY] [--writes]
+    python -m bench scan [--keys 1000000] [--value-bytes 100] [--dir DIRECTORY] [--no-writes]
 
 Keys are applied as committed entries. Then the whole range is read as the api would read it: in pages from one view,
-with the next page requested before the last one is used. With `--writes`, all keys are overwritten meanwhile, in
+with the next page requested before the last one is used. In the last pass, keys are overwritten meanwhile, in
 entries of 100. Each line of output is one pass: keys per second by the clock, processor time of the storage process per
 key, and the resident memory of the process before and after, with its maximum.
 """
@@ -15,7 +15,6 @@ import multiprocessing
 import os
 import random
 import shutil
-import signal
 import tempfile
 import time
 from collections.abc import Iterator
@@ -57,9 +56,8 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--dir", type=Path, default=None)
-    parser.add_argument("--writes", action="store_true")
+    parser.add_argument("--writes", action=argparse.BooleanOptionalAction, default=True)
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     directory = Path(tempfile.mkdtemp(prefix="vdb", dir=arguments.dir))
     storage = StorageUnderTest(directory)
     try:
@@ -220,7 +218,3 @@ def _run(path: Path) -> None:
     supervision.install_signal_handlers()
     logs.configure(node.config.logging, process="storage")
     process.run(node, supervision)
-
-
-if __name__ == "__main__":
-    main()

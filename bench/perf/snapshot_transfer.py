@@ -1,6 +1,6 @@
 """Measures what a snapshot costs the other nodes, when a follower returns that lacks more than the logs hold.
 
-    python -m bench.perf.snapshot_transfer [--mib 256] [--rate 100] [--bytes-per-s 67108864]
+    python -m bench snapshot-transfer [--mib 256] [--rate 100] [--bytes-per-s 67108864]
 
 Three real nodes run. One is stopped, `--mib` of values are written, and the logs are truncated beyond its position.
 Then it is started again under a steady load of small writes to the other two. The latencies of those writes are
@@ -14,7 +14,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import signal
 import statistics
 import threading
 from typing import Any
@@ -157,7 +156,6 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second")
     parser.add_argument("--bytes-per-s", type=int, default=64 * MIB, help="snapshots.bytes_per_s")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     settings = {
         "api.request_timeout_ms": "60000",
         "log.segment_bytes": str(4 * MIB),
@@ -166,7 +164,3 @@ def main() -> int:
     }
     with StandaloneCluster(_NODES, settings=settings) as cluster:
         return 0 if transfer(cluster, arguments.mib, arguments.rate) else 1
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

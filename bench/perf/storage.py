@@ -206,7 +206,3 @@ def report(title: str, keys_count: int, work: Callable[[], None]) -> None:
     rate = keys_count / (time.perf_counter() - started)
     cpu_us = (time.thread_time() - cpu_started) * 1e6 / keys_count
     print(f"{title:52}{rate:12,.0f} keys/s {cpu_us:8.2f} us of processor time each")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,9 +1,9 @@
 """Measures the cost of the write-ahead log without a cluster: syncs for different segment layouts, recovery, and
 memory.
 
-    python -m bench.perf.wal --layouts [--writers 1 5] [--seconds 0.5] [--rounds 20]
-    python -m bench.perf.wal --recovery [--gib 1.0]
-    python -m bench.perf.wal --memory
+    python -m bench wal --layouts [--writers 1 5] [--seconds 0.5] [--rounds 20]
+    python -m bench wal --recovery [--gib 1.0]
+    python -m bench wal --memory
 
 All three accept --dir DIRECTORY, on the disk to measure. `--layouts` compares three ways to lay out a segment:
 appending, which also moves the end of the file; allocating in advance with fallocate, which leaves every block marked
@@ -255,7 +255,3 @@ def write_log(path: Path, size: int, payload_bytes: int) -> int:
     tail.close()
     log.close()
     return index
-
-
-if __name__ == "__main__":
-    main()

@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 import json
 import resource
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -41,7 +40,6 @@ def main() -> int:
     parser.add_argument("--hold", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--port", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     if options.hold is not None:
         asyncio.run(_hold(options.port, options.hold, options.matching))
         return 0
@@ -108,7 +106,7 @@ def _watchers(port: int, options: argparse.Namespace) -> Iterator[list[subproces
     readers = []
     for number in range(READERS):
         hold = options.watchers // READERS + (number < options.watchers % READERS)
-        command = [sys.executable, "-m", "bench.perf.watchers", "--hold", str(hold), "--port", str(port)]
+        command = [sys.executable, "-m", "bench", "watchers", "--hold", str(hold), "--port", str(port)]
         command += ["--matching", str(options.matching)]
         readers.append(subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
     try:
@@ -164,7 +162,3 @@ async def _hold(port: int, count: int, matching: float) -> None:
     await asyncio.get_running_loop().run_in_executor(None, sys.stdin.readline)
     print(json.dumps({"events": events, "lag_ms": max(lags_ms.values(), default=0.0)}), flush=True)
     await asyncio.gather(*tasks)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -41,7 +41,7 @@ def read(page: Path) -> dict[int, Cells]:
 def section(measured: Mapping[int, Cells]) -> str:
     """Returns a section with all rows. Those that are not `measured` are marked so."""
     where = (
-        f"`make scorecard` measures it on one machine, here with {os.cpu_count()} cores for all nodes,"
+        f"`python -m bench scorecard` measures it on one machine, here with {os.cpu_count()} cores for all nodes,"
         f" clients and other work, and Python {platform.python_version()}."
         " etcd is Debian's, with its own settings, in the same harness."
         " A target is missed when a figure misses it or any promise was broken. The load is the machine's load average"

@@ -11,7 +11,8 @@ Figures = Mapping[str, float]
 class CampaignRun(NamedTuple):
     """The command line of a campaign that writes a `CampaignResult` to the file given with --json."""
 
-    module: str
+    command: str
+    """The words after `python -m`."""
     arguments: str = ""
     quick: str | None = None
     """The arguments for --quick, or None if they are the same."""
@@ -41,9 +42,9 @@ def _no_faults(_: Figures) -> bool:
     return True
 
 
-POWER_CUTS = CampaignRun("bench.faults.power_cut", "--cycles 100", quick="--cycles 20")
-MEMBERS = CampaignRun("bench.faults.membership", "--cycles 30 --transfers 0", quick="--cycles 6 --transfers 0")
-PROCESS_KILLS = CampaignRun("bench.faults.process_kills", "--kills 50", quick="--kills 20")
+POWER_CUTS = CampaignRun("bench power-cut", "--cycles 100", quick="--cycles 20")
+MEMBERS = CampaignRun("bench membership", "--cycles 30 --transfers 0", quick="--cycles 6 --transfers 0")
+PROCESS_KILLS = CampaignRun("bench process-kills", "--kills 50", quick="--kills 20")
 GAPS = "median {kill_gap_ms_median:.0f}, 99 % {kill_gap_ms_p99:.0f}, worst {kill_gap_ms_max:.0f} ms"
 WORST_GAPS = (
     "paused {pause_gap_ms_max:.0f}, unreachable {blackhole_gap_ms_max:.0f}, hears nobody {deaf_gap_ms_max:.0f},"
@@ -59,7 +60,7 @@ ROWS = (
         " clients read and write a few hot keys through every interface; checkers judge every answer",
         "0 violations in 100,000 operations",
         12,
-        (CampaignRun("bench.chaos", "--minutes 10", quick="--minutes 2"),),
+        (CampaignRun("bench chaos", "--minutes 10", quick="--minutes 2"),),
         "{wrong} violations in {operations:,} operations and {events_of_watches:,} events, {faults} faults",
         lambda found: found["operations"] >= 100_000,
     ),
@@ -70,9 +71,9 @@ ROWS = (
         8,
         (
             CampaignRun("tests.simulation", "--bugs --pinned"),
-            CampaignRun("bench.faults.power_cut", "--control"),
-            CampaignRun("bench.faults.exactly_once", "--control"),
-            CampaignRun("bench.scorecard.judges"),
+            CampaignRun("bench power-cut", "--control"),
+            CampaignRun("bench exactly-once", "--control"),
+            CampaignRun("bench checkers"),
         ),
         "{bugs_found} of {bugs_planted} bugs, {verdicts_agreed} of {verdicts} verdicts",
         _no_faults,
@@ -104,7 +105,7 @@ ROWS = (
         "The leader is killed under 100 writes a second: the longest time in which no write succeeds",
         f"median below {2 * ELECTION_TIMEOUT_MS:,} ms, two election timeouts",
         8,
-        (CampaignRun("bench.faults.leader_faults", "--faults kill --rounds 50", quick="--faults kill --rounds 10"),),
+        (CampaignRun("bench leader-faults", "--faults kill --rounds 50", quick="--faults kill --rounds 10"),),
         "{rounds} kills: " + GAPS,
         lambda found: found["kill_gap_ms_median"] < 2 * ELECTION_TIMEOUT_MS,
         etcd_figure=GAPS,
@@ -117,7 +118,7 @@ ROWS = (
         10,
         (
             CampaignRun(
-                "bench.faults.leader_faults",
+                "bench leader-faults",
                 "--faults pause blackhole deaf mute stall --rounds 9",
                 quick="--faults pause blackhole deaf mute stall --rounds 3",
             ),
@@ -133,11 +134,11 @@ ROWS = (
         15,
         (
             CampaignRun(
-                "bench.faults.membership",
+                "bench membership",
                 "--cycles 0 --transfers 50 --calm-minutes 10",
                 quick="--cycles 0 --transfers 50 --calm-minutes 1",
             ),
-            CampaignRun("bench.faults.prevote", "--only on --rounds 3 --election-ms 300", quick="--only on --rounds 3"),
+            CampaignRun("bench prevote", "--only on --rounds 3 --election-ms 300", quick="--only on --rounds 3"),
         ),
         "gap {transfer_gap_ms_p99:.0f} ms in {transfers} moves, {tries_failed_in_transfers} failed writes,"
         " {needless_elections} elections in {calm_minutes:.0f} min, {with_terms_lost} after a return",
@@ -158,7 +159,7 @@ ROWS = (
         "Every tenth answer is lost, clients send again, leaders are killed; each increment counts once",
         "as many counted as asked for",
         4,
-        (CampaignRun("bench.faults.exactly_once", "--increments 20000", quick="--increments 5000"),),
+        (CampaignRun("bench exactly-once", "--increments 20000", quick="--increments 5000"),),
         "{increments_counted:,} of {increments:,} counted, {replies_dropped:,} answers lost",
         _no_faults,
         is_quick=True,
@@ -168,7 +169,7 @@ ROWS = (
         "Watchers live through kills, restarts, snapshots and discarded history",
         "no event missing, twice or out of order; gaps are announced",
         6,
-        (CampaignRun("bench.faults.watch_events", "--revisions 50000", quick="--revisions 20000"),),
+        (CampaignRun("bench watch-events", "--revisions 50000", quick="--revisions 20000"),),
         "{events_wrong} wrong of {events_told:,} events, {gaps_announced} gaps announced",
         _no_faults,
     ),
@@ -187,7 +188,7 @@ ROWS = (
         "One byte is changed in the files of a node, and it is started again",
         "noticed or harmless; no wrong value, no write lost",
         8,
-        (CampaignRun("bench.faults.byte_flips", "--flips 200", quick="--flips 40"),),
+        (CampaignRun("bench byte-flips", "--flips 200", quick="--flips 40"),),
         "{flips} bytes: {noticed} noticed, {harmless} harmless, {wrong_values} wrong values",
         _no_faults,
     ),
@@ -196,7 +197,7 @@ ROWS = (
         "Disks fail, are full, slow or hang",
         "0 writes lost, nodes recover by themselves",
         6,
-        (CampaignRun("bench.faults.disk_faults"),),
+        (CampaignRun("bench disk-faults"),),
         "{writes_lost} of {writes_acknowledged:,} lost in {faults} faults, longest gap {gap_ms_max:.0f} ms",
         _no_faults,
     ),
@@ -206,7 +207,7 @@ ROWS = (
         " how much memory, and how soon all is well again",
         "70 % of the peak, every refusal says so (429 or 503), 256 MB a process",
         6,
-        (CampaignRun("bench.faults.overload", quick="--seconds 20"),),
+        (CampaignRun("bench overload", quick="--seconds 20"),),
         "{http_writes_goodput_percent:.0f} % of {http_writes_peak_per_second:,.0f}/s,"
         " at most {http_writes_memory_mb_max:.0f} MB, well after {http_writes_recovery_s:.0f} s",
         _no_faults,
@@ -218,7 +219,7 @@ ROWS = (
         "Garbage is thrown at every port, with and without encryption, and thousands of connections are held open",
         "0 crashes, elections and failed requests of others; 5,000 cases, 100 MB",
         8,
-        (CampaignRun("bench.faults.garbage", quick="--cases 1000 --megabytes 20 --connections 500"),),
+        (CampaignRun("bench garbage", quick="--cases 1000 --megabytes 20 --connections 500"),),
         "{wrong} noticed; {plain_cases:,} + {encrypted_cases:,} cases, {plain_megabytes} + {encrypted_megabytes} MB",
         lambda found: found["plain_cases"] + found["encrypted_cases"] >= 5_000,
     ),

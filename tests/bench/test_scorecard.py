@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bench.harness.results import CampaignResult
-from bench.scorecard import __main__ as scorecard
+from bench.scorecard import main as scorecard
 from bench.scorecard import page
 from bench.scorecard.page import Cells
 from bench.scorecard.rows import ROWS, CampaignRun, ScorecardRow
@@ -83,7 +83,7 @@ def test_a_figure_that_a_harness_did_not_give_is_not_zero(monkeypatch: pytest.Mo
 def test_a_harness_that_dies_is_no_result() -> None:
     runner = scorecard.ScorecardRunner(is_quick=False, seed=None)
     with pytest.raises(scorecard.Unmeasured, match="no result"):
-        runner.measure(ROW._replace(runs=(CampaignRun("bench.no_such_harness"),)))
+        runner.measure(ROW._replace(runs=(CampaignRun("bench no-such-campaign"),)))
 
 
 def test_every_figure_that_a_row_shows_can_be_formatted() -> None:

@@ -16,6 +16,7 @@ from typing import get_type_hints
 import click
 import pytest
 
+from bench.__main__ import BENCHMARKS
 from tests.documentation import routes_table
 from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, commands, prose, text_of
 from vaultdb.api.http.routing.routes import ROUTES
@@ -97,7 +98,7 @@ def test_the_program_takes_every_command_line(page: str, monkeypatch: pytest.Mon
 
 def test_every_make_target_is_there() -> None:
     named = {text for page in PAGES for text in code_in_text(page) | lines(page) if text.startswith("make ")}
-    assert len(named) > 10
+    assert len(named) > 5
     makefile = text_of("Makefile")
     for text in named:
         done = subprocess.run(["make", "--dry-run", *text.split()[1:]], cwd=PROJECT, capture_output=True, text=True)
@@ -108,12 +109,13 @@ def test_every_make_target_is_there() -> None:
 
 
 def test_every_module_that_is_run_takes_its_options() -> None:
-    named = {
-        text for page in PAGES for text in code_in_text(page) | lines(page) if re.match(r"\S*python3? -m \w+\.", text)
-    }
+    command = re.compile(r"\S*python3? -m (\w+\.|bench [a-z])")
+    named = {text for page in PAGES for text in code_in_text(page) | lines(page) if command.match(text)}
     assert len(named) > 3
     for text in named:
         _, _, module, *arguments = text.split()
+        if module == "bench":
+            module = f"bench.{BENCHMARKS[arguments[0]].module}"
         found = find_spec(module) or pytest.fail(f"{text}: no such module")
         path = find_spec(f"{module}.__main__") if found.submodule_search_locations else found
         assert path is not None

@@ -1,8 +1,8 @@
 """python -m tests.fuzzing: a campaign against the parsers, guided by the code that an input reaches (atheris).
 
-    make fuzz MINUTES=10                        all targets, each with its share of the time
-    make fuzz MINUTES=5 TARGET=http_connection  one
-    python -m tests.fuzzing --list              what each target promises
+    python -m tests.fuzzing --minutes 10                     all targets, each with its share of the time
+    python -m tests.fuzzing --target http_connection         one
+    python -m tests.fuzzing --list                           what each target promises
     python -m tests.fuzzing --replay FILE --target NAME      an input that was found, with its traceback
 
 A target ends at its first fault, and names the file with the input. The inputs that reached something new are kept in
@@ -18,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from importlib.util import find_spec
 from inspect import cleandoc
 from pathlib import Path
 from textwrap import indent
@@ -28,7 +29,8 @@ from bench.load.mutations import SPECIAL_BYTES
 from tests.fuzzing.table import TARGETS
 from tests.fuzzing.target import Check, shortened
 
-KEPT = Path(__file__).parents[2] / "build" / "fuzzing"
+ROOT = Path(__file__).parents[2]
+KEPT = ROOT / "build" / "fuzzing"
 INPUT_BYTES_MAX = 4_096
 INPUT_SECONDS_MAX = 10
 """An input that takes longer is a fault."""
@@ -50,6 +52,8 @@ def main() -> int:
         return 0
     if arguments.replay:
         return replay(TARGETS[names[0]].check, arguments.replay.read_bytes())
+    if find_spec("atheris") is None:
+        subprocess.run([sys.executable, ROOT / "environment.py", "fuzz"], check=True)
     jobs = min(arguments.jobs, len(names))
     share_s = arguments.minutes * 60 * jobs / sum(TARGETS[name].weight for name in names)
     with ThreadPoolExecutor(jobs) as threads, contextlib.ExitStack() as ending:

@@ -1,6 +1,6 @@
 """Every target in a quick form, the same at each run: real messages as they are, and with some edits.
 
-`make fuzz` looks further. What it finds becomes a test of its own, beside those of the parser.
+`python -m tests.fuzzing` searches further. What it finds becomes a test beside those of the parser.
 """
 
 from __future__ import annotations

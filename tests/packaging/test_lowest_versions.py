@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from bench.harness.cluster import LocalCluster
-from bench.perf.encryption import CURVE, TLS, EncryptedCluster
+from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests.packaging.environments import PROJECT, run
 from tests.packaging.main_job import CLIENT, use_data_commands
 from tests.processes import PATIENCE_S

@@ -17,9 +17,9 @@ from bench.harness.results import CampaignResult
 from tests.processes import PATIENCE_S
 
 
-def run_harness(module: str, *arguments: str) -> str:
+def run_harness(name: str, *arguments: str) -> str:
     """Its output, once it ended with 0. Skips loudly when this machine lacks what it needs."""
-    command = [sys.executable, "-m", module, *arguments]
+    command = [sys.executable, "-m", "bench", name, *arguments]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
             output, _ = process.communicate()
@@ -35,9 +35,9 @@ def run_harness(module: str, *arguments: str) -> str:
     return output
 
 
-def measure(module: str, *arguments: str) -> CampaignResult:
+def measure(name: str, *arguments: str) -> CampaignResult:
     """What it found, once it ended with 0: without a fault."""
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
         file = Path(directory) / "result.json"
-        run_harness(module, *arguments, "--json", str(file))
+        run_harness(name, *arguments, "--json", str(file))
         return results.read(file)

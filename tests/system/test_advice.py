@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from bench.perf.encryption import CURVE, TLS, EncryptedCluster
+from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests.monitor.alerts.receivers import WebReceiver
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.cluster.provisioning.authority import CertificateAuthority

@@ -16,5 +16,5 @@ def test_a_damaged_byte_is_noticed_or_does_not_matter() -> None:
     Planted bugs that this caught: a damaged record that ends the log instead of the process; checksums of the log that
     are not compared.
     """
-    found = measure("bench.faults.byte_flips", "--flips", "8", "--seed", "5").figures
+    found = measure("byte-flips", "--flips", "8", "--seed", "5").figures
     assert found["noticed"] + found["harmless"] == found["flips"] == 16, "those of a backup too"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from bench.perf.encryption import TLS, EncryptedCluster
+from bench.harness.encrypted import TLS, EncryptedCluster
 from tests.processes import PATIENCE_S
 from vaultdb.net import tokens
 from vaultdb.net.tls import Trust, connection

@@ -8,7 +8,7 @@ from tests.system.harnesses import measure, run_harness
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-HARNESS = "bench.faults.disk_faults"
+HARNESS = "disk-faults"
 COMMON = ("--untimed", "--nodes", "3", "--only")
 
 

@@ -14,10 +14,10 @@ def test_every_increment_and_every_order_happens_once() -> None:
     sent again under the same key or number of a session is answered, and not done again.
     """
     arguments = ("--increments", "3000", "--orders", "100", "--seed", "5")
-    assert measure("bench.faults.exactly_once", *arguments).figures["increments_counted"] == 3_000
+    assert measure("exactly-once", *arguments).figures["increments_counted"] == 3_000
 
 
 def test_without_keys_the_harness_sees_what_is_done_twice() -> None:
     """Its control, without which the test above would show nothing."""
-    found = measure("bench.faults.exactly_once", "--control", "--increments", "300", "--seed", "5").figures
+    found = measure("exactly-once", "--control", "--increments", "300", "--seed", "5").figures
     assert found["increments_counted"] > found["increments"]

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from bench.harness import network
-from bench.harness.secure_hosts import SecureHostCluster
+from bench.harness.encrypted import SecureHostCluster
 from tests.processes import wait_until
 from vaultdb.net import tokens
 

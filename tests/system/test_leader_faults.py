@@ -18,6 +18,6 @@ def test_writes_and_reads_go_on(faults: tuple[str, ...]) -> None:
     them.
     """
     arguments = ("--faults", *faults, "--rounds", "2", "--reads", "100")
-    found = measure("bench.faults.leader_faults", *arguments).figures
+    found = measure("leader-faults", *arguments).figures
     assert found["writes_acknowledged"] > 300
     assert found["reads"] > 300

@@ -14,7 +14,7 @@ SITUATIONS = ("slow-disk", "no-token", "frozen-node", "certificate-ended")
 
 
 def test_all_who_should_tell_the_operator_do_so() -> None:
-    """How soon, and that nobody says anything else, is judged by `make night`: here the machine may be too busy."""
+    """Delays and false alarms are left to `python -m bench alerting`, since the machine may be too busy here."""
     if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
     rows = run(SITUATIONS, within_s=PATIENCE_S)

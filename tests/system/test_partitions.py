@@ -284,7 +284,7 @@ def test_a_connected_quorum_goes_on(
 @pytest.mark.long
 def test_a_follower_that_was_away_comes_back_quietly() -> None:
     """Catalogue row 17: cut off for some election timeouts under load, then healed: leader and term are the same. It is
-    tried again when they are not, for a busy machine may cause an election too; `make bench-prevote` takes longer
+    tried again when they are not, for a busy machine may cause an election too; `python -m bench prevote` takes longer
     absences, and measures.
 
     Planted bug that this catches: PreVote switched off (`raft.pre_vote`), with which every return costs a leader.

@@ -31,18 +31,18 @@ def test_nothing_acknowledged_is_lost_in_power_cuts() -> None:
 
     Planted bugs that the harness caught: a log that is not synced; a log that is cut above what RocksDB has flushed.
     """
-    assert measure("bench.faults.power_cut", "--cycles", "4", "--nodes", "3", "--seed", SEED).figures["cuts"] >= 4
+    assert measure("power-cut", "--cycles", "4", "--nodes", "3", "--seed", SEED).figures["cuts"] >= 4
 
 
 def test_the_harness_notices_what_is_lost_when_nothing_is_synced() -> None:
     """The control: when the syncs of all logs are faked, acknowledged writes are lost, and the harness says so."""
-    assert measure("bench.faults.power_cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
+    assert measure("power-cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
 
 
 def test_broken_off_it_leaves_nothing_behind() -> None:
     """Neither processes nor mounts nor loop devices nor files, when it is ended in the middle of a cycle."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "bench.faults.power_cut", "--nodes", "3", "--seed", SEED],
+        [sys.executable, "-m", "bench", "power-cut", "--nodes", "3", "--seed", SEED],
         cwd=ROOT, stdout=subprocess.PIPE, text=True,
     )  # fmt: skip
     with process, contextlib.ExitStack() as cleanup:

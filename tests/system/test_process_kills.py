@@ -16,7 +16,7 @@ def test_killed_storage_applies_each_entry_once() -> None:
     Planted bug that this caught: storage that comes up one entry ahead of its data.
     """
     arguments = ("--kills", "8", "--processes", "storage", "--nodes", "3", "--seed", "3")
-    assert measure("bench.faults.process_kills", *arguments).figures["kills"] == 8
+    assert measure("process-kills", *arguments).figures["kills"] == 8
 
 
 def test_supervisors_touch_no_strangers_and_give_up_on_a_crash_loop() -> None:
@@ -24,6 +24,6 @@ def test_supervisors_touch_no_strangers_and_give_up_on_a_crash_loop() -> None:
 
     Planted bug that this catches: a process is known by its pid alone.
     """
-    found = measure("bench.faults.process_kills", "--kills", "3", "--nodes", "3", "--seed", "4").figures
+    found = measure("process-kills", "--kills", "3", "--nodes", "3", "--seed", "4").figures
     assert found["strangers_killed"] == 0
     assert found["restarts_in_crash_loop"] > 0

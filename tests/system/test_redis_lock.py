@@ -10,6 +10,6 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_a_lock_protects_a_counter_while_leaders_are_killed() -> None:
-    found = measure("bench.faults.redis_lock", "--seconds", "30", "--processes", "4", "--seed", "5").figures
+    found = measure("redis-lock", "--seconds", "30", "--processes", "4", "--seed", "5").figures
     assert found["leaders_killed"] >= 2
     assert found["counter"] == found["changes"] > 0

@@ -16,7 +16,7 @@ import pytest
 
 from bench.harness import network
 from bench.harness.cluster import HttpReply
-from bench.harness.secure_hosts import SecureHostCluster
+from bench.harness.encrypted import SecureHostCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.errors import VaultError

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.perf.encryption import CURVE, TLS, EncryptedCluster
+from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.net.tls import Trust, connection
 

@@ -14,4 +14,4 @@ def test_nothing_is_missing_double_or_out_of_order_and_gaps_are_announced() -> N
     judges catches what it is for: tests/bench/checkers/test_watches.py.
     """
     arguments = ("--revisions", "24000", "--watchers", "6", "--nodes", "3", "--seed", "5")
-    assert measure("bench.faults.watch_events", *arguments).figures["gaps_announced"] > 0
+    assert measure("watch-events", *arguments).figures["gaps_announced"] > 0

@@ -13,9 +13,7 @@ from tests.system.harnesses import run_harness
 @pytest.mark.system
 @pytest.mark.long
 def test_no_increment_is_lost_and_none_counted_twice() -> None:
-    output = run_harness(
-        "bench.faults.redis_transactions", "--minutes", "0.4", "--every", "4", "--nodes", "3", "--workers", "6"
-    )
+    output = run_harness("redis-transactions", "--minutes", "0.4", "--every", "4", "--nodes", "3", "--workers", "6")
     assert "; 0 WRONG" in output
 
 

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.harness.cluster import ROOT, TIMEOUT_MS
+from bench.harness.encrypted import EncryptedHosts
 from bench.harness.machines import RELEASED, MachineCluster
-from bench.harness.secure_hosts import EncryptedHosts
 from vaultdb.client import Client
 from vaultdb.errors import Unavailable, VaultError
 from vaultdb.limits import MIB

@@ -1,7 +1,7 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
 
-    python -m bench.perf.ycsb.main [--full] [--update docs/benchmarks.md]
-    python -m bench.perf.ycsb.main --compare d98ede6 [--rounds 5] [--rows PUT] [--kept]
+    python -m bench ycsb [--full] [--update docs/benchmarks.md]
+    python -m bench ycsb --compare d98ede6 [--rounds 5] [--rows PUT] [--kept]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
 Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
@@ -16,7 +16,6 @@ import os
 import platform
 import re
 import shutil
-import signal
 import statistics
 import subprocess
 import sys
@@ -217,7 +216,6 @@ def main() -> int:
     arguments = parser.parse_args()
     if shutil.which("cc") is None:
         parser.error("there is no C compiler (apt install gcc)")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     seconds = arguments.seconds or (1.0 if arguments.compare else 1.5)
     rounds = arguments.rounds or (5 if arguments.compare else 3)
     keys = KEYS_FULL if arguments.full else KEYS
@@ -245,7 +243,3 @@ def main() -> int:
 
         chart.draw(found, names[:2], arguments.update.parent)
     return 1 if faults else 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.checkers.__main__ import judge, verdicts
 from bench.checkers.linearizability import Verdict
+from bench.checkers.main import judge, verdicts
 
 OWN = Path(__file__).parent / "histories"
 ELSEWHERE = os.environ.get("CHECKERS_HISTORIES", "")

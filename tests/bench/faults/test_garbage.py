@@ -1,4 +1,4 @@
-"""`python -m bench.faults.garbage` in a short form, and what it would notice."""
+"""`python -m bench garbage` in a short form, and what it would notice."""
 
 from __future__ import annotations
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
-import signal
 import subprocess
 import sys
 import tempfile
@@ -73,7 +72,7 @@ class ScorecardRunner:
 
     def _run(self, run: CampaignRun, minutes: int, *options: str) -> CampaignResult:
         arguments = run.quick if self._is_quick and run.quick is not None else run.arguments
-        command = (run.module, *shlex.split(arguments), *options, *self._seed)
+        command = (*run.command.split(), *shlex.split(arguments), *options, *self._seed)
         if command not in self._results:
             self._results[command] = _result_of(command, minutes)
         return self._results[command]
@@ -125,7 +124,6 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="for all harnesses; default: each draws its own")
     parser.add_argument("--update", type=Path, metavar="PAGE", help="a page with a scorecard, for the result")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     rows = [row for row in ROWS if row.number in arguments.rows] if arguments.rows else list(ROWS)
     if arguments.quick and not arguments.rows:
         rows = [row for row in rows if row.is_quick]
@@ -144,7 +142,3 @@ def main() -> int:
         cells = measured.get(row.number, Cells())
         print(f"{row.number:2}  {cells.verdict or 'MISSING':7}  {row.what}\n    {cells.figure}  (target: {row.target})")
     return 0 if all(row.number in measured and measured[row.number].verdict == "met" for row in rows) else 1
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,8 +1,8 @@
 """Runs a real cluster under load while faults of all kinds hit it, and judges every answer that clients get.
 
-    python -m bench.chaos [--minutes 4] [--seed N] [--faults killed-node,cut-off]
-    python -m bench.chaos --control         plants violations, and succeeds if all of them are found
-    python -m bench.chaos --judge FILE      judges the record of an earlier run again
+    python -m bench chaos [--minutes 4] [--seed N] [--faults killed-node,cut-off]
+    python -m bench chaos --control         plants violations, and succeeds if all of them are found
+    python -m bench chaos --judge FILE      judges the record of an earlier run again
 
 Five members run on separate hosts, and clients on another host send requests to all of them over HTTP, the native port
 and the Python client. At the end all faults are undone: every member must serve again and have the same state, and
@@ -61,7 +61,7 @@ def main() -> int:
     if status == 0:
         kept.unlink()
     else:
-        print(f"to judge it again: python -m bench.chaos --judge {os.path.relpath(kept)}")
+        print(f"to judge it again: python -m bench chaos --judge {os.path.relpath(kept)}")
     return status
 
 
@@ -69,7 +69,3 @@ def _report(found: Run, path: Path | None) -> int:
     commit = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True)
     print(f"{found.table()}\n\n{found.faults()}\n\ncommit {commit.stdout.strip() or 'unknown'}")
     return results.report(judged(found), path)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -13,12 +13,41 @@ import sys
 from functools import cached_property
 from pathlib import Path
 
-from bench.harness.cluster import ROOT
+from bench.harness.cluster import ROOT, LocalCluster
 from bench.harness.hosts import HostCluster
+from vaultdb import config
+from vaultdb.cluster.provisioning import credentials
 from vaultdb.net import tokens
 from vaultdb.net.tls import Trust, connection
 
+TLS = {"cert_file": "keys/{name}.crt", "key_file": "keys/{name}.key", "ca_file": "keys/ca.crt"}
+CURVE = {"peer_key_file": "keys/{name}.peer-key", "peers_file": "keys/peers"}
 _PORTS = {"http": 11000, "peer": 12000, "native": 13000}
+
+
+class EncryptedCluster(LocalCluster):
+    """A local cluster with TLS, CURVE or both, but without tokens.
+
+    `files` maps fields of [security] to paths relative to the cluster's directory. The keys and certificates are
+    generated.
+    """
+
+    def __init__(self, nodes: int, files: dict[str, str], settings: dict[str, str] | None = None) -> None:
+        super().__init__(nodes, settings=settings)
+        every = {f"security.{name}": f"{self.directory}/{file}" for name, file in (TLS | CURVE).items()}
+        credentials.generate(
+            config.load(self.config_path, overrides=[f"{name}={file}" for name, file in every.items()])
+        )
+        self._settings += self.settings_with(files)
+        self.trust = Trust(every["security.ca_file"]) if "cert_file" in files else None
+
+    @property
+    def settings(self) -> list[str]:
+        """The `--set` options that every launcher command for this cluster needs."""
+        return self._settings
+
+    def settings_with(self, files: dict[str, str]) -> list[str]:
+        return [part for name, file in files.items() for part in ("--set", f"security.{name}={self.directory}/{file}")]
 
 
 class EncryptedHosts(HostCluster):
@@ -112,5 +141,4 @@ class SecureHostCluster(EncryptedHosts):
         return self.network.address(node)
 
     def ports(self, node: int) -> dict[str, int]:  # noqa: ARG002  # every host has the same
-        """every host uses the same ports"""
         return dict(_PORTS)

@@ -1,19 +1,18 @@
 """Judges recorded histories again, and compares the results with their known verdicts.
 
-    python -m bench.checkers DIRECTORY
-    python -m bench.checkers FILE
+    python -m bench checkers [DIRECTORY]
+    python -m bench checkers FILE
 
 A file is one history, and the operations that are wrong in it are drawn. `DIRECTORY` has histories in the formats of
 recorded.py, at any depth. The verdicts are in `verdicts.tsv` (name, tab, and `true` if the history is linearizable,
 else `false`) or in the names, which end in `-ok` or `-bad`. The exit status is 0 only if there is at least one verdict
-and all of them agree.
+and all of them agree. The default directory is $CHECKERS_HISTORIES, or else tests/bench/checkers/histories.
 """
 
 from __future__ import annotations
 
-import argparse
+import os
 import shutil
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +20,9 @@ from bench.checkers.linearizability import Verdict, objects, search
 from bench.checkers.recorded import read
 from bench.checkers.shortest import violation
 from bench.checkers.timeline import drawn
+from bench.harness import results
+from bench.harness.cluster import ROOT
+from bench.harness.results import CampaignResult
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _BY_NAME = {"-ok": True, "-bad": False}
@@ -55,23 +57,23 @@ def draw(path: Path) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("path", type=Path, metavar="DIRECTORY|FILE")
-    directory = parser.parse_args().path
-    if directory.is_file():
-        return draw(directory)
+    parser = results.parser(__doc__)
+    default = os.environ.get("CHECKERS_HISTORIES") or ROOT / "tests/bench/checkers/histories"
+    parser.add_argument("path", type=Path, nargs="?", default=default, metavar="DIRECTORY|FILE")
+    arguments = results.parse(parser)
+    if arguments.path.is_file():
+        return draw(arguments.path)
     begun_ns = monotonic_ns()
-    agreed = total = 0
-    for path, is_linearizable in verdicts(directory):
-        verdict = judge(path)
-        total += 1
-        if verdict is (Verdict.LINEARIZABLE if is_linearizable else Verdict.NOT_LINEARIZABLE):
-            agreed += 1
-        else:
-            print(f"{path.name}: {verdict.value}, but recorded as {'' if is_linearizable else 'not '}linearizable")
-    print(f"{agreed} of {total} verdicts agree, in {(monotonic_ns() - begun_ns) / NS_PER_S:.1f} s")
-    return 0 if total and agreed == total else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    expected = list(verdicts(arguments.path))
+    mismatches = [
+        f"{path.name}: {verdict.value}, but recorded as {'' if is_linearizable else 'not '}linearizable"
+        for path, is_linearizable in expected
+        if (verdict := judge(path)) is not (Verdict.LINEARIZABLE if is_linearizable else Verdict.NOT_LINEARIZABLE)
+    ]
+    figures = {
+        "verdicts": len(expected),
+        "verdicts_agreed": len(expected) - len(mismatches),
+        "took_s": (monotonic_ns() - begun_ns) / NS_PER_S,
+    }
+    faults = mismatches if expected else [f"{arguments.path} has no history with a known verdict"]
+    return results.report(CampaignResult(figures, faults), arguments.json)

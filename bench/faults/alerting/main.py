@@ -23,13 +23,13 @@ from bench.harness.machines import missing_requirement
 
 def main() -> int:
     parser = results.parser(__doc__)
-    parser.add_argument("--situations", help=f"some of {', '.join(SCENARIOS)}; default: all")
+    parser.add_argument("--scenarios", help=f"some of {', '.join(SCENARIOS)}; default: all")
     parser.add_argument("--quiet-minutes", type=float, default=QUIET_S / 60, help="how long nothing happens at first")
     arguments = results.parse(parser)
     if reason := missing_requirement():
         print(f"NOT RUN: {reason}", file=sys.stderr)
         return SKIPPED
-    names = [*SCENARIOS] if arguments.situations is None else arguments.situations.split(",")
+    names = [*SCENARIOS] if arguments.scenarios is None else arguments.scenarios.split(",")
     rows = run(names, quiet_s=60 * arguments.quiet_minutes)
     print(f"load average: {os.getloadavg()[0]:.1f}")
     faults = [f"{row.what}: {one}" for row in rows for one in row.violations]
@@ -38,7 +38,3 @@ def main() -> int:
         "named_s_max": max((s for row in rows for s in row.reported_s.values()), default=0),
     }
     return results.report(results.CampaignResult(figures, faults), arguments.json)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,0 +1,137 @@
+"""Lists and runs the benchmarks and fault campaigns.
+
+    python -m bench                  list them
+    python -m bench NAME --help      describe one, with its options
+    python -m bench NAME [options]   run it
+
+A benchmark's module is imported only when it runs, so this file needs nothing but the standard library.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple, NoReturn
+
+_ROOT = Path(__file__).parents[1]
+_RESTARTED = "BENCH_RESTARTED_IN_VENV"
+"""An environment variable that keeps `_restart_in_venv` from being called twice."""
+
+_COMPILER = ("cc:gcc",)
+_OTHER_STORES = ("etcd:etcd-server", "redis-server:redis-server")
+_FAULT_TOOLS = ("strace:strace", "mkfs.ext4:e2fsprogs", "ip:iproute2", "nft:nftables", *_COMPILER)
+
+
+class Benchmark(NamedTuple):
+    module: str
+    """The module below `bench` whose `main()` parses `sys.argv` and returns the exit status."""
+    summary: str
+    tools: tuple[str, ...] = ()
+    """Programs to install first if they are missing and the user is root, as `program:Debian package`."""
+
+
+GROUPS = {
+    "Performance of a cluster": {
+        "ycsb": Benchmark(
+            "perf.ycsb.main", "YCSB workloads, compared with etcd and Redis or a commit", (*_OTHER_STORES, *_COMPILER)
+        ),
+        "random-keys": Benchmark("perf.random_keys", "pipelined GET and SET of random keys on all nodes"),
+        "lua-scripts": Benchmark("perf.lua_scripts", "throughput of scripts, and their effect on other clients"),
+        "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
+        "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
+        "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
+        "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request"),
+        "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
+        "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
+        "restart": Benchmark("perf.restart", "the time that a node with many keys takes to start"),
+        "snapshot-transfer": Benchmark("perf.snapshot_transfer", "write latency while a follower gets a snapshot"),
+    },
+    "Performance of one component": {
+        "storage": Benchmark("perf.storage", "applying and reading in the storage process"),
+        "many-keys": Benchmark("perf.many_keys", "storage as it grows to ten million keys"),
+        "scan": Benchmark("perf.scan", "streaming a range from the storage process"),
+        "retention": Benchmark("perf.retention", "the cost of retention rules and historical reads"),
+        "wal": Benchmark("perf.wal", "sync latency, recovery time and memory of the write-ahead log"),
+    },
+    "Fault campaigns": {
+        "leader-kills": Benchmark("faults.leader_kills", "kills the leader, and measures the gap in writes"),
+        "leader-faults": Benchmark("faults.leader_faults", "pauses, cuts off or stalls the leader (root)"),
+        "process-kills": Benchmark("faults.process_kills", "kills single processes, which supervisors restart"),
+        "prevote": Benchmark("faults.prevote", "reconnects a follower after a partition, with and without PreVote"),
+        "membership": Benchmark("faults.membership", "adds and removes members, and transfers the leadership"),
+        "power-cut": Benchmark("faults.power_cut", "cuts the power of a whole cluster (root)"),
+        "disk-faults": Benchmark("faults.disk_faults", "makes disks fail, fill up, slow down and hang"),
+        "byte-flips": Benchmark("faults.byte_flips", "flips bytes in the files of nodes and backups"),
+        "overload": Benchmark("faults.overload", "offers three times the peak load"),
+        "garbage": Benchmark("faults.garbage", "sends malformed input to every port of its own cluster"),
+        "exactly-once": Benchmark("faults.exactly_once", "retries writes whose replies are lost"),
+        "watch-events": Benchmark("faults.watch_events", "checks watches through kills, snapshots and compaction"),
+        "redis-lock": Benchmark("faults.redis_lock", "holds a redis-py lock while leaders are killed"),
+        "redis-transactions": Benchmark("faults.redis_transactions", "uses WATCH and MULTI while leaders are killed"),
+        "operations": Benchmark("faults.operations", "upgrades, replaces, grows and restores under load (root)"),
+        "alerting": Benchmark("faults.alerting.main", "checks that faults are reported in time (root)", _FAULT_TOOLS),
+        "chaos": Benchmark("chaos.main", "all kinds of faults at once, with every reply checked (root)", _FAULT_TOOLS),
+    },
+    "Evaluation": {
+        "scorecard": Benchmark(
+            "scorecard.main", "runs the campaigns against the reliability targets", (*_FAULT_TOOLS, *_OTHER_STORES)
+        ),
+        "checkers": Benchmark("checkers.main", "checks recorded histories for linearizability"),
+    },
+}
+BENCHMARKS = {name: benchmark for group in GROUPS.values() for name, benchmark in group.items()}
+
+
+def listing() -> str:
+    """Return the usage line and a table of all benchmarks."""
+    lines = ["usage: python -m bench NAME [options]    (NAME --help shows the options)"]
+    for title, group in GROUPS.items():
+        lines += ["", f"{title}:", *(f"  {name:20}{benchmark.summary}" for name, benchmark in group.items())]
+    return "\n".join(lines)
+
+
+def run(name: str, options: list[str]) -> int:
+    """Run a benchmark with these command-line options, and return its exit status."""
+    benchmark = BENCHMARKS[name]
+    # Without cached bytecode, every process of every node would compile all the modules that it imports.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    is_restarted = os.environ.pop(_RESTARTED, None) is not None
+    try:
+        module = importlib.import_module(f"bench.{benchmark.module}")
+    except ModuleNotFoundError:
+        if is_restarted:
+            raise
+        _restart_in_venv([name, *options])
+    if benchmark.tools and not {"-h", "--help"} & set(options):
+        subprocess.run([_ROOT / "packaging/install_tools.sh", *benchmark.tools], check=True)
+    # SIGTERM raises KeyboardInterrupt, so that `with` blocks stop the clusters that they have started.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    sys.argv = [f"python -m bench {name}", *options]
+    return module.main() or 0
+
+
+def _restart_in_venv(arguments: list[str]) -> NoReturn:
+    """Install the development packages into `.venv`, and replace this process by the same command there."""
+    for packages in ("run", "dev"):
+        if status := subprocess.run([sys.executable, _ROOT / "environment.py", packages]).returncode:
+            sys.exit(status)
+    python = _ROOT / ".venv/bin/python"
+    os.execve(python, [python, "-m", "bench", *arguments], os.environ | {_RESTARTED: "1"})
+
+
+def main(arguments: list[str]) -> int:
+    if not arguments or arguments[0] in ("-h", "--help"):
+        print(listing())
+        return 0
+    if arguments[0] not in BENCHMARKS:
+        print(f"There is no benchmark {arguments[0]!r}.\n\n{listing()}", file=sys.stderr)
+        return 2
+    return run(arguments[0], arguments[1:])
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
