@@ -63,11 +63,11 @@ def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None
     health.update(0)
     assert not health.accepts_writes
     engine.holds_back, engine.failed = False, True
-    health.look(0)
+    health.update(0)
     assert not health.accepts_writes
     disk_space.free = 1_000
     with pytest.raises(IoFailed, match="opened anew"):
-        health.look(0)
+        health.update(0)
     engine.close()
 
 
@@ -85,7 +85,7 @@ def test_entries_are_taken_in_small_bites_while_rocksdb_slows_writes_down(tmp_pa
     health.update(0)
     assert not health.accepts_writes, "one message of entries may take seconds"
     engine.bytes_per_s = None
-    health.look(0)
+    health.update(0)
     assert (health.accepts_writes, health.iteration_bytes_max) == (True, ITERATION_BYTES_MAX)
     engine.close()
 

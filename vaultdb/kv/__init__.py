@@ -1,12 +1,15 @@
-"""The data model as a pure state machine: no I/O, no clock.
+"""The data model, as a state machine that does no I/O and reads no clock.
 
-`machine` applies committed entries, and each other module has one part of that:
+Start with `machine`, which applies committed entries. The other modules are its parts:
 
-    commands       the format of commands, and their check before they are proposed
-    shapes         whether a committed command is well-formed
-    transactions   commands that read before they write
-    leases, deadlines, expiry    keys with a lifetime
-    sessions, answers, runs      exactly-once writes
-    budget         limits for all commands of one entry
-    state, unwritten, rows       what is stored, what is not written yet, and the formats of both
+    commands, validation          the command format, and the checks before a proposal and after its commit
+    store, failures               the interface to storage, the results of commands, and their error codes
+    transactions                  commands that read before they write
+    leases, deadlines, expiry     keys with a limited lifetime
+    deduplication, sessions       exactly-once writes; `put_runs` is their fast path
+    budget                        limits on the work of all commands of one entry
+    state, write_buffer, rows     the stored state, the changes not yet written, and the formats of bookkeeping rows
+    recorded_time                 the wall-clock time of each revision
+
+`hashes` and `retention` define the encodings of Redis hashes and of retention rules, which are stored as values.
 """

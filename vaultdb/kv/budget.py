@@ -1,6 +1,7 @@
-"""Bounds the work of one entry: its commands can make the state machine do far more than their size says.
+"""Limits the work of one log entry, whose commands can cost far more than their size suggests.
 
-The bounds are part of the state machine: they count what commands remove and read, never what that costs this replica.
+The limits are part of the state machine and must be deterministic. They count what commands remove and read, never what
+that costs on this replica.
 """
 
 from __future__ import annotations
@@ -9,27 +10,29 @@ from vaultdb import limits
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 
 _RANGE_KEYS_MIN = 200
-"""An empty range counts for so many keys: where many were removed lately, RocksDB passes over what is left of them."""
+"""A range scan is charged as this many keys even if it is empty, because RocksDB has to skip recent tombstones."""
 
 
 class EntryBudget:
-    """Of one entry. What is over it raises Failed, before anything is changed; whatever asks after that does so too,
-    and costs no work.
+    """The reads and removals charged to the current entry.
+
+    A charge that exceeds a limit raises CommandFailed before anything is changed. Later charges against the same limit
+    fail too, before they cause any work.
     """
 
     def __init__(self) -> None:
         self.read_bytes = 0
         self._removals = 0
         self.prefetched_bytes = 0
-        """Values that were read before anybody asked for them. This decides no result, only whether that goes on."""
+        """The size of prefetched values. It never affects a result, only whether prefetching continues."""
 
     def reset(self) -> None:
-        """An entry begins."""
+        """Start the budget of a new entry."""
         self.read_bytes = self._removals = self.prefetched_bytes = 0
 
     @property
     def may_read(self) -> bool:
-        """Whether `charge_read` would let somebody begin."""
+        """Whether the read limit still allows another read to start."""
         return self.read_bytes <= limits.ENTRY_READ_BYTES_MAX
 
     @property
@@ -40,13 +43,13 @@ class EntryBudget:
         self.charge_removals(_RANGE_KEYS_MIN)
 
     def charge_removals(self, keys: int = 0) -> None:
-        """A range, lease or session is about to lose so many; without a number: some, which are to be counted yet."""
+        """Charge for the keys that a range, lease or session is about to lose. With 0, only check the limit."""
         self._removals += keys
         if self._removals > limits.ENTRY_REMOVALS_MAX:
             raise CommandFailed(TOO_MUCH_AT_ONCE)
 
     def charge_read(self, size_bytes: int = 0) -> None:
-        """Values of this size were read, or are to be answered; without one: some are about to be."""
+        """Charge for values that were read or will be returned. With 0, only check the limit before a read."""
         self.read_bytes += size_bytes
         if self.read_bytes > limits.ENTRY_READ_BYTES_MAX:
             raise CommandFailed(TOO_MUCH_AT_ONCE)

@@ -47,7 +47,7 @@ SESSION_CLOSE = 11
 GET = 12
 GET_REVISION = 13
 EXPIRE = 14
-"""These three only within a transaction."""
+"""GET, GET_REVISION and EXPIRE are valid only as operations of a transaction."""
 
 REVISION = 0
 VALUE = 1
@@ -92,14 +92,14 @@ def delete(keys: Sequence[bytes]) -> Command:
 
 
 def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op] = ()) -> Command:
-    """`then` if all `compares` hold, else `otherwise`: one atomic step, in which each op sees those before it."""
+    """Execute `then` if all `compares` hold, else `otherwise`. This is atomic, and each op sees the ops before it."""
     parts = [*compares, *then, *otherwise]
     _check_size(len(parts), sum([len(item) for part in parts for item in part if type(item) is bytes]))
     return [TXN, list(compares), list(then), list(otherwise)]
 
 
 def compare_revision(key: bytes, revision: int, relation: int = EQUAL) -> Compare:
-    """Holds if the revision that wrote `key`, 0 if there is none, stands in `relation` to `revision`."""
+    """Compare the revision of `key`, which is 0 for a missing key, with `revision`."""
     check_key(key)
     _check_relation(relation)
     _check_integer("revision", revision, 0)
@@ -107,7 +107,7 @@ def compare_revision(key: bytes, revision: int, relation: int = EQUAL) -> Compar
 
 
 def compare_value(key: bytes, value: bytes, relation: int = EQUAL) -> Compare:
-    """Holds if the value of `key` stands in `relation` to `value`, in the order of bytes."""
+    """Compare the value of `key` with `value`, in byte order."""
     check_key(key)
     _check_relation(relation)
     _check_value(key, value)
@@ -115,7 +115,7 @@ def compare_value(key: bytes, value: bytes, relation: int = EQUAL) -> Compare:
 
 
 def compare_number(key: bytes, number: bytes, relation: int = EQUAL) -> Compare:
-    """Holds if the value of `key`, read as a decimal number, stands in `relation` to `number`. Needs version 5."""
+    """Compare the value of `key` with `number`, both read as decimal numbers. Requires command version 5."""
     check_key(key)
     _check_relation(relation)
     if decimals.parse(number) is None:
@@ -155,7 +155,7 @@ def op_delete(key: bytes) -> Op:
 
 
 def op_expire(key: bytes, ttl_ms: int) -> Op:
-    """Only since version 4."""
+    """Set the TTL of `key`, or remove it if `ttl_ms` is 0. Requires command version 4."""
     check_key(key)
     _check_ttl(ttl_ms, 0, limits.TTL_MS_MAX)
     return [EXPIRE, key, ttl_ms]
@@ -166,7 +166,7 @@ def op_increment(key: bytes, delta: int, minimum: int | None = None, maximum: in
 
 
 def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Command:
-    """Add `delta` to the number under `key`; nothing happens if the sum is outside of the bounds."""
+    """Add `delta` to the integer stored under `key`. The command fails if the sum is out of bounds."""
     check_key(key)
     _check_integer("delta", delta, INTEGER_MIN)
     for name, bound in (("minimum", minimum), ("maximum", maximum)):
@@ -178,8 +178,9 @@ def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int |
 
 
 def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATIONS_MAX) -> Command:
-    """Remove the first `limit` keys of a range atomically. `start` may be b"", which is before every key; b"" as `end`
-    is behind all that clients can name.
+    """Remove the first `limit` keys of a range atomically.
+
+    An empty `start` is before every key, and an empty `end` is after every key that clients can name.
     """
     for key in (start, end):
         _check_key_size(key)
@@ -192,14 +193,14 @@ def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATION
 
 
 def lease_grant(lease: int, ttl_ms: int) -> Command:
-    """`lease` is drawn at random by whoever asks."""
+    """Create a lease. The caller chooses its id, `lease`, at random."""
     _check_lease(lease)
     _check_ttl(ttl_ms, 1, limits.TTL_MS_MAX)
     return [LEASE_GRANT, lease, ttl_ms]
 
 
 def lease_keep(lease: int) -> Command:
-    """The lease's time begins anew."""
+    """Renew the lease for its full TTL."""
     _check_lease(lease)
     return [LEASE_KEEP, lease]
 
@@ -211,7 +212,7 @@ def lease_revoke(lease: int) -> Command:
 
 
 def session_open(session: bytes, ttl_ms: int) -> Command:
-    """`session` is drawn at random by whoever asks."""
+    """Open a session. The caller chooses its id, `session`, at random."""
     _check_session(session)
     _check_ttl(ttl_ms, limits.SESSION_TTL_MS_MIN, limits.SESSION_TTL_MS_MAX)
     return [SESSION_OPEN, session, ttl_ms]
@@ -228,13 +229,13 @@ def session_close(session: bytes) -> Command:
 
 
 def end_of_prefix(prefix: bytes) -> bytes:
-    """The first key behind all that begin with `prefix`; b"", which is no end, if there is none."""
+    """Return the first key after all keys that start with `prefix`, or b"" (no upper bound) if there is none."""
     shortened = prefix.rstrip(b"\xff")
     return shortened[:-1] + bytes([shortened[-1] + 1]) if shortened else b""
 
 
 def check_key(key: bytes) -> None:
-    """Raises BadRequest for an empty key, TooLarge for one over the limit."""
+    """Raise BadRequest if the key is empty, or TooLarge if it is over the limit."""
     if not key:
         raise BadRequest("the key is empty; a key has at least one byte")
     if len(key) > limits.KEY_BYTES_MAX:

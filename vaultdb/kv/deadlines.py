@@ -1,7 +1,7 @@
-"""The index of deadlines in log time, in rows that sort by them.
+"""The index of deadlines: bookkeeping rows that sort by the log time at which something expires.
 
-A row of the kind "d" may be stale, since a plain put over a key with a deadline does not look for it: whoever takes a
-row compares it with the deadline that the data itself tells.
+The row of a data key may be stale, because a plain put over a key with a deadline does not remove it. Callers must
+compare such a row with the deadline stored in the value.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ _KINDS = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
 
 
 class DeadlineEntry(NamedTuple):
+    """One row of the index. `kind` says whether `name` is a data key, idempotency key, lease or session."""
+
     deadline_ms: int
     kind: bytes
     name: bytes
@@ -22,7 +24,7 @@ class DeadlineEntry(NamedTuple):
 
 
 class DeadlineIndex:
-    """The index. What it keeps in memory only saves looking: the first row of each kind, or a key before it."""
+    """Adds, removes and finds deadlines. It caches a lower bound of each kind's first row, only to save lookups."""
 
     def __init__(self, state: ReplicatedState) -> None:
         self._state = state
@@ -31,13 +33,13 @@ class DeadlineIndex:
         self.reload()
 
     def reload(self) -> None:
-        """The rows are not those that this object has seen."""
+        """Discard the cache, because the rows have changed without this object's knowledge."""
         self._first_rows = {kind: rows.expiry(kind, 0, b"") for kind in _KINDS}
         self._stale_kinds = set(_KINDS)
 
     @property
     def next_due_ms(self) -> int:
-        """The lowest deadline of all; 0: there is none."""
+        """The earliest deadline of any kind, or 0 if there is none."""
         while self._stale_kinds:
             self._refresh_first_row(self._stale_kinds.pop())
         return min(map(_deadline_ms, self._first_rows.values()), default=0)
@@ -46,7 +48,7 @@ class DeadlineIndex:
         return kind in self._first_rows
 
     def add(self, kind: bytes, deadline_ms: int, name: bytes, note: bytes = b"") -> None:
-        """`note` comes back in Due."""
+        """Add a deadline. `note` is stored with it, and returned in its DeadlineEntry."""
         row = rows.expiry(kind, deadline_ms, name)
         self._state.set_row(row, note)
         self._first_rows[kind] = min(self._first_rows.get(kind, row), row)
@@ -58,7 +60,7 @@ class DeadlineIndex:
             self._stale_kinds.add(kind)
 
     def due(self, limit: int) -> list[DeadlineEntry]:
-        """The first `limit` whose deadline has come, of all kinds together, lowest first."""
+        """Return the first `limit` entries of any kind whose deadline has passed, earliest first."""
         clock_ms = self._state.clock_ms
         found: list[DeadlineEntry] = []
         for kind in _KINDS:
@@ -68,11 +70,11 @@ class DeadlineIndex:
         return found[:limit]
 
     def oldest(self, kind: bytes, limit: int) -> list[DeadlineEntry]:
-        """The first `limit` of one kind, whether they are due or not."""
+        """Return the first `limit` entries of one kind, whether they are due or not."""
         return self._first(kind, limit)
 
     def _first(self, kind: bytes, limit: int, until_ms: int = 2**64 - 2) -> list[DeadlineEntry]:
-        # From the first on, not from 0: what was removed there, and is not written or not compacted, is passed over.
+        # Start at the cached first row, not at 0, to avoid skipping over removed rows that are not compacted yet.
         start = self._first_rows.get(kind, rows.expiry(kind, 0, b""))
         found = self._state.rows_in(start, rows.expiry(kind, until_ms + 1, b""), limit)
         return [_parse_entry(kind, key, note) for key, note in found]

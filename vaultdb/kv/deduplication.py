@@ -1,10 +1,12 @@
-"""Exactly once: the answer of a command is stored with its effect, and a retry gets it instead of an effect.
+"""Exactly-once writes: a command's result is stored with its effect, and a retry gets the stored result.
 
-    once = [0, idempotency key, fingerprint]
-         | [1, session, sequence, lowest unacknowledged, fingerprint]
+A request identifies its command with a deduplication key, in one of two forms:
 
-The fingerprint tells another command under the same name. Of a failure the code is kept, not the sentence: that may
-differ between the versions of the program that two nodes run.
+    [0, idempotency key, fingerprint]
+    [1, session, sequence, lowest unacknowledged sequence, fingerprint]
+
+The fingerprint detects a different command that reuses the same key. Only the code of a failure is stored, because its
+message may differ between the program versions that two nodes run.
 """
 
 from __future__ import annotations
@@ -34,13 +36,16 @@ BY_KEY = 0
 
 _EVICTED_FRACTION = 1_000
 WEIGHT_BYTES = limits.KIB
-"""An answer counts as one idempotency key more for each, so that a million of them are a GiB at most."""
+"""A stored result counts as one more idempotency key for every so many bytes, so a million keys take at most a GiB."""
 _NOT_STORED = (TOO_MUCH_AT_ONCE, TOO_MANY)
-"""The client is told to send the same again."""
+"""Failures that are not stored, because the client is asked to send the same command again."""
 
 
 class DedupKey(NamedTuple):
-    """`session` is empty for an idempotency key."""
+    """Identifies a command across retries, either by an idempotency `key` or by `session` and `sequence`.
+
+    The unused one of `key` and `session` is empty. `lowest` is the session's lowest unacknowledged sequence number.
+    """
 
     key: bytes
     session: bytes
@@ -50,7 +55,7 @@ class DedupKey(NamedTuple):
 
 
 class Deduplicator:
-    """The answers to commands that may come again. Methods raise Failed before they change anything."""
+    """Stores the results of commands that may be retried. Methods raise CommandFailed before they change anything."""
 
     def __init__(
         self, state: ReplicatedState, deadlines: DeadlineIndex, sessions: SessionTable, budget: EntryBudget
@@ -61,7 +66,9 @@ class Deduplicator:
         self._sessions = sessions
 
     def find(self, dedup_key: DedupKey) -> list[Any] | None:
-        """[outcome, revision, count, body] as it was kept; None: the command is new. Counts as a use of the session."""
+        """Return the stored result of the command, or None if the command is new. This counts as a use of its
+        session.
+        """
         self._budget.charge_read()
         if not dedup_key.session:
             row = self._state.row(rows.idempotency_key(dedup_key.key))
@@ -77,8 +84,9 @@ class Deduplicator:
         return answer
 
     def reserve_rows(self, run: PutRun) -> Iterator[bytes] | None:
-        """The rows for the answers to commands that their session sees for the first time, for certain, and that are
-        carried out now; None: `find` has to look.
+        """Reserve the sequence numbers of a run that is about to be executed, and return the row keys for its results.
+
+        Return None unless every command is certainly new to its session. The caller must then use `find` for each one.
         """
         if not self._budget.may_read:
             return None
@@ -87,7 +95,7 @@ class Deduplicator:
         return None if prefix is None else rows.numbered_keys(prefix, range(run.sequence, end))
 
     def store(self, dedup_key: DedupKey, result: list[Any]) -> None:
-        """`result` as `find` will give it. The command itself may have ended the session: then there is no retry."""
+        """Store a result for `find` to return. Nothing is stored if the command itself closed its session."""
         outcome, revision, count, body = result
         if outcome == FAILED:
             code = body[0]
@@ -100,7 +108,7 @@ class Deduplicator:
             )
             return
         if self._state.count(rows.IDEMPOTENCY_KEYS) >= limits.IDEMPOTENCY_KEYS_MAX:
-            # Some at a time, because looking for them passes over all that is not yet written.
+            # Evict several keys at a time, because finding the oldest ones has to skip over all unwritten changes.
             evicted = max(1, limits.IDEMPOTENCY_KEYS_MAX // _EVICTED_FRACTION)
             for due in self._deadlines.oldest(rows.IDEMPOTENCY_KEYS, evicted):
                 self.evict(due)
@@ -113,13 +121,14 @@ class Deduplicator:
         self._deadlines.add(rows.IDEMPOTENCY_KEYS, deadline_ms, dedup_key.key, note)
 
     def evict(self, due: DeadlineEntry) -> None:
+        """Delete an idempotency key with its stored result."""
         self._state.set_row(rows.idempotency_key(due.name), None)
         self._state.add_to_count(rows.IDEMPOTENCY_KEYS, -(rows.parse_number(due.note) or 1))
         self._deadlines.remove(rows.IDEMPOTENCY_KEYS, due.deadline_ms, due.name)
 
 
 def parse_dedup_key(dedup_key: object) -> DedupKey | None:
-    """None for what is malformed."""
+    """Parse the deduplication key of a request. Return None if it is malformed."""
     if type(dedup_key) is not list:
         return None
     if len(dedup_key) == 3:
@@ -146,6 +155,7 @@ def _is_positive(number: object) -> bool:
 
 
 def _stored_result(row: bytes | None, dedup_key: DedupKey, *, has_deadline: bool) -> list[Any] | None:
+    """Decode a stored result, if there is one. Raise CommandFailed if it belongs to a different command."""
     if row is None:
         return None
     fingerprint, _, result = rows.parse_answer(row, has_deadline=has_deadline)

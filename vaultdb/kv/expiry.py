@@ -1,4 +1,4 @@
-"""Expires keys, leases and sessions: by log time, on every replica at the same entry."""
+"""Expires keys, leases and sessions by log time, so that every replica does it at the same entry."""
 
 from __future__ import annotations
 
@@ -29,12 +29,14 @@ class Expirer:
         self._deduplicator = answers
 
     def expire(self) -> None:
-        """End what is due, the most overdue first, until limits.EXPIRIES_PER_ENTRY rows are gone, or values of
-        limits.EXPIRED_BYTES_PER_ENTRY were read: the rest has to wait for the next entry. A lease or session goes whole
-        or not at all; the first goes however large it is.
+        """Remove what is due, most overdue first.
 
-        All keys whose ttl is over are removed as one revision, and all whose lease has ended as another; in clusters
-        that do not use version 4 of the commands, both together are one.
+        It stops after removing limits.EXPIRIES_PER_ENTRY rows or reading limits.EXPIRED_BYTES_PER_ENTRY of values, and
+        leaves the rest to the next entry. A lease or session is removed completely or not at all. The first item is
+        always removed, however large it is.
+
+        Keys whose TTL has expired are removed as one revision, and keys whose lease has ended as another. Before
+        command version 4, both groups share one revision.
         """
         due = self._deadlines.due(limits.EXPIRIES_PER_ENTRY)
         versions = self._state.iter_values([name for _, kind, name, _ in due if kind == rows.DATA])
@@ -58,7 +60,7 @@ class Expirer:
             bytes_left -= size_bytes
             if kind == rows.DATA:
                 self._leases.remove_deadline(name, deadline_ms)
-                # Else the key was put anew since then, or deleted.
+                # The index row is stale if the key has been overwritten or deleted since.
                 if binding_of(versioned) == (deadline_ms, 0):
                     removed[name] = TTL_EXPIRED
             elif kind == rows.LEASES:

@@ -1,7 +1,7 @@
-"""Why a command that is well formed changed nothing.
+"""The reasons for which a well-formed command can fail without changing anything.
 
-The codes are part of the state: answers are kept for retries. The sentences are not, and may change; neither is what a
-failure is about, which only its first answer tells.
+The codes are part of the replicated state, because results are stored for retries. Messages and details are not stored,
+so they may change between versions, and only the first reply has the details.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ IDEMPOTENCY_MISMATCH = "idempotency_mismatch"
 TOO_MANY = "too_many"
 ANSWER_TOO_LARGE = "answer_too_large"
 TOO_MUCH_AT_ONCE = "too_much_at_once"
-"""Never kept: it is about the entry that the command came in, and a retry comes in another."""
+"""This failure is never stored: it depends on the entry that the command was in, and a retry is in another entry."""
 
 MESSAGES = {
     OUT_OF_RANGE: "the sum is outside of the bounds asked for, or of what 64 bits with a sign can hold",
@@ -39,20 +39,20 @@ MESSAGES = {
 
 
 class CommandFailed(Exception):
-    """Raised before anything was changed."""
+    """A command failed before it changed anything."""
 
     def __init__(self, code: str, message: str = "", **details: str | int | bytes) -> None:
-        """`message`: where more can be said than SENTENCES does. `details`: what it names, as in errors.VaultError, but
-        keys in bytes.
+        """`message` replaces the default from MESSAGES. `details` are as in errors.VaultError, but with keys as
+        bytes.
         """
         self.code = code
         self.details = details
         super().__init__(message or MESSAGES[code])
 
     def in_operation(self, operation: str, key: bytes) -> CommandFailed:
-        """The same failure, of one operation among many."""
+        """Return a copy of this failure that names the operation of a transaction in which it occurred."""
         return CommandFailed(self.code, f"{operation}: {self}", **{"operation": operation, "key": key, **self.details})
 
     def body(self) -> list[Any]:
-        """As a result carries it."""
+        """Return the body of a FAILED result: [code, message, details]."""
         return [self.code, str(self), self.details]

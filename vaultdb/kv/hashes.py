@@ -1,10 +1,10 @@
-"""Hashes of Redis as values: the JSON object of their fields, each a string, in the order in which they came.
+"""Encodes a Redis hash as a value: a JSON object of string fields, in insertion order.
 
     {"bid":"100.25","ask":"100.50"}
 
-So HTTP shows a hash as any program reads it, and what HTTP stores in this form is a hash. Bytes that are no UTF-8 stand
-as the lone surrogates \\udc80 to \\udcff, as Python has them in file names. An object without fields is no hash. The
-state machine knows nothing of this.
+Any program can therefore read a hash over HTTP, and a value stored over HTTP in this form is a hash. Bytes that are not
+valid UTF-8 are written as the lone surrogates \\udc80 to \\udcff, as Python does for file names. An empty object is not
+a hash. The state machine treats hashes as ordinary values.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class RedisHash:
 
 
 def _members_bytes(fields: Fields) -> int:
-    """The size of these fields within a value, each with the comma or brace that follows it."""
+    """Return the encoded size of these fields, each with the comma or brace that follows it."""
     return len(encode_hash(fields)) - 1 if fields else 0
 
 
@@ -58,7 +58,7 @@ def encode_hash(fields: Fields) -> bytes:
 
 
 def decode_hash(value: bytes) -> Fields | None:
-    """None: this is no hash."""
+    """Return the fields of a hash, or None if the value is not a hash."""
     if value[:1] != b"{" or value[-1:] != b"}":
         return None
     try:
@@ -73,7 +73,7 @@ def _to_json_string(field: bytes) -> str:
 
 
 def _to_bytes(text: object) -> bytes:
-    """Raises TypeError, or ValueError for surrogates that no byte has."""
+    """Raise TypeError if `text` is not a string, or ValueError if it has a surrogate that stands for no byte."""
     if type(text) is not str:
         raise TypeError("not a string")
     return text.encode(errors="surrogateescape")

@@ -1,9 +1,9 @@
-"""Deadlines that keys have of their own, and leases that keys share.
+"""Binds keys to deadlines and to leases.
 
-The data itself names its deadline or lease. Rows say the same the other way round: the index of deadlines, and the
-members of each lease. A plain put frees a key without looking whether it was bound, and leaves such a row behind,
-stale. Every other change of the key removes it: a *binding* row under the key says which it is, so that nobody has to
-read the value, and there is never more than one.
+A stored value names its own deadline or lease. Bookkeeping rows index the reverse direction: the keys of each deadline,
+and the members of each lease. A plain put unbinds a key without checking whether it was bound, and so leaves a stale
+index row behind. Every other change of the key removes that row. It is found through the key's *binding* row, so the
+old value need not be read, and a key never has more than one index row.
 """
 
 from __future__ import annotations
@@ -22,22 +22,24 @@ from vaultdb.kv.store import Versioned
 
 
 class _Rebinding(NamedTuple):
+    """A change of the deadline or lease that a key is bound to."""
+
     key: bytes
     old: Binding
     new: Binding
     value_bytes: int
-    """Of the new value."""
+    """The size of the new value."""
 
 
 class _LeaseUpdate(NamedTuple):
-    """The changes of one lease."""
+    """The new state of one lease, and the row changes that store it."""
 
     lease: LeaseRow
     rows: dict[bytes, bytes | None]
 
 
 class LeaseTable:
-    """The bindings of keys, and the leases. Methods raise Failed before they change anything."""
+    """Manages leases and the bindings of keys. Methods raise CommandFailed before they change anything."""
 
     def __init__(self, state: ReplicatedState, deadlines: DeadlineIndex) -> None:
         self._state = state
@@ -45,7 +47,7 @@ class LeaseTable:
 
     @property
     def may_have_bindings(self) -> bool:
-        """False: no key is bound to anything, and no row says that one is. Members go with their lease."""
+        """False only if no key is bound and no stale binding row exists. Member rows never outlive their lease."""
         return self._deadlines.has(rows.DATA) or self._deadlines.has(rows.LEASES)
 
     def grant(self, name: int, ttl_ms: int) -> None:
@@ -59,7 +61,7 @@ class LeaseTable:
         self._deadlines.add(rows.LEASES, lease.deadline_ms, rows.number(name))
 
     def renew(self, name: int) -> int:
-        """Let its time begin anew. Returns its ttl in ms."""
+        """Restart the lease's TTL, and return the TTL in ms."""
         lease = self.get(name)
         renewed = lease._replace(deadline_ms=self._state.clock_ms + lease.ttl_ms)
         self._deadlines.remove(rows.LEASES, lease.deadline_ms, rows.number(name))
@@ -68,10 +70,11 @@ class LeaseTable:
         return lease.ttl_ms
 
     def require(self, name: int) -> None:
+        """Raise CommandFailed if the lease does not exist."""
         self.get(name)
 
     def get(self, name: int) -> LeaseRow:
-        """With stale members counted."""
+        """Return the lease, whose counts include stale members. Raise CommandFailed if it does not exist."""
         row = self._state.row(rows.lease(name))
         if row is None:
             message = f"there is no such lease as {name:x}: it has expired, was revoked, or was never granted"
@@ -79,7 +82,7 @@ class LeaseTable:
         return rows.parse_lease(row)
 
     def revoke(self, name: int) -> list[bytes]:
-        """End the lease. Returns its keys, which the caller must remove."""
+        """End the lease and return its keys, which the caller must remove."""
         lease = self.get(name)
         members = self._members(name)
         keys = [key for key, is_stale in self._with_staleness(name, members) if not is_stale]
@@ -92,12 +95,13 @@ class LeaseTable:
         return keys
 
     def rebind(self, changes: Mapping[bytes, Versioned | None], *, is_contiguous: bool = False) -> None:
-        """Keep the rows in step with `changes`, which the caller makes right afterwards. The leases are there.
+        """Update the index rows for `changes`, which the caller applies right afterwards. Their leases must exist.
 
-        `is_contiguous`: the keys are in order, and there are no others between the first and the last. Then one walk
-        finds those that are bound, and none is looked up.
+        `is_contiguous` means that the keys are sorted and that no other key lies between them. One range scan then
+        finds their bindings, instead of one lookup for each key.
         """
-        if not self.may_have_bindings and 4 not in map(len, filter(None, changes.values())):  # none has a binding
+        # a bound value has four fields
+        if not self.may_have_bindings and 4 not in map(len, filter(None, changes.values())):
             return
         bound = self._find_bindings(list(changes), is_contiguous=is_contiguous)
         moves = []
@@ -116,15 +120,15 @@ class LeaseTable:
             self._state.set_row(rows.binding(key), None if new == UNBOUND else rows.pack_binding(new))
 
     def remove_deadline(self, key: bytes, deadline_ms: int) -> None:
-        """The deadline has come of what was bound to it, or is no more."""
+        """Remove the index rows of a key whose deadline has passed, whether or not the key is still bound to it."""
         self._deadlines.remove(rows.DATA, deadline_ms, key)
         self._state.set_row(rows.binding(key), None)
 
     def _find_bindings(self, keys: list[bytes], *, is_contiguous: bool) -> dict[bytes, Binding]:
-        """Those of the keys that have a binding row."""
+        """Return the bindings of those keys that have a binding row."""
         found: Iterable[tuple[bytes, bytes | None]]
         if is_contiguous:
-            # There are no more rows than these: a key that is not there has none.
+            # The limit is enough, because a key that does not exist has no binding row.
             found = self._state.rows_in(rows.binding(keys[0]), rows.binding(keys[-1]) + b"\x00", len(keys))
         else:
             names = [rows.binding(key) for key in keys]
@@ -132,7 +136,7 @@ class LeaseTable:
         return {name[rows.BINDING_KEY_AT :]: rows.parse_binding(row) for name, row in found if row}
 
     def _move_members(self, moves: list[_Rebinding]) -> None:
-        """All leases that get members are checked before the first row is changed."""
+        """Update the members of leases. The limits of all leases are checked before any row is changed."""
         leaving: dict[int, list[bytes]] = {}
         joining: dict[int, dict[bytes, int]] = {}
         for key, (_, old_lease), (_, new_lease), value_bytes in moves:
@@ -149,8 +153,9 @@ class LeaseTable:
                 self._state.set_row(row, value)
 
     def _plan_update(self, name: int, joining: dict[bytes, int], leaving: list[bytes]) -> _LeaseUpdate:
-        """Keys with values of so many bytes join the lease or are put again, and others leave it. Raises Failed if it
-        would be full even without its stale members.
+        """Plan the update of a lease. `joining` has the value sizes of keys that join it or are overwritten.
+
+        Raise CommandFailed if the lease would be over a limit even without its stale members.
         """
         sizes: dict[bytes, int | None] = {**joining, **dict.fromkeys(leaving)}
         update = self._count_members(name, sizes)
@@ -162,7 +167,7 @@ class LeaseTable:
         return update
 
     def _count_members(self, name: int, sizes: Mapping[bytes, int | None]) -> _LeaseUpdate:
-        """Members get values of the sizes `sizes`; those without are none any more."""
+        """Return the update that gives members the value sizes in `sizes`. A size of None removes the member."""
         members = [rows.member(name, key) for key in sizes]
         lease = self._existing_lease(name)
         keys, key_bytes, value_bytes = lease.keys, lease.key_bytes, lease.value_bytes
@@ -184,11 +189,12 @@ class LeaseTable:
         return _LeaseUpdate(lease, changes)
 
     def _stale_members(self, name: int, sizes: Container[bytes]) -> list[bytes]:
-        """Members that are none any more, and are not about to be again."""
+        """Return the member keys that are no longer bound to the lease, except those in `sizes`."""
         members = [key for key in self._members(name) if key not in sizes]
         return [key for key, is_stale in self._with_staleness(name, members) if is_stale]
 
     def _with_staleness(self, name: int, members: list[bytes]) -> Iterable[tuple[bytes, bool]]:
+        """Yield each member key, and whether its value is no longer bound to the lease."""
         for key, binding in zip(members, self._state.bindings(members), strict=True):
             yield key, (binding or UNBOUND)[1] != name
 
@@ -198,7 +204,7 @@ class LeaseTable:
         return [key[rows.MEMBER_KEY_AT :] for key, _ in found]
 
     def _existing_lease(self, name: int) -> LeaseRow:
-        """Of a name that is there for certain, or has been looked up."""
+        """Return a lease that must exist. Raise BrokenInvariant if it does not."""
         row = self._state.row(rows.lease(name))
         if row is None:
             raise BrokenInvariant(f"data is bound to the lease {name}, which is not there")
@@ -206,7 +212,7 @@ class LeaseTable:
 
 
 def _exceeded_limit(lease: LeaseRow) -> str:
-    """Names the limit that it is over; empty if it is within all."""
+    """Describe the limit that the lease exceeds, or return "" if it is within all limits."""
     for count, limit, unit in (
         (lease.keys, limits.LEASE_KEYS_MAX, "keys"),
         (lease.key_bytes, limits.COMMAND_BYTES_MAX, "bytes of key names"),

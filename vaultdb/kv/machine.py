@@ -1,9 +1,10 @@
-"""The replicated state machine: committed commands in, changes and results out.
+"""The replicated state machine: it executes committed commands, and produces changes and results.
 
-Deterministic: the same entries give the same state, history and results on every replica, however they are grouped
-into writes. It asks no clock; its time is the highest stamp that the log has shown it. A command that is malformed,
-that it does not know, or that is of a version not in use yet, changes nothing and is answered REFUSED: it is committed
-on every replica alike, so it must not stop one.
+It is deterministic. The same entries give the same state, history and results on every replica, however they are
+grouped into writes. It reads no clock: its time is the highest timestamp in the log so far.
+
+A command that is malformed, unknown, or of a version that is not active yet changes nothing and gets the result
+REFUSED. It must not raise an error, because it is committed on every replica and would stop them all.
 """
 
 from __future__ import annotations
@@ -55,11 +56,11 @@ __all__ = [
 
 
 class StateMachine:
-    """Applies entries one after another and writes them in groups.
+    """Applies entries one after another, and writes them to the store in groups.
 
-    Between `begin` and `write` the changes exist here only: nothing that was applied may be answered before `write`
-    returned. `applied_index`, `revision` and `clock_ms` include what is not yet written. `keys_written` and
-    `keys_deleted` are statistics of this object's lifetime, no part of the state.
+    Between `begin` and `write`, changes exist only in memory, so no result may be sent before `write` has returned.
+    `applied_index`, `revision` and `clock_ms` include unwritten changes. `keys_written` and `keys_deleted` are
+    statistics for the lifetime of this object, and are not part of the replicated state.
     """
 
     def __init__(self, store: Store) -> None:
@@ -87,24 +88,26 @@ class StateMachine:
 
     @property
     def in_use(self) -> Versions:
-        """The shared formats."""
+        """The format versions that the cluster has activated."""
         return self._state.in_use
 
     @property
     def next_due_ms(self) -> int:
-        """The log time from which the next entry has something to expire, the clock or earlier if there is more right
-        now; 0: nothing will expire. It may name what a later put has freed from its deadline.
+        """The log time of the next expiry, or 0 if nothing will expire.
+
+        It is at or before `clock_ms` if something is overdue. It may be the deadline of a key that has since been
+        overwritten.
         """
         return self._deadlines.next_due_ms
 
     @property
     def unwritten_count(self) -> int:
-        """Changes and rows that the next write has."""
+        """The number of changed keys and rows that the next write will contain."""
         return self._state.unwritten_count
 
     @property
     def read_bytes(self) -> int:
-        """Values that the commands of the last entry read and return, about."""
+        """The approximate size of the values that the commands of the last entry read and returned."""
         return self._budget.read_bytes
 
     @property
@@ -116,8 +119,10 @@ class StateMachine:
         return self._state.keys_deleted
 
     def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None) -> None:
-        """Enter the entry at `index`: time moves, and what is due expires. Its commands follow. Raises BrokenInvariant,
-        changing nothing, if it is not the next. `behind_ms`: how far log time is behind the wall clock, if it says so.
+        """Start the entry at `index`: advance the clock, and expire what is due. Its commands follow through `apply`.
+
+        `behind_ms` is how far log time is behind the wall clock, if the entry says so. Raise BrokenInvariant, without
+        changing anything, if the entry is not the next one.
         """
         state = self._state
         if index != state.applied_index + 1:
@@ -131,16 +136,17 @@ class StateMachine:
             self._expirer.expire()
 
     def activate_versions(self, in_use: Versions) -> None:
-        """The entry that was entered switches these versions on: what comes behind it may need them."""
+        """Activate these format versions from the current entry on."""
         self._state.activate_versions(in_use)
 
     def apply(self, requests: object, *, continues_proposal: bool = False) -> list[Result]:
-        """Apply the requests of one proposal, `[request, command]` or `[request, command, once]` each, in order; one
-        result for each. A string among them names the author of those behind it. `continues_proposal`: these are more
-        of the last proposal.
+        """Apply the requests of one proposal in order, and return a result for each.
 
-        `requests` is as it was decoded, and nothing about its shape is taken for granted. What is not such a list, with
-        an integer for the request, can get no answer and is passed over.
+        A request is `[request, command]` or `[request, command, dedup_key]`. A string in the list names the author of
+        the requests after it. With `continues_proposal`, the author carries over from the previous call.
+
+        `requests` is unvalidated msgpack. An item that is not such a list with an integer request id cannot be
+        answered, and is skipped.
         """
         if not continues_proposal:
             self._author = ""
@@ -161,7 +167,7 @@ class StateMachine:
                 continue
             if len(item) == 2:
                 request, command = item
-                # `_execute` would do the same. Entries of puts alone take storage a third less time so.
+                # A fast path with the same effect as `_execute`. It saves a third of the time for entries of puts.
                 kind, operands = match_plain_write(command)
                 if kind == commands.PUT:
                     count = state.put(operands)
@@ -181,22 +187,22 @@ class StateMachine:
         return results
 
     def write(self) -> None:
-        """Hand everything applied since the last write to the store, in one piece."""
+        """Write everything applied since the last write to the store, atomically."""
         self._state.write()
 
     def revert(self) -> None:
-        """Back to the last write, as if nothing had been applied since; only the statistics have counted it."""
+        """Discard everything applied since the last write. Only the statistics still count it."""
         self._state.revert()
         self._deadlines.reload()
         self._sessions.reload()
 
     def _set_author(self, first_event: int) -> None:
-        """Name the author in the events from this place on."""
+        """Record the current author in the events from position `first_event` on."""
         if self._author and self._state.in_use.commands >= COMMANDS_WITH_AUTHORS:
             self._state.set_author(first_event, self._author)
 
     def _put_run(self, run: PutRun) -> list[Result]:
-        """As `_execute_deduplicated` for each: three times as quick for storage where all are new to their session."""
+        """Execute a run of puts as `_execute_deduplicated` would, but three times as fast if none is a retry."""
         row_keys = self._deduplicator.reserve_rows(run)
         if row_keys is None:
             return [self._execute_deduplicated(*arguments) for arguments in run.as_requests()]
@@ -206,7 +212,7 @@ class StateMachine:
         return [[request, DONE, revision, 1] for request, revision in zip(run.requests, revisions, strict=True)]
 
     def _execute_deduplicated(self, request: int, command: object, raw_dedup_key: object) -> Result:
-        """A refused command is not remembered, and neither is what is wrong with the name that it came under."""
+        """Execute a command unless its result is already stored. Refusals and deduplication errors are not stored."""
         dedup_key = parse_dedup_key(raw_dedup_key)
         flat = match_put_only_txn(command)
         if dedup_key is None or (flat is None and not is_valid_command(command, self._state.in_use.commands)):
@@ -223,9 +229,9 @@ class StateMachine:
         return result
 
     def _execute(self, request: int, command: Any, flat: list[bytes] | None, answer_bytes_max: int) -> Result:
-        """A whole command. `flat`: what it puts, if it is a transaction that does nothing else."""
+        """Execute a valid command. `flat` has its keys and values if it is a transaction of plain puts only."""
         if flat is not None and not self._leases.may_have_bindings:
-            # `_dispatch` would do the same. A transaction of many puts takes storage a quarter less time so.
+            # A fast path with the same effect as `_dispatch`. It saves a quarter of the time for many puts.
             count = self._state.put(flat)
             return [request, DONE, self._state.revision, count, [True, [None] * (len(flat) // 2)], False]
         try:
@@ -236,7 +242,7 @@ class StateMachine:
         return result if body is None else [*result, body, False]
 
     def _dispatch(self, command: commands.Command, answer_bytes_max: int) -> tuple[int, Any]:
-        """(count, body) of a whole command. Raises Failed, changing nothing."""
+        """Execute a valid command, and return (count, body). Raise CommandFailed without changing anything."""
         match command:
             case [commands.PUT, flat]:
                 return self._state.put(flat), None
@@ -289,7 +295,10 @@ class StateMachine:
         return self._remove(self._state.existing(list(dict.fromkeys(keys))))
 
     def _delete_range(self, start: bytes, end: bytes, limit: int) -> tuple[int, bool]:
-        """(count, whether keys are left). Fewer than `limit` if their names were too long for one event."""
+        """Return the number of keys removed, and whether keys remain in the range.
+
+        Fewer than `limit` keys are removed if their names do not fit into one event.
+        """
         if end and start >= end:
             return 0, False
         self._budget.charge_range_scan()
@@ -301,7 +310,7 @@ class StateMachine:
         return self._remove(keys, is_contiguous=True), fitting < len(found) or limit < len(found)
 
     def _remove(self, keys: list[bytes], *, is_contiguous: bool = False) -> int:
-        """Remove keys that are there, each named once. `is_contiguous`: see Leases.rebind."""
+        """Remove distinct keys that exist, and return their number. See LeaseTable.rebind for `is_contiguous`."""
         if not keys:
             return 0
         self._leases.rebind(dict.fromkeys(keys), is_contiguous=is_contiguous)

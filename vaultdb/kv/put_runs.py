@@ -1,4 +1,4 @@
-"""Runs of puts that a session numbers one after another, as a busy client sends them: they are done together."""
+"""Groups the consecutively numbered puts of one session, as a busy client sends them, to execute them together."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ BY_SESSION = 1
 
 
 class PutRun(NamedTuple):
-    """Plain puts of a key each. All have the same lowest unacknowledged number."""
+    """Consecutive single-key puts of one session, all with the same lowest unacknowledged sequence number."""
 
     session: bytes
     sequence: int
-    """Of the first."""
+    """The sequence number of the first put."""
     lowest: int
     requests: list[int]
     pairs: list[list[bytes]]
     fingerprints: list[bytes]
 
     def as_requests(self) -> Iterator[tuple[int, list[Any], list[Any]]]:
-        """One by one: request, command and once, as they came."""
+        """Yield (request, command, dedup_key) for each put, as it was proposed."""
         for offset, (request, pair, fingerprint) in enumerate(
             zip(self.requests, self.pairs, self.fingerprints, strict=True)
         ):
@@ -31,7 +31,7 @@ class PutRun(NamedTuple):
 
 
 def group_put_runs(requests: list[Any]) -> Iterator[Any]:
-    """The same requests in their order, in runs where there are any; whatever else there is comes as it is."""
+    """Yield the requests in order, with puts grouped into PutRuns where possible, and all other items unchanged."""
     run: PutRun | None = None
     session, next_sequence, run_lowest = b"", 0, 0
     for item in requests:

@@ -1,8 +1,8 @@
 """Recorded time: the time of day of each revision, by the wall clocks of the leaders.
 
-It is log time and what that is behind the wall clock. Entries say how much that is when it has changed, and a row keeps
-it for the revisions from there on. Recorded time never goes back: when a clock was set back, or another leader's is
-slower, it stands still until it is reached again.
+It is log time plus the offset by which log time is behind the wall clock. An entry carries the offset when it has
+changed, and a row stores it for the following revisions. Recorded time never goes back. If a clock was set back, or a
+new leader's clock is behind, it stands still until that clock has caught up.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from vaultdb.kv.state import ReplicatedState
 
 
 def record_clock_offset(state: ReplicatedState, behind_ms: int) -> None:
-    """Log time is this much behind the wall clock from the present entry on, whose own time has not begun yet."""
+    """Store the offset of the wall clock from the current entry on. Call this before the entry advances log time."""
     stored = state.row(rows.TIME)
     current = None if stored is None else rows.parse_time(stored)
     if current is not None and current.behind_ms == behind_ms:

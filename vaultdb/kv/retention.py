@@ -1,7 +1,7 @@
-"""Rules of retention: which keys keep a past of their own, and how much of it. Pure.
+"""Retention rules, which say for which keys old versions are retained, and for how long.
 
-The cluster keeps them under RETENTION_KEY, as a JSON array of [prefix in hexadecimal, age in ms, count]. Of all
-prefixes that a key begins with, the longest decides.
+The cluster stores the rules under RETENTION_KEY, as a JSON array of [prefix in hexadecimal, age in ms, count]. The rule
+with the longest matching prefix applies to a key.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from vaultdb.kv.commands import end_of_prefix
 
 @dataclass(frozen=True, order=True)
 class PrefixRule:
-    """Changes are kept that are within both limits; 0 is no limit."""
+    """Retains the changes of keys with this prefix that are within both limits. A limit of 0 is no limit."""
 
     prefix: bytes
     age_ms: int = 0
@@ -28,7 +28,7 @@ def encode_rules(rules: Iterable[PrefixRule]) -> bytes:
 
 
 def decode_rules(value: bytes | None) -> list[PrefixRule]:
-    """In the order of their prefixes. Raises CorruptData."""
+    """Return the stored rules, sorted by prefix. Raise CorruptData if they cannot be read."""
     if value is None:
         return []
     try:
@@ -40,12 +40,12 @@ def decode_rules(value: bytes | None) -> list[PrefixRule]:
 
 
 def longest_prefix(prefixes: Iterable[bytes], key: bytes) -> bytes | None:
-    """The longest prefix that `key` begins with."""
+    """Return the longest of `prefixes` that `key` starts with, or None."""
     return max((prefix for prefix in prefixes if key.startswith(prefix)), key=len, default=None)
 
 
 def prefix_ranges(prefixes: Collection[bytes]) -> Iterator[tuple[bytes, bytes, bytes | None]]:
-    """All keys in ranges, each with the longest of these prefixes that its keys begin with."""
+    """Split the key space into ranges, and yield (start, end, longest matching prefix or None) for each."""
     edges = sorted({b"", *prefixes, *map(end_of_prefix, prefixes)})
     for start, end in zip(edges, [*edges[1:], b""], strict=True):
         yield start, end, longest_prefix(prefixes, start)

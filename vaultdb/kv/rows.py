@@ -1,37 +1,38 @@
-"""Bookkeeping rows: what the state machine keeps beside the data. Every format of them is here.
+"""The formats of the bookkeeping rows that the state machine stores beside the data.
 
-Numbers have 8 bytes, big-endian, without sign, so that keys sort by them. The first byte is the kind of RocksDB's key.
+Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The first byte of a key is its kind.
 
     =====================================  ===========================================================================
     key                                    value
     =====================================  ===========================================================================
     0x00 "format"                          the formats in use; see below
-    0x02 "a" length(1) session sequence    fingerprint (16 bytes), answer: of one sequence number of a session
-    0x02 "b" key                           deadline, lease, one of them 0: which row below names the key
-    0x02 "c" letter                        how many there are of "k" (those with large answers count more), "l" or "s"
+    0x02 "a" length(1) session sequence    fingerprint (16 bytes), answer: the result of one command of a session
+    0x02 "b" key                           deadline, lease (one of them is 0): identifies the key's index row
+    0x02 "c" letter                        the number of "k", "l" or "s" rows. A "k" with a large answer counts more
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
-    0x02 "l" lease                         ttl in ms, deadline, member rows, bytes of their keys, bytes of their values
-    0x02 "m" lease key                     bytes of the value. A member, as long as the data under the key says so too
-    0x02 "s" session                       ttl in ms, last use, lowest open sequence number
+    0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
+    0x02 "m" lease key                     the size of the value. The key is a member only if its value names the lease
+    0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
                                            recorded time, for the revisions from this one on (kv/recorded_time.py)
     0x02 "w"                               the same for the next revision
-    0x03 letter deadline name              nothing, or what a "k" counts for if that is more than 1. `name` of the kind
-                                           "d" (data), "k", "l" or "s" may be due then
+    0x03 letter deadline name              empty, or the weight of a "k" if it is above 1. `name`, of the kind "d"
+                                           (data), "k", "l" or "s", may be due at the deadline
     =====================================  ===========================================================================
 
-Deadlines and uses are in ms of log time. An answer is [outcome, revision, count, body], the body of a failure its code
-alone. It is a value, packed as
+Deadlines and times of use are in ms of log time. An answer is [outcome, revision, count, body], where the body of a
+failure is only its code. It is encoded with these tags:
 
     "n" | "t" | "f"                        nil, true, false
     "i" number                             an integer, in two's complement
     "b" length(4) bytes   "u" length(4) UTF-8   "l" length(4) values
 
-The first row is older than the others and no part of the state hash: a program reads it before it opens anything else.
-It has the version of the database in 4 bytes while every format is in its first version, which programs of the first
-release know; then a JSON object of those that are not, which they refuse.
+The "format" row is older than the others and is not part of the state hash. A program reads it before anything else.
+While every format is in its first version, it holds the database version in 4 bytes, which the first release
+understands. Later it holds a JSON object of the newer formats, which the first release refuses.
 
-The readers raise CorruptData: rows come from a checksummed database, so what cannot be read was never written so.
+The parsers raise CorruptData. Rows come from a checksummed database, so an unreadable row was never written by this
+code.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ DATA = b"d"
 TIMES = b"t"
 TIME = b"\x02w"
 TIMES_END = b"\x02u"
-"""Behind all rows of times."""
+"""The first key after all "t" rows."""
 
 
 class LeaseRow(NamedTuple):
@@ -83,11 +84,13 @@ class SessionRow(NamedTuple):
 
 
 class TimeRow(NamedTuple):
+    """Converts log time to recorded time for a range of revisions."""
+
     behind_ms: int
     minimum_ms: int
 
     def recorded_ms(self, clock_ms: int) -> int:
-        """The recorded time at this log time."""
+        """Return the recorded time for the log time `clock_ms`."""
         return max(clock_ms + self.behind_ms, self.minimum_ms)
 
     def packed(self) -> bytes:
@@ -118,7 +121,7 @@ def lease(name: int) -> bytes:
 
 
 def member(lease_name: int, key: bytes) -> bytes:
-    """With an empty key, the beginning of all members."""
+    """Return the row key of a lease's member. An empty `key` gives the prefix of all its members."""
     return b"\x02m" + number(lease_name) + key
 
 
@@ -137,12 +140,12 @@ def session(name: bytes) -> bytes:
 
 
 def answers_prefix(session_name: bytes) -> bytes:
-    """The beginning of all its answers; the sequence number follows."""
+    """Return the prefix of the rows that hold a session's results. The sequence number follows it."""
     return b"\x02a" + bytes([len(session_name)]) + session_name
 
 
 def numbered_keys(prefix: bytes, numbers: Iterable[int]) -> Iterator[bytes]:
-    """The beginning with each number behind it."""
+    """Return an iterator over the row keys that consist of `prefix` and each of the numbers."""
     return map(_numbered_key_struct(len(prefix)).pack, repeat(prefix), numbers)
 
 
@@ -156,12 +159,12 @@ def answer(session_name: bytes, sequence: int) -> bytes:
 
 
 def expiry(letter: bytes, deadline_ms: int, name: bytes) -> bytes:
-    """With an empty name, the beginning of all that is due then."""
+    """Return the row key of a deadline. An empty `name` gives the prefix of all rows with that deadline."""
     return b"\x03" + letter + number(deadline_ms) + name
 
 
 def parse_expiry(key: bytes) -> tuple[int, bytes]:
-    """(deadline_ms, name)"""
+    """Return the deadline in ms and the name from the row key of a deadline."""
     return int.from_bytes(key[2:10], "big"), key[10:]
 
 
@@ -171,7 +174,7 @@ def formats(in_use: Versions) -> bytes:
 
 
 def parse_formats(value: bytes | None) -> Versions:
-    """Raises WrongRelease if this program lacks one of them."""
+    """Return the formats in use. Raise WrongRelease if this program does not support one of them."""
     if value is None or len(value) == _FORMAT_BYTES:
         return FIRST
     try:
@@ -181,7 +184,7 @@ def parse_formats(value: bytes | None) -> Versions:
 
 
 def parse_number(value: bytes | None) -> int:
-    """0 for a row that is not there."""
+    """Return the stored number, or 0 for a missing row."""
     return int.from_bytes(value, "big") if value else 0
 
 
@@ -203,7 +206,7 @@ def pack_binding(bound_to: tuple[int, int]) -> bytes:
 
 
 def parse_binding(value: bytes | None) -> tuple[int, int]:
-    """(0, 0) for a row that is not there."""
+    """Return (deadline_ms, lease), or (0, 0) for a missing row."""
     if value is None:
         return 0, 0
     deadline_ms, lease_name = _numbers(value, 2)
@@ -211,7 +214,7 @@ def parse_binding(value: bytes | None) -> tuple[int, int]:
 
 
 def pack_answer(fingerprint: bytes, result: list[Any], deadline_ms: int | None = None) -> bytes:
-    """Of an answer as it is described above. Only keys have a deadline."""
+    """Encode a result for storage. Only the results of idempotency keys have a deadline."""
     pieces = [fingerprint]
     if deadline_ms is not None:
         pieces.append(number(deadline_ms))
@@ -225,12 +228,12 @@ _ONE_KEY = Struct(f">{FINGERPRINT_BYTES}s{len(_DONE_PREFIX)}sQ{len(_ONE_KEY_SUFF
 
 
 def pack_done(fingerprints: Iterable[bytes], revisions: Iterable[int]) -> Iterator[bytes]:
-    """As pack_answer has [DONE, revision, 1, None] for each: the answers to almost all writes."""
+    """Encode [DONE, revision, 1, None], the result of almost every write, as `pack_answer` does but faster."""
     return map(_ONE_KEY.pack, fingerprints, repeat(_DONE_PREFIX), revisions, repeat(_ONE_KEY_SUFFIX))
 
 
 def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[Any]]:
-    """(fingerprint, deadline_ms or 0, result)"""
+    """Decode a stored result into (fingerprint, deadline_ms or 0, result)."""
     offset = FINGERPRINT_BYTES + (NUMBER_BYTES if has_deadline else 0)
     result, end = _parse(value, offset)
     if end != len(value) or type(result) is not list:
@@ -262,7 +265,7 @@ def _pack(item: Any, pieces: list[bytes]) -> None:
         pieces += (b"u", len(encoded).to_bytes(4, "big"), encoded)
     else:
         pieces += (b"l", len(item).to_bytes(4, "big"))
-        if item.count(None) == len(item):  # as many puts answer
+        if item.count(None) == len(item):  # the results of a transaction of puts
             pieces.append(b"n" * len(item))
             return
         for member_ in item:
@@ -273,7 +276,7 @@ _CONSTANTS = {b"n": None, b"t": True, b"f": False}
 
 
 def _parse(data: bytes, offset: int) -> tuple[Any, int]:
-    """The value that begins at `offset`, and where it ends."""
+    """Decode the value that starts at `offset`. Return it and the offset of its end."""
     tag, offset = data[offset : offset + 1], offset + 1
     if tag in _CONSTANTS:
         return _CONSTANTS[tag], offset

@@ -1,7 +1,8 @@
-"""Sessions: clients that number their commands, and whose answers are kept until they have acknowledged them.
+"""Sessions, in which a client numbers its commands, and results are stored until the client acknowledges them.
 
-A session ends when nothing came from it for its ttl. Its last use is written only when the one that is stored is older
-than an eighth of that, and it is given that much longer: never early, and at most an eighth late.
+A session expires when it has been idle for its TTL. To save writes, the time of its last use is updated only when the
+stored one is older than an eighth of the TTL, and the deadline is extended by that much. A session therefore never
+expires early, and at most an eighth late.
 """
 
 from __future__ import annotations
@@ -16,31 +17,31 @@ from vaultdb.kv.state import ReplicatedState
 
 _SLACK_FRACTION = 8
 BLIND_DELETES_MAX = 8
-"""Numbers forgotten without a look whether an answer was kept under them, beside as many as are known to have one."""
+"""The most sequence numbers, beyond those known to have a result, that are deleted without a range scan."""
 _CACHED_MAX = 10_000
 
 
 class _CachedSession:
-    """A session as its row has it, and what saves looking for answers."""
+    """A session's row, with bounds that save lookups of its stored results."""
 
     def __init__(self, name: bytes, row: SessionRow, first_unused: int) -> None:
         self.answers_prefix = rows.answers_prefix(name)
         self.first_unused = first_unused
-        """No answer is kept under this number or a higher one."""
+        """No result is stored under this sequence number or a higher one."""
         self.answer_count = 0
-        """So many answers at least are there, or were until a moment ago."""
+        """A lower bound of the number of stored results. It may be slightly out of date."""
         self.update(row)
 
     def update(self, row: SessionRow) -> None:
-        """The row has changed."""
+        """Replace the cached row."""
         self.row = row
         self.used_until_ms = row.used_ms + _slack_ms(row)
-        """Until then a use is not written."""
+        """Until this log time, a use of the session is not written."""
         self.first_unused = max(self.first_unused, row.lowest)
 
 
 class SessionTable:
-    """Methods raise Failed before they change anything."""
+    """Manages sessions and their stored results. Methods raise CommandFailed before they change anything."""
 
     def __init__(self, state: ReplicatedState, deadlines: DeadlineIndex) -> None:
         self._state = state
@@ -48,7 +49,7 @@ class SessionTable:
         self._cache: dict[bytes, _CachedSession] = {}
 
     def reload(self) -> None:
-        """The rows are not those that this object has seen."""
+        """Discard the cache, because the rows have changed without this object's knowledge."""
         self._cache.clear()
 
     def open(self, name: bytes, ttl_ms: int) -> None:
@@ -64,7 +65,7 @@ class SessionTable:
         self._put(name, session, session._replace(used_ms=self._state.clock_ms))
 
     def end(self, name: bytes, answers: list[bytes]) -> None:
-        """End the session and forget its `answers`."""
+        """End the session, and delete the rows in `answers`, which come from `answer_rows`."""
         session = self._get(name).row
         del self._cache[name]
         for row in (*answers, rows.session(name)):
@@ -73,13 +74,13 @@ class SessionTable:
         self._deadlines.remove(rows.SESSIONS, _deadline_ms(session), name)
 
     def look_up(self, name: bytes, sequence: int) -> tuple[SessionRow, bytes | None]:
-        """The session, and the answer that it keeps under the number."""
+        """Return the session's row, and the result stored under `sequence` or None."""
         cached = self._get(name)
         is_new = sequence >= cached.first_unused
         return cached.row, None if is_new else self._state.row(rows.answer(name, sequence))
 
     def store_answer(self, name: bytes, sequence: int, answer: bytes) -> None:
-        """To a command of a session that was looked up just before; unless it is the command that ended it."""
+        """Store the result of a command whose session was just looked up, unless the command ended the session."""
         if not self._state.has_removed(rows.session(name)):
             cached = self._get(name)
             cached.first_unused = max(cached.first_unused, sequence + 1)
@@ -87,8 +88,10 @@ class SessionTable:
             self._state.set_row(rows.answer(name, sequence), answer)
 
     def reserve(self, name: bytes, first: int, end: int, lowest: int) -> bytes | None:
-        """The beginning of the rows for the answers of commands with the numbers from `first` to before `end`, which
-        are carried out now. None: `look_up` may find that one of them was already, or is not open.
+        """Reserve the sequence numbers in [first, end) for commands that are about to be executed.
+
+        Return the prefix of the rows for their results. Return None if one of the numbers may be used already or is
+        outside the window, which `look_up` must then decide.
         """
         cached = self._cache.get(name)
         if cached is None or lowest < 1:
@@ -105,7 +108,7 @@ class SessionTable:
         return cached.answers_prefix
 
     def touch(self, name: bytes, session: SessionRow, lowest: int) -> None:
-        """A command came from it. The answers below `lowest` will not be asked for any more."""
+        """Record a use of the session, and delete the results below `lowest`, which the client has acknowledged."""
         if lowest > session.lowest:
             self._delete_answers_below(name, lowest)
         is_due = self._state.clock_ms - session.used_ms > _slack_ms(session)
@@ -129,7 +132,7 @@ class SessionTable:
             if row is None:
                 raise CommandFailed(SESSION_NOT_FOUND)
             session = rows.parse_session(row)
-            # The window has never been further up.
+            # The window only moves up, so no higher sequence number can have been used.
             cached = self._add_to_cache(name, session, session.lowest + limits.SESSION_WINDOW)
         return cached
 
@@ -153,11 +156,13 @@ class SessionTable:
         self._deadlines.add(rows.SESSIONS, deadline_ms, name)
 
     def answer_rows(self, name: bytes, below: int = 2**64 - 1) -> list[bytes]:
-        """The rows of its answers to numbers below that; none of a session that is not there."""
+        """Return the row keys of the session's results with sequence numbers under `below`, or [] if there is no
+        session.
+        """
         row = self._state.row(rows.session(name))
         if row is None:
             return []
-        # From the lowest on, not from 0: what was removed there, and is not compacted, would be passed over.
+        # Start at the lowest open number, not at 0, to avoid skipping over removed rows that are not compacted yet.
         start, end = rows.answer(name, rows.parse_session(row).lowest), rows.answer(name, below)
         return [key for key, _ in self._state.rows_in(start, end, limits.SESSION_WINDOW)]
 

@@ -1,4 +1,4 @@
-"""The replicated state as commands see and change it: what is stored, with what is not yet written over it."""
+"""The replicated state as commands see and change it: the stored state, overlaid with unwritten changes."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from vaultdb.kv.write_buffer import WriteBuffer
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, Versions
 
 READ_KEYS = 16
-"""Read at once where values are not kept: they may have a MiB each."""
+"""The number of keys that are read at a time. It is small because each value may be as large as a MiB."""
 
 Binding = tuple[int, int]
-"""Deadline in ms and lease of a key, one of them 0; both for a key that lives until it is deleted."""
+"""The deadline in ms and the lease of a key. At least one is 0, and both are for a key that never expires."""
 
 UNBOUND: Binding = (0, 0)
 
 
 class ReplicatedState:
-    """Changes stay here until `write`. The methods keep data, rows, events and revision together."""
+    """Buffers changes until `write`. Its methods keep data, rows, events and the revision consistent."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -30,29 +30,29 @@ class ReplicatedState:
         self.events: list[Event] = []
         self.applied_index, self.revision, self.clock_ms = store.position()
         self.in_use = rows.parse_formats(self.row(rows.FORMAT))
-        """The versions of the shared formats (vaultdb/versions.py) at the applied index."""
+        """The format versions (vaultdb/versions.py) that are active at the applied index."""
         self.keys_written = 0
         self.keys_deleted = 0
 
     @property
     def unwritten_count(self) -> int:
-        """Changes and rows that a write would hand to the store."""
+        """The number of changed keys and rows that the next write will contain."""
         return len(self.changes) + len(self._rows.changes)
 
     def write(self) -> None:
-        """Hand everything to the store, in one piece. After an error nothing is lost here."""
+        """Write all buffered changes to the store atomically. If that fails, they stay buffered."""
         position = AppliedPosition(self.applied_index, self.revision, self.clock_ms)
         self._store.write(self._data.changes, position, self._rows.changes, self.events)
         self._clear_buffers()
 
     def revert(self) -> None:
-        """Back to what is stored; only the statistics have counted the rest."""
+        """Discard all buffered changes. Only the statistics still count them."""
         self._clear_buffers()
         self.applied_index, self.revision, self.clock_ms = self._store.position()
         self.in_use = rows.parse_formats(self.row(rows.FORMAT))
 
     def activate_versions(self, in_use: Versions) -> None:
-        """These are in use from the present entry on."""
+        """Activate these format versions from the current entry on."""
         if in_use != self.in_use:
             self.in_use = in_use
             self.set_row(rows.FORMAT, rows.formats(in_use))
@@ -63,7 +63,9 @@ class ReplicatedState:
         return self._store.read((key,))[0]
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Those of `keys` that hold a value, in the order asked, which must not depend on what is written already."""
+        """Return those of `keys` that exist. They keep their order, so the result does not depend on what is
+        buffered.
+        """
         changes = self.changes
         stored_keys = [key for key in keys if key not in changes]
         found: list[bytes] = []
@@ -75,17 +77,17 @@ class ReplicatedState:
         return [key for key in keys if changes.get(key) is not None or key in stored]
 
     def bindings(self, keys: Sequence[bytes]) -> Iterator[Binding | None]:
-        """Of each key in turn; None for one that is not there."""
+        """Return an iterator over the binding of each key, with None for a missing key."""
         return map(binding_of, self.iter_values(keys))
 
     def iter_values(self, keys: Sequence[bytes]) -> Iterator[Versioned | None]:
-        """Of each key in turn; few are in memory at once."""
+        """Yield the value of each key, or None, while holding only a few values in memory."""
         for at in range(0, len(keys), READ_KEYS):
             part = keys[at : at + READ_KEYS]
             yield from map(self.read_all(part).__getitem__, part)
 
     def read_all(self, keys: Sequence[bytes]) -> dict[bytes, Versioned | None]:
-        """For up to READ_KEYS keys."""
+        """Return the values of at most READ_KEYS keys."""
         changes = self.changes
         stored_keys = [key for key in keys if key not in changes]
         found = dict(zip(stored_keys, self._store.read(stored_keys), strict=True)) if stored_keys else {}
@@ -98,12 +100,12 @@ class ReplicatedState:
         return [key for key, _ in found]
 
     def put(self, flat: list[bytes]) -> int:
-        """Make the values of [key, value, ...], bound to nothing, the next revision. Returns the number of keys.
+        """Write [key, value, ...] as the next revision, without TTL or lease. Return the number of keys.
 
-        The way of almost all writes: what the keys were bound to is not looked up (leases.py).
+        This is the hot path of almost all writes, so it does not look up the keys' old bindings (leases.py).
         """
         revision = self.revision = self.revision + 1
-        if len(flat) == 2:  # almost always, and a third of the time
+        if len(flat) == 2:  # the usual case, which takes a third of the time this way
             self.changes[flat[0]] = (flat[1], revision)
             self.events.append((revision, self.clock_ms, flat))
             self.keys_written += 1
@@ -119,7 +121,7 @@ class ReplicatedState:
         return count
 
     def put_each(self, pairs: Sequence[list[bytes]]) -> range:
-        """As `put` of each [key, value] in turn. Returns their revisions."""
+        """Write each [key, value] as its own revision, and return the revisions."""
         first, count = self.revision + 1, len(pairs)
         revisions = range(first, first + count)
         keys, values = zip(*pairs, strict=True)
@@ -130,7 +132,10 @@ class ReplicatedState:
         return revisions
 
     def commit_revision(self, changes: Mapping[bytes, Versioned | None], cause: int = 0) -> None:
-        """Make `changes`, at least one, the next revision, which the values name already. `cause`: see `remove`."""
+        """Apply `changes` as the next revision. They must not be empty, and their values must carry that revision.
+
+        See `remove` for `cause`.
+        """
         self.revision += 1
         self.changes.update(changes)
         flat: list[bytes | None] = []
@@ -146,19 +151,20 @@ class ReplicatedState:
         self.keys_written += len(changes) - removed
 
     def remove(self, keys: Sequence[bytes], cause: int = 0) -> int:
-        """Remove keys that are there, each named once, as the next revision. Returns how many. `cause`: the reason if
-        no command names them (store.py).
+        """Remove distinct keys that exist, as the next revision, and return their number.
+
+        `cause` is the reason (store.py) if the keys are removed without a command that names them.
         """
         if keys:
             self.commit_revision(dict.fromkeys(keys), cause)
         return len(keys)
 
     def update_bindings(self, bound: Mapping[bytes, Versioned]) -> None:
-        """The same values at the same revisions, which live for another time from now on. That is no revision."""
+        """Store new deadlines for keys whose values and revisions are unchanged. This creates no revision."""
         self.changes.update(bound)
 
     def set_author(self, first_event: int, name: str) -> None:
-        """The events from this place on were made by the token of this name."""
+        """Record the token `name` as the author of the events from position `first_event` on."""
         events = self.events
         for at in range(first_event, len(events)):
             revision, clock_ms, flat, *cause = events[at]
@@ -169,7 +175,7 @@ class ReplicatedState:
         return unwritten[key] if key in unwritten else self._store.rows((key,))[0]
 
     def has_removed(self, key: bytes) -> bool:
-        """Whether a row that was there is gone since the last write."""
+        """Return whether the row has been removed since the last write."""
         return self._rows.changes.get(key, b"") is None
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -182,14 +188,14 @@ class ReplicatedState:
         return self._rows.merged_range(self._store.rows_in, start, end, limit)
 
     def set_row(self, key: bytes, value: bytes | None) -> None:
-        """None removes it."""
+        """Set a row, or remove it if `value` is None."""
         self._rows.changes[key] = value
 
     def set_rows(self, changes: Iterable[tuple[bytes, bytes]]) -> None:
         self._rows.changes.update(changes)
 
     def remove_rows(self, keys: Iterable[bytes]) -> None:
-        """Whether they are there or not."""
+        """Remove rows, whether they exist or not."""
         self._rows.changes.update(dict.fromkeys(keys))
 
     def count(self, letter: bytes) -> int:

@@ -1,4 +1,4 @@
-"""The types at the two edges of the state machine: questions to its storage, and results."""
+"""The state machine's interface to its storage, and the types of its values, events and results."""
 
 from __future__ import annotations
 
@@ -13,15 +13,13 @@ FAILED = 2
 """A condition of the command did not hold; nothing changed."""
 
 Versioned = tuple[bytes, int] | tuple[bytes, int, int, int]
-"""A value and the revision that wrote it; and, if it is bound to one, a deadline in log time and a lease: one is 0."""
+"""(value, revision), or (value, revision, deadline_ms, lease) for a key that expires. One of the last two is 0."""
 
 Changes = dict[bytes, Versioned | None]
 """The new value of each key that a write changes; None removes it."""
 
 Author = str | int | list[Any]
-"""Who or what made a revision: the name of a token, or one of the reasons below, for which keys go without a command
-that names them, or [reason, token].
-"""
+"""The origin of a revision: a token's name, one of the causes of automatic deletion below, or [cause, token]."""
 TTL_EXPIRED = 1
 LEASE_ENDED = 2
 LEASE_REVOKED = 3
@@ -41,39 +39,39 @@ NO_ROWS: Mapping[bytes, bytes | None] = MappingProxyType({})
 
 
 class AppliedPosition(NamedTuple):
-    """Where a replica stands. All three only grow."""
+    """The position of a replica in the log. All three numbers only grow."""
 
     applied_index: int = 0
     revision: int = 0
-    """Commands and expiries that changed something, counted without gaps."""
+    """The number of commands and expiries that have changed data."""
     clock_ms: int = 0
-    """Log time: the highest stamp of an applied entry."""
+    """The log time, which is the highest timestamp of an applied entry."""
 
 
 class Store(Protocol):
-    """The storage, as the machine needs it. Any error that it raises passes through and makes the machine unusable.
+    """The storage that the state machine needs. An error from it propagates, and leaves the machine unusable.
 
-    Data and rows are two key spaces. Rows are the machine's bookkeeping, under keys that begin with 0x02 or 0x03
-    (rows.py). In ranges, b"" as the end is no end.
+    Data and rows are separate key spaces. Rows are the machine's bookkeeping, under keys that start with 0x02 or 0x03
+    (rows.py). A range whose end is b"" has no upper bound.
     """
 
     def position(self) -> AppliedPosition:
-        """As of the last write; all zero for a new store."""
+        """Return the position of the last write, which is all zeros for a new store."""
 
     def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
-        """Values in the order asked."""
+        """Return the value of each key, or None for a missing key."""
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Those of `keys` that hold a value, in the order asked."""
+        """Return those of `keys` that exist, in the same order."""
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
-        """The first `limit` data keys from `start` to before `end`, in key order."""
+        """Return the first `limit` data keys in [start, end), in key order."""
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Bookkeeping rows in the order asked."""
+        """Return the bookkeeping row under each key, or None for a missing row."""
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """The first `limit` bookkeeping rows from `start` to before `end`, in key order."""
+        """Return the first `limit` bookkeeping rows in [start, end), in key order."""
 
     def write(
         self,
@@ -82,4 +80,4 @@ class Store(Protocol):
         rows: Mapping[bytes, bytes | None] = NO_ROWS,
         events: Sequence[Event] = (),
     ) -> None:
-        """Make `changes`, `rows` and `position` the stored state, all or nothing, and `events` its latest history."""
+        """Store `changes`, `rows` and `position` atomically, and append `events` to the history."""

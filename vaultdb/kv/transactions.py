@@ -1,4 +1,4 @@
-"""Commands that read before they write: transactions, increments, and puts that bind their keys."""
+"""Executes commands that read before they write: transactions, increments, and puts with a TTL or lease."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _DIGITS_MAX = 20
 
 
 class PendingTransaction:
-    """Changes that are made together or, if one of them fails, not at all."""
+    """Collects changes that are committed together, or not at all if one of them fails."""
 
     def __init__(
         self, state: ReplicatedState, leases: LeaseTable, budget: EntryBudget, answer_bytes_max: int = 0
@@ -46,16 +46,17 @@ class PendingTransaction:
         self._answer_bytes_left = answer_bytes_max
         self._read_bytes = 0
         self._seen: dict[bytes, Versioned | None] = {}
-        """Keys that were read or changed, as they are now."""
+        """The current values of the keys that were read or changed."""
         self._prefetched: dict[bytes, Versioned | None] = {}
-        """Read together with others, and not asked for yet: the budget counts a value only when it is."""
+        """Values that were read ahead. The budget is charged for one only when it is used."""
         self._changes: dict[bytes, Versioned | None] = {}
         self._leases_seen: set[int] = set()
         self._has_renewals = False
 
     def commit(self) -> int:
-        """Make the changes, if there are any, the next revision. Returns the number of keys. Raises Failed, changing
-        nothing.
+        """Apply the changes, if there are any, as the next revision, and return the number of keys.
+
+        Raise CommandFailed without changing anything.
         """
         changes = self._changes
         if changes:
@@ -79,14 +80,14 @@ class PendingTransaction:
             self._changes[key] = self._seen[key] = (value, revision)
 
     def delete(self, key: bytes) -> int:
-        """How many keys there were: 0 or 1."""
+        """Delete the key. Return 1 if it existed, else 0."""
         if self._get(key) is None:
             return 0
         self._changes[key] = self._seen[key] = None
         return 1
 
     def expire(self, key: bytes, ttl_ms: int) -> int:
-        """How many keys there were: 0 or 1."""
+        """Set the key's TTL, or remove it if `ttl_ms` is 0. Return 1 if the key exists, else 0."""
         versioned = self._get(key)
         if versioned is None:
             return 0
@@ -97,6 +98,7 @@ class PendingTransaction:
         return 1
 
     def get(self, key: bytes) -> list[Any] | None:
+        """Return [value, revision] of the key, or None if it does not exist."""
         versioned = self._get(key)
         if versioned is None:
             return None
@@ -107,12 +109,12 @@ class PendingTransaction:
         return [versioned[0], versioned[1]]
 
     def get_revision(self, key: bytes) -> int:
-        """The revision of a key; 0 if there is none."""
+        """Return the revision of the key, or 0 if it does not exist."""
         versioned = self._get(key)
         return 0 if versioned is None else versioned[1]
 
     def increment(self, key: bytes, delta: int, minimum: int | None, maximum: int | None) -> int:
-        """The sum. The key stays bound to what it was bound to."""
+        """Add `delta` and return the sum. The key keeps its deadline or lease."""
         versioned = self._get(key)
         current = 0 if versioned is None else _parse_integer(key, versioned[0])
         total = current + delta
@@ -128,7 +130,7 @@ class PendingTransaction:
         return total
 
     def all_hold(self, compares: Sequence[commands.Compare]) -> bool:
-        """Whether all comparisons hold. Their keys are read a few at a time, which saves a third of the time."""
+        """Return whether all comparisons hold. Reading their keys in chunks saves a third of the time."""
         for first in range(0, len(compares), READ_KEYS):
             chunk = compares[first : first + READ_KEYS]
             if len(chunk) > 1 and self._budget.may_prefetch:
@@ -156,7 +158,7 @@ class PendingTransaction:
         return _compare(versioned[0], relation, operand)
 
     def execute_op(self, kind: int, *operands: Any) -> Any:
-        """One op of a transaction; its result."""
+        """Execute one operation of a transaction, and return its result."""
         if kind == PUT:
             return self.put(*operands)
         if kind == DELETE:
@@ -170,7 +172,7 @@ class PendingTransaction:
         return self.increment(*operands)
 
     def _without_renewals(self) -> dict[bytes, Versioned | None]:
-        """Bind the keys whose values stay, and return the changes of the others."""
+        """Store the changes that only alter a deadline, and return the others."""
         current = self._state.revision
         renewed = {key: new for key, new in self._changes.items() if new is not None and new[1] <= current}
         self._state.update_bindings(renewed)
@@ -186,7 +188,7 @@ class PendingTransaction:
         return versioned
 
     def _charge(self, size_bytes: int) -> None:
-        """If a command is too much even for an entry of its own, no retry helps."""
+        """Charge for a value that was read. A command that exceeds a whole entry's budget fails for good."""
         self._read_bytes += size_bytes
         if self._read_bytes > limits.ENTRY_READ_BYTES_MAX:
             raise CommandFailed(ANSWER_TOO_LARGE)
@@ -194,11 +196,11 @@ class PendingTransaction:
 
 
 def execute_transaction(transaction: PendingTransaction, command: commands.Command) -> tuple[int, list[Any]]:
-    """(count, [succeeded, results]) of a whole transaction. Raises Failed, changing nothing."""
+    """Execute a valid transaction, and return (count, body). Raise CommandFailed without changing anything."""
     _, compares, then, otherwise = command
     succeeded = transaction.all_hold(compares)
     if succeeded:
-        # A look tells that this is a write with a condition: nobody has listed its one operation.
+        # A lone GET_REVISION marks a conditional write. Its client sent no list of operations for errors to refer to.
         is_listed = [op[0] for op in otherwise[:2]] != [GET_REVISION]
         results = list(_run_each(transaction.execute_op, then, "then" if is_listed else ""))
     else:
@@ -207,16 +209,18 @@ def execute_transaction(transaction: PendingTransaction, command: commands.Comma
 
 
 def _run_each(run: Callable[..., Any], items: Sequence[list[Any]], name: str, first: int = 0) -> Iterator[Any]:
-    """The results of `run` for each item in turn. A failure names the item's place in the list `name`, where these
-    begin at `first`.
+    """Yield the result of `run` for each item.
+
+    A failure is labelled with the item's position in the list called `name`, where `items` start at position `first`.
     """
     for position, item in enumerate(items, first):
         try:
             yield run(*item)
         except CommandFailed as failed:
-            if not name or failed.code == TOO_MUCH_AT_ONCE:  # that is about the entry
+            if not name or failed.code == TOO_MUCH_AT_ONCE:  # that failure concerns the whole entry
                 raise
-            key = next(part for part in item if type(part) is bytes)  # the first, of an op and of a comparison
+            # the key is the first bytes in ops and comparisons
+            key = next(part for part in item if type(part) is bytes)
             raise failed.in_operation(f"{name}[{position}]", key) from failed
 
 

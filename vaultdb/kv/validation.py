@@ -1,7 +1,7 @@
-"""Whether a decoded command is one that can be applied: nothing about its shape is taken for granted.
+"""Checks that a command decoded from the log is well-formed. Nothing about its structure is assumed.
 
-Sizes and numbers of operations are no matter of these checks: they were enforced at the door, and a later version may
-have raised the limits.
+Sizes and operation counts are not checked here. They were enforced before the command was proposed, and a later version
+may have raised the limits.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from vaultdb.limits import SESSION_BYTES_MAX
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, FIRST, NEWEST
 
 TTL_MS_CEILING = 2**62
-"""Added to any log time this is a number of 64 bits."""
+"""The largest valid TTL. Added to any log time, it still fits into 64 bits."""
 
 
 def match_plain_write(command: object) -> tuple[int, list[bytes]]:
-    """Kind and operands of a whole PUT or DELETE of the short form; kind 0 for any other command."""
+    """Return (kind, operands) of a valid PUT without TTL or lease, or of a valid DELETE. Otherwise the kind is 0."""
     if type(command) is not list or len(command) != 2:
         return _NO_MATCH
     kind, operands = command
@@ -61,8 +61,9 @@ _NO_MATCH: tuple[int, list[bytes]] = (0, [])
 
 
 def match_put_only_txn(command: object) -> list[bytes] | None:
-    """[key, value, …] of a whole transaction that compares nothing and only sets keys, bound to nothing; None for any
-    other command. `is_valid_command` finds the same, operation by operation.
+    """Return [key, value, ...] of a valid transaction that has no comparisons and only puts without TTL or lease.
+
+    Return None for any other command. `is_valid_command` accepts the same transactions, but is slower.
     """
     if type(command) is not list or len(command) != 4 or type(command[2]) is not list:
         return None
@@ -79,7 +80,7 @@ def match_put_only_txn(command: object) -> list[bytes] | None:
 
 
 def is_valid_command(command: object, version: int = FIRST.commands) -> TypeGuard[commands.Command]:
-    """Whether a command of any kind is whole, and known where `version` of the commands is in use."""
+    """Return whether the command is well-formed, and exists in this `version` of the command format."""
     if type(command) is not list or not command or type(command[0]) is not int:
         return False
     check = _VALIDATORS.get(command[0])
@@ -158,8 +159,9 @@ _VALIDATORS: dict[int, Callable[[list[Any]], bool]] = {
     commands.SESSION_CLOSE: _is_session,
 }
 _MIN_VERSIONS: dict[int, int] = {}
-"""Kinds of commands that the first version did not have, with the version that brought each: replicas whose program
-does not know them refuse them, so those that do must refuse them too until it is in use.
+"""The first command version of each kind that was added later.
+
+Replicas that run an older program refuse such a command, so newer ones must refuse it too until its version is active.
 """
 
 
@@ -201,7 +203,7 @@ def _is_compare(compare: object) -> bool:
 
 
 def _is_ttl_and_lease(bound: list[Any]) -> bool:
-    """[ttl_ms, lease], of which one at least is 0."""
+    """Return whether this is a valid [ttl_ms, lease], of which at least one is 0."""
     return (
         len(bound) == 2
         and _is_integer(bound[0], 0, TTL_MS_CEILING)
@@ -215,7 +217,7 @@ def _is_key(key: object) -> bool:
 
 
 def _is_session_name(name: object) -> bool:
-    # The rows hold the length in one byte.
+    # Row keys store the length of the name in one byte.
     return type(name) is bytes and 1 <= len(name) <= SESSION_BYTES_MAX
 
 

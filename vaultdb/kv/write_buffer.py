@@ -1,4 +1,4 @@
-"""Changes that were applied and not written yet lie over the stored state: the machine reads the sum of both."""
+"""Buffers applied changes until they are written, and merges them into range reads of the stored state."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from typing import Generic, TypeVar
 Value = TypeVar("Value")
 
 _PAGE_MIN = 1_000
-"""Stored pairs asked for at least, once some of those asked for before are not there any more."""
+"""The minimum size of each further page of stored pairs, if buffered removals have left the first one short."""
 _INSORT_MAX = 64
-"""New keys up to here are put in their places one by one; above it, sorting all is faster."""
+"""Up to this many new keys are inserted one by one. For more, sorting the whole list is faster."""
 
 
 class WriteBuffer(Generic[Value]):
-    """Changes by key, of which ranges can be asked. Owners of the hot path may update `changes` itself."""
+    """Unwritten changes by key, with range queries. Hot paths may update `changes` directly."""
 
     def __init__(self) -> None:
         self.changes: dict[bytes, Value | None] = {}
-        """None is a removal. Keys are only added until `take`."""
+        """The new value of each key, or None for a removal. No key leaves it before `take`."""
         self._sorted: list[bytes] = []
-        """The first keys of `changes`, which a dict keeps in the order of their arrival."""
+        """The oldest keys of `changes`, sorted. Newer ones are found by the dict's insertion order."""
         self._covered = (b"", b"")
-        """From the first to before the second, every stored key is in `changes`. It stays so until `take`."""
+        """A range [start, end) in which every stored key is also in `changes`. That holds until `take`."""
 
     def take(self) -> dict[bytes, Value | None]:
-        """Everything; nothing is left."""
+        """Return all changes, and empty the buffer."""
         taken, self.changes, self._sorted, self._covered = self.changes, {}, [], (b"", b"")
         return taken
 
@@ -38,8 +38,9 @@ class WriteBuffer(Generic[Value]):
         end: bytes,
         limit: int,
     ) -> list[tuple[bytes, Value]]:
-        """The first `limit` pairs from `start` to before `end` (b"": no end), in key order. `stored` answers the same
-        question for what is written.
+        """Return the first `limit` pairs in [start, end), in key order, with the buffered changes applied.
+
+        `stored` runs the same query on the stored state. An `end` of b"" is no upper bound.
         """
         found: list[tuple[bytes, Value]] = []
         wanted = limit

@@ -1,4 +1,4 @@
-"""Plain counters of the storage process, since its start."""
+"""The counters of the storage process, since it started."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from dataclasses import dataclass
 class StorageCounters:
     commands_total: int = 0
     batches_total: int = 0
-    """RocksDB batches: turns in which entries were applied."""
+    """RocksDB write batches, one for each loop iteration that applied entries."""
     flushes_total: int = 0
     reads_total: int = 0
     read_keys_total: int = 0
     reads_expired_total: int = 0
-    """Arrived past their deadline."""
+    """Reads that arrived after their deadline."""
     reads_dropped_total: int = 0
-    """No room to wait for their index."""
+    """Reads that were dropped because the wait queue was full."""
     scans_total: int = 0
-    """Pages and counts."""
+    """Scan requests that were answered with a page or a count."""
     scan_keys_total: int = 0
     scans_expired_total: int = 0
     scans_refused_total: int = 0
-    """Their view was not there any more, or there were too many."""
+    """Scans that were refused because their view was gone, or too many were running."""
     digests_dropped_total: int = 0
     replies_dropped_total: int = 0
     results_dropped_total: int = 0
-    """Results that the api was not there to take, for too long."""
+    """Results that were dropped because the api was disconnected for too long."""
     proposals_unreadable_total: int = 0
     entries_foreign_total: int = 0
-    """Streamed for a predecessor's subscription."""
+    """Entries that were streamed for the subscription of an earlier storage process."""
     gaps_total: int = 0
     messages_unreadable_total: int = 0

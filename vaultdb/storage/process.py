@@ -1,17 +1,16 @@
-"""The storage process of a node: one thread, one loop.
+"""The storage process of a node, which runs a single-threaded loop.
 
-Way of a write: consensus streams committed entries; `_apply_entries` takes what waits, runs it through the state
-machine, writes one RocksDB batch, and only then sends the results of this node's own commands to the api and reports
-the applied index.
-Way of a read: `_serve_requests` hands it to `requests.py`, which answers at once from cache and RocksDB, or keeps it
-until the index it asks for is applied. Results leave after the write, so a read that follows a result sees it.
+Writes: consensus streams committed entries. `_apply_entries` runs them through the state machine and writes one RocksDB
+batch. Only then does it send the results of this node's own commands to the api, and report the applied index.
 
-RocksDB loses its unflushed part in a crash. The process then comes up at an older, consistent position, says so in
-SUBSCRIBE, and is sent the rest again.
+Reads: `_serve_requests` passes each one to reads/dispatcher.py, which answers from the cache and RocksDB as soon as the
+requested index is applied. Results are sent after the write, so a read that follows a result sees it.
 
-A process has one life after another: when consensus orders a received state to be installed, everything is closed,
-the directories are swapped, and everything is made anew, sockets included. Its neighbours see a storage process that
-was restarted, and do what they do then.
+A crash loses RocksDB's unflushed writes. The process then starts at an older, consistent position, reports it in
+SUBSCRIBE, and receives the rest again.
+
+To install a snapshot, the process closes everything, swaps the directories, and opens everything again, including its
+sockets. To the api and consensus, this looks like a restart.
 """
 
 from __future__ import annotations
@@ -56,36 +55,36 @@ from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, drai
 
 _IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
 _POLL_MS = 10
-"""How late it is seen that a thread has finished (a flush, or the sealing of a checkpoint), or that the api is back."""
+"""The polling interval for a finished background thread (a flush, or a checkpoint's seal), or a reconnected api."""
 _REPORT_BYTES = limits.APPLY_WINDOW_BYTES // 4
 _REPORT_INTERVAL_NS = 100 * NS_PER_MS
-"""A report wakes consensus, which needs one only before its window is full, and now and then."""
+"""Reports are rare because each one wakes consensus, which only needs them periodically and before its window fills."""
 _RESUBSCRIBE_INTERVAL_NS = 250 * NS_PER_MS
-"""After a gap, the rest of the old stream arrives too: one new subscription is enough for all of it."""
+"""The minimum time between two subscriptions after a gap, because the rest of the old stream still arrives."""
 _INSTALLATIONS_MISSED_MAX = 20
-"""Orders to install a state that is not there: consensus knows better after one, or never."""
+"""The most requests to install a missing snapshot. Consensus normally corrects itself after the first."""
 _WARNING_INTERVAL_NS = 10_000 * NS_PER_MS
 _PINNED_MEMTABLES_MAX = 8
-"""Flushed, and in memory for views only."""
+"""The most flushed memtables that scan views may keep in memory."""
 _LINGER_MS = 250
-"""Answers given before an installation get so much time to leave."""
+"""The time allowed for pending replies to be sent before an installation."""
 
 Socket = zmq.Socket[bytes]
 
 
 @dataclass(frozen=True)
 class InstallRequest:
-    """received/`name`, which holds the state at `index`, is to become the database."""
+    """A request to replace the database with received/`name`, which holds the state at `index`."""
 
     name: str
     index: int
 
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Serve until told to stop. Raises Fatal when the disk, the data or the socket path cannot be used."""
+    """Serve until the supervisor asks to stop. Raise Fatal if the disk, the data or the socket path is unusable."""
     installation.recover(node, supervision.heartbeat)
     while (install := _open_and_serve(node, supervision)) is not None:
-        gc.unfreeze()  # the life that ended, its cache above all, is garbage now
+        gc.unfreeze()  # the previous StorageProcess, especially its cache, is garbage now
         gc.collect()
         installation.swap_in(node, install.name, supervision.heartbeat)
         logger("storage").info("state installed", name=install.name, index=install.index)
@@ -93,7 +92,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
 
 
 def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> InstallRequest | None:
-    """From opening the database to closing it. Returns the installation for which it was closed, None to stop."""
+    """Open the database, serve, and close it. Return the snapshot to install next, or None to stop."""
     remove_unfinished(node.checkpoints_dir)
     engine = Engine(node.database_dir, node.config.storage, auto_compaction=False)
     context: zmq.Context[Socket] = zmq.Context()
@@ -120,7 +119,7 @@ def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> InstallReq
 
 
 class StorageProcess:
-    """Owns the sockets and all that stands on the engine. `run_once` is the body of the loop."""
+    """Owns the sockets and all components that use the engine. `run_once` is one iteration of the main loop."""
 
     def __init__(
         self,
@@ -131,7 +130,7 @@ class StorageProcess:
         applied: AppliedTable | None = None,
         publish_command_version: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """`publish_command_version` is called with the version of the commands that is in use."""
+        """`publish_command_version` is called with the active version of the command format."""
         settings = node.config.storage
         self._node = node
         self._engine = engine
@@ -154,11 +153,11 @@ class StorageProcess:
         self._retention_worker = RetentionWorker(engine, self._disk_space.has_free_space)
         self._instance_id = int.from_bytes(os.urandom(8), "big") >> 1
         self._arrived_ns = self._iteration_ns = monotonic_ns()
-        """Since when the messages of this turn may have been here, and when the turn began."""
+        """The earliest time at which this iteration's messages may have arrived, and the start of the iteration."""
         self._log = logger("storage")
         self._next_warning_ns = 0
         self.pending_install: InstallRequest | None = None
-        """An installation that can begin: this life is over."""
+        """A snapshot that is ready to be installed. Setting it ends the loop."""
 
         self._reads = ReadDispatcher(
             machine=self._machine,
@@ -178,11 +177,13 @@ class StorageProcess:
         self._results = ResultSender(partial(try_send, self._router, ipc.API), self._counters)
         self._waiter = SocketPoller(two_way=[self._router, self._consensus], receiving=[self._connections])
         self._deferred: deque[list[bytes]] = deque()
-        """Messages of entries that came while no writes were taken: APPLY_WINDOW_BYTES since the last subscription."""
+        """ENTRIES messages that arrived while writes were paused. They total at most APPLY_WINDOW_BYTES for each
+        subscription.
+        """
         self._subscribe_due = False
         self._report_due = False
         self._reported_index = self._reported_due_ms = 0
-        """With the last report."""
+        """The applied index and the next expiry time in the last report to consensus."""
         self._unreported_bytes = 0
         self._next_report_ns = 0
         self._next_resubscribe_ns = 0
@@ -191,11 +192,11 @@ class StorageProcess:
         self._log.info("storage opened", applied_index=self._machine.applied_index, revision=self._machine.revision)
 
     def run_once(self) -> None:
-        """Wait for something to do, and do what fits in a turn."""
+        """Wait for work, and do one iteration's share of it."""
         wait_started_ns = monotonic_ns()
         ready = self._wait()
         now_ns = monotonic_ns()
-        # What is there without a wait has come during the last turn.
+        # If there was no wait, the messages arrived during the previous iteration.
         self._arrived_ns = now_ns if now_ns - wait_started_ns > NS_PER_MS else self._iteration_ns
         self._iteration_ns = now_ns
         self._throttle.update(now_ns)
@@ -219,7 +220,7 @@ class StorageProcess:
         self._retention_worker.advance(monotonic_ns())
 
     def _wait(self) -> set[Socket | int]:
-        """The sockets that have messages."""
+        """Wait until there is work, and return the sockets that have messages."""
         background_ns = min(self._scrubber.next_ns, self._state_hashes.next_ns, self._retention_worker.next_ns)
         next_ns = min(background_ns, self._reads.next_ns or background_ns)
         timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - monotonic_ns()) / NS_PER_MS))
@@ -230,12 +231,12 @@ class StorageProcess:
         return self._waiter.wait(timeout_ms)
 
     def finish(self) -> None:
-        """Stop cleanly: with everything flushed there will be nothing to replay."""
+        """Flush everything for a clean stop, so that the next start has nothing to replay."""
         self._flusher.close()
         self._log.info("storage flushed", flushed_index=self._flusher.flushed_index)
 
     def close(self) -> None:
-        """Let go of the engine, in whatever state."""
+        """Close all components that use the engine. This is also safe after an error."""
         self._checkpoints.close()
         self._flusher.abandon()
         self._reads.close()
@@ -243,10 +244,10 @@ class StorageProcess:
         self._retention_worker.close()
         self._consensus.disable_monitor()
 
-    # Entries and orders, from consensus.
+    # Messages from consensus.
 
     def _apply_entries(self, messages: Iterator[list[bytes]]) -> None:
-        """Apply what waits, write it in one batch, then answer those who wait for it."""
+        """Apply the pending entries, write them in one batch, and then answer the requests that waited for them."""
         taken_bytes = self._applier.apply_backlog()
         while taken_bytes < self._throttle.iteration_bytes_max and not (
             self._applier.is_full or self._applier.has_backlog
@@ -267,8 +268,8 @@ class StorageProcess:
         self._reads.answer_ready(monotonic_ns())
 
     def _defer_entries(self, messages: Iterator[list[bytes]]) -> None:
-        """While RocksDB had better not be written to. Other orders are carried out: a received state may be the
-        cure.
+        """Queue entries while writes are paused. Other messages are still handled, since a snapshot may end the
+        pause.
         """
         for frames in messages:
             match _decode_message(frames, frames_expected=1):
@@ -278,8 +279,10 @@ class StorageProcess:
                     self._on_consensus_message(frames)
 
     def _write_applied(self) -> dict[int, list[Result]] | None:
-        """Results that may be sent. None: none may; also if the disk has just filled up, which is another's to act on
-        (storage/apply/throttle.py): reads go on, and the entries come again.
+        """Write the batch, and return the results that may be sent, or None if there are none.
+
+        A full disk also gives None: reads continue, the entries are streamed again, and apply/throttle.py handles the
+        failure.
         """
         try:
             results = self._applier.write()
@@ -291,7 +294,7 @@ class StorageProcess:
         return results
 
     def _on_consensus_message(self, frames: list[bytes]) -> int:
-        """Do what one message says, but write nothing yet. Returns its size in bytes."""
+        """Handle one message without writing to RocksDB, and return its size in bytes."""
         message = _decode_message(frames, frames_expected=1)
         match message:
             case [ipc.ENTRIES, instance_id, first_index, payloads] if ipc.is_well_formed(message):
@@ -309,8 +312,10 @@ class StorageProcess:
         return len(frames[0])
 
     def _on_install(self, install: InstallRequest) -> None:
-        """Raises CorruptData if it is to be done and cannot be. A state that is not there any more may have made room
-        for a newer one: after a pause, consensus decides anew.
+        """Handle an INSTALL message. Raise CorruptData if the snapshot is needed but unusable.
+
+        A missing snapshot may have been replaced by a newer one, so the process subscribes again after a pause, and
+        lets consensus decide.
         """
         if self._machine.applied_index >= install.index:
             self._subscribe_due = True
@@ -333,7 +338,7 @@ class StorageProcess:
         self._counters.gaps_total += 1
         self._log.warning("gap in the stream of entries, subscribing again", expected=next_index, received=first_index)
 
-    # Requests, from the api.
+    # Requests from the api.
 
     def _serve_requests(self) -> None:
         now_ns = monotonic_ns()
@@ -359,7 +364,7 @@ class StorageProcess:
         if not try_send(self._consensus, pack(message)):
             self._counters.replies_dropped_total += 1
 
-    # Reports, to consensus.
+    # Reports to consensus.
 
     def _update_report_due(self) -> None:
         now_ns = monotonic_ns()
@@ -372,7 +377,7 @@ class StorageProcess:
             self._report_due = self._report_due or self._is_due_sooner()
 
     def _is_due_sooner(self) -> bool:
-        """Whether something is to be expired already, or before what consensus was told."""
+        """Return whether an expiry is overdue, or due earlier than the last report said."""
         due_ms = self._machine.next_due_ms
         return due_ms > 0 and (due_ms <= self._machine.clock_ms or not 0 < self._reported_due_ms <= due_ms)
 
@@ -380,20 +385,21 @@ class StorageProcess:
         while has_message(self._connections):
             recv_monitor_message(self._connections)
             self._subscribe_due = True
-            # Makes the socket take note that the old connection is gone; the message could still be queued for it.
+            # Make the socket notice that the old connection is gone. Otherwise the message could be queued for it.
             self._consensus.getsockopt(zmq.EVENTS)
 
     def _report(self) -> None:
-        """Subscribe on every new connection (the other end may be a new process), otherwise tell what has been applied.
+        """Send SUBSCRIBE after every reconnect, since consensus may have restarted. Otherwise send APPLIED if it is
+        due.
 
-        What cannot be sent now stays due: with a later position it says the same and more.
+        A message that cannot be sent stays due, and is sent later with the position at that time.
         """
         if self._subscribe_at_ns is not None and monotonic_ns() >= self._subscribe_at_ns:
             self._subscribe_at_ns = None
             self._subscribe_due = True
         if self._subscribe_due:
             self._subscribe_due = not self._send_position(ipc.SUBSCRIBE)
-            self._deferred.clear()  # all of it comes again
+            self._deferred.clear()  # these entries will be streamed again
         elif self._report_due:
             self._report_due = not self._send_position(ipc.APPLIED)
 
@@ -408,7 +414,7 @@ class StorageProcess:
         return True
 
     def status(self) -> dict[str, Any]:
-        """The fields of STATUS_REPLY."""
+        """Return the fields of STATUS_REPLY."""
         return {
             "incarnation": self._instance_id,
             "applied_index": self._machine.applied_index,
@@ -439,7 +445,7 @@ class StorageProcess:
         }
 
     def _warn_unreadable(self, source: str) -> None:
-        """Count a message that cannot be read, and say so now and then."""
+        """Count an unreadable message, and log a rate-limited warning."""
         self._counters.messages_unreadable_total += 1
         now_ns = monotonic_ns()
         if now_ns >= self._next_warning_ns:
@@ -450,7 +456,7 @@ class StorageProcess:
 
 
 def _decode_message(frames: list[bytes], frames_expected: int) -> Any:
-    """The message in the last frame, or None, which is no message."""
+    """Return the message in the last frame, or None if it is malformed."""
     if len(frames) != frames_expected:
         return None
     try:

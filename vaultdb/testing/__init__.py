@@ -1,6 +1,6 @@
-"""Tools to test programs that use VaultDB: a node in memory, and a real one (docs/testing.md).
+"""Tools to test programs that use VaultDB: an in-memory node, and a real one (docs/testing.md).
 
-Everything is loaded when it is first used: pytest imports this package in every run where VaultDB is installed.
+Everything is imported lazily, because pytest imports this package in every run where VaultDB is installed.
 """
 
 from __future__ import annotations

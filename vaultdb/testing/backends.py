@@ -1,5 +1,7 @@
-"""Consensus and storage for the gateway of an in-memory node: the same state machine, database, scans and history as on
-a real node, and a log that commits every proposal at once.
+"""The consensus and storage backends of an in-memory node.
+
+Storage uses the same state machine, database, scans and history as a real node. Consensus commits every proposal
+immediately.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ _NO_LIMIT = 1 << 62
 
 
 class InMemoryLink:
-    """The gateway's end of the connection to one of the two. Messages arrive in the next turn of the loop."""
+    """The gateway's connection to a backend. The backend receives a message in the next iteration of the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, handler: Callable[[Any], None]) -> None:
         self._loop = loop
@@ -51,7 +53,7 @@ class InMemoryLink:
         return True
 
     def close(self) -> None:
-        """There is nothing to close."""
+        """Do nothing: the link holds no resources."""
 
 
 class InMemoryStorage:
@@ -81,7 +83,7 @@ class InMemoryStorage:
         self._retention_worker = RetentionWorker(engine, lambda: True, clock=lambda: 0)
 
     def apply(self, stamp_ms: int, proposals: list[list[Any]]) -> None:
-        """Apply the next entry, and tell the gateway its results. The time of day is log time."""
+        """Apply the next entry, and send its results to the gateway. Recorded time equals log time here."""
         self._applier.apply(self.machine.applied_index + 1, [pack([stamp_ms, proposals, 0])])
         for instance_id, results in (self._applier.write() or {}).items():
             for part in split_into_messages(results):
@@ -90,15 +92,16 @@ class InMemoryStorage:
         self._reads.answer_ready(monotonic_ns())
 
     def _finish_retention_work(self, now_ns: int) -> None:
-        """Finish the work for retention rules and purges before the next request. It is scheduled by log time, so that
-        no test depends on how long it runs.
+        """Finish the work for retention rules and purges before the next request.
+
+        The work is scheduled by log time, so that no test depends on how long it runs.
         """
         self._retention_worker.advance(now_ns)
         while self._retention_worker.next_ns <= now_ns:
             self._retention_worker.advance(now_ns)
 
     def advance(self) -> None:
-        """Go on with scans and state hashes, and answer questions whose time is over."""
+        """Continue scans, history queries and state hashes, and answer polls that have timed out."""
         self._reads.advance(monotonic_ns())
         if self._reads.busy:
             self._loop.call_soon(self.advance)
@@ -118,7 +121,7 @@ class InMemoryStorage:
 
 
 class InMemoryConsensus:
-    """A log with one member, which keeps nothing. Log time stands still until `advance`."""
+    """A single-member log that stores nothing. Log time moves only through `advance`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, storage: InMemoryStorage, host: str, http_port: int) -> None:
         self.link = InMemoryLink(loop, self._on_message)
@@ -128,7 +131,7 @@ class InMemoryConsensus:
         self._members = {"cluster_id": host, "leader": _NODE_ID, "members": [self.member]}
 
     def advance(self, duration_ms: int) -> None:
-        """Move log time. What is due then expires, in as many entries as it takes."""
+        """Advance log time, and apply as many entries as it takes to expire everything that is due."""
         machine = self._storage.machine
         self.clock_ms += duration_ms
         self._storage.apply(self.clock_ms, [])

@@ -1,4 +1,4 @@
-"""A node in memory: the api of a real node, over backends.py in place of its other processes."""
+"""An in-memory node: the api of a real node, with backends.py in place of the other two processes."""
 
 from __future__ import annotations
 
@@ -43,16 +43,16 @@ _numbers = count(1)
 
 
 class MemoryNode:
-    """A node without processes, ports and files, for tests of programs that use VaultDB.
+    """A node without processes, ports or files, for tests of programs that use VaultDB.
 
-    Any client of this process reaches it: `Client(node.address)`. It behaves as a cluster does, except that its clock
-    stands still: keys and leases only expire by `advance`.
+    Any client in this process can connect with `Client(node.address)`. The node behaves like a cluster, except that its
+    clock stands still: keys and leases expire only when you call `advance`.
     """
 
     def __init__(self, *, history_revisions: int = StorageSettings.history_revisions) -> None:
-        """`history_revisions` is how many revisions watches can go back at least."""
+        """`history_revisions` is the minimum number of revisions that watches can go back."""
         self.address = f"node{next(_numbers)}{in_memory.DOMAIN}"
-        """For `Client`, `AsyncClient` and the variable VAULTDB_NODES, within this process."""
+        """The address for `Client`, `AsyncClient` and VAULTDB_NODES. It works only within this process."""
         self._pid = os.getpid()
         self._loop = loop = uvloop.new_event_loop()
         self._storage = InMemoryStorage(loop, StorageSettings(history_revisions=history_revisions))
@@ -65,7 +65,7 @@ class MemoryNode:
         )
         self._accepting: set[asyncio.Task[Any]] = set()
         self._connect_lock = threading.Lock()
-        """Held while a client connects, and while that ends for all."""
+        """Keeps a client from connecting while the node is being closed."""
         loop.call_soon(self._tick)
         self._thread = threading.Thread(target=loop.run_forever, name=f"vaultdb {self.address}", daemon=True)
         self._thread.start()
@@ -78,7 +78,9 @@ class MemoryNode:
         self.close()
 
     def close(self) -> None:
-        """End the node with its data. Clients can no longer reach it. Idempotent. In a fork, this does nothing."""
+        """Stop the node and discard its data. This does nothing if the node is closed already, or in a forked
+        process.
+        """
         if os.getpid() != self._pid:
             return
         with self._connect_lock:
@@ -90,24 +92,28 @@ class MemoryNode:
         self._loop.close()
 
     def advance(self, seconds: float) -> None:
-        """Let time pass at once, as if no program had done anything meanwhile: keys whose time to live is over, and
-        leases that were not renewed in it, are gone when this returns.
+        """Move the node's clock forward at once, as if all programs had been idle meanwhile.
+
+        Keys and leases that expire in that time are gone when this returns.
         """
         duration_ms = round(1000 * seconds_of("what a node advances", seconds))
         self._call_in_loop(lambda: self._consensus.advance(duration_ms))
 
     def lose_next_write(self, *, done: bool) -> None:
-        """Let the next write of keys end with Undecided. `done` tells whether it happens. Further calls are for the
-        writes behind it.
+        """Make the next write of keys raise Undecided. `done` says whether the write takes effect nevertheless.
+
+        Each further call affects one more write.
         """
         self._call_in_loop(lambda: self._api.lost_writes.append(done))
 
     @contextmanager
     def unavailable(self) -> Iterator[None]:
-        """Until the end of the `with`, the node refuses all requests and connections. Clients wait, for as long as
-        their `timeout_s` allows, and then raise Unavailable. Watches that have begun stay open.
+        """Refuse all requests and connections inside the `with` block.
+
+        Clients retry until their `timeout_s` has passed, and then raise Unavailable. Watches that have started stay
+        open.
         """
-        self._connections.is_stopping = True  # the next answer on each connection is its last
+        self._connections.is_stopping = True  # each connection is closed after its next response
         try:
             yield
         finally:
@@ -119,7 +125,7 @@ class MemoryNode:
         return self._handler.handle(request)
 
     def _connect(self) -> socket.socket:
-        if os.getpid() != self._pid:  # its thread is not in this fork
+        if os.getpid() != self._pid:  # the node's thread does not exist in a forked process
             raise ConnectionRefusedError("this in-memory node is in another process")
         with self._connect_lock:
             if self.address not in in_memory.nodes:
@@ -136,7 +142,7 @@ class MemoryNode:
         task.add_done_callback(self._accepting.discard)
 
     def _call_in_loop(self, action: Callable[[], T]) -> T:
-        """Have the thread of the node do something. Raises Unavailable if the node is closed, or in a fork."""
+        """Run `action` in the node's thread. Raise Unavailable if the node is closed, or in a forked process."""
         if os.getpid() != self._pid:
             raise Unavailable(f"the in-memory node {self.address} is in another process")
         if self._loop.is_closed():
@@ -155,7 +161,7 @@ class MemoryNode:
         self._storage.advance()
 
     async def _shut_down(self) -> None:
-        """End everything that runs in the loop, which can then be closed."""
+        """Stop everything that runs in the event loop, so that the loop can be closed."""
         self._ticker.cancel()
         self._api.close()
         if self._accepting:
@@ -168,7 +174,7 @@ class MemoryNode:
 
 
 class _FaultInjectingGateway(Gateway):
-    """The gateway of a node, with the answers that a test wants."""
+    """A gateway that can report the outcome of writes as unknown, and has no status, tokens or backups."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, consensus: Any, storage: Any, settings: ApiSettings) -> None:
         super().__init__(
@@ -181,7 +187,7 @@ class _FaultInjectingGateway(Gateway):
             commands_in_use=lambda: NEWEST.commands,
         )
         self.lost_writes: deque[bool] = deque()
-        """For each write whose outcome is to be unknown, whether it happens."""
+        """For each upcoming write whose outcome is to be reported as unknown, whether it takes effect."""
 
     def propose(
         self,

@@ -1,4 +1,4 @@
-"""Fixtures for pytest, which finds this module by itself where VaultDB is installed (docs/testing.md)."""
+"""Fixtures for pytest, which loads this plugin automatically where VaultDB is installed (docs/testing.md)."""
 
 from __future__ import annotations
 

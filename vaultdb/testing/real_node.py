@@ -1,4 +1,4 @@
-"""A real node, alone in its cluster, for tests of programs that use VaultDB."""
+"""A real single-node cluster, for tests of programs that use VaultDB."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 _START_MS = 300_000
-"""The time limit for something that takes a second. A busy machine may need longer."""
+"""The startup timeout. Starting normally takes a second, but a busy machine may need much longer."""
 _TRY_S = 1.0
 _STOP_S = 30
 _HOST = "127.0.0.1"
 
 
 class RealNode:
-    """Owns a temporary directory, and the node that runs on it until `close`. It listens on loopback only."""
+    """Runs a node in a temporary directory until `close`. It listens on loopback only."""
 
     def __init__(self) -> None:
-        """Return once the node serves. Raises Unavailable, with the node's log, if it does not."""
+        """Start the node and wait until it serves requests. Raise Unavailable, with the node's log, if it does not."""
         self._directory = tempfile.TemporaryDirectory(prefix="vdb")
         directory = Path(self._directory.name)
         http_port, peer_port, native_port = _free_ports(3)
@@ -79,7 +79,7 @@ class RealNode:
 
 
 def _free_ports(count: int) -> list[int]:
-    """Ports that the system gives to nobody else before they are all found."""
+    """Return distinct free ports. Each stays bound until all have been found."""
     with ExitStack() as held:
         listeners = [held.enter_context(socket.socket()) for _ in range(count)]
         for listener in listeners:

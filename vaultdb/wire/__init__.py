@@ -1,1 +1,8 @@
-"""Everything that crosses a process boundary: message formats and sockets."""
+"""Everything that crosses a process boundary.
+
+ipc              the messages between the processes of a node
+codec            msgpack
+sockets          ZeroMQ sockets and their options
+applied_table    shared memory by which the api validates its read cache
+lease            shared memory with the leader's lease
+"""

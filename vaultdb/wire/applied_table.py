@@ -1,24 +1,27 @@
-"""Storage tells by shared memory what it has applied. By it the api process knows that a value read earlier is
-the present one, without asking.
+"""A table in shared memory where storage publishes what it has applied.
 
-    turn       odd while the position is being changed, and never twice the same
+The api process uses it to check that a cached value is still current, without sending a message. Its words are:
+
+    sequence   a seqlock counter: odd while the position is being changed, and never the same twice
     position   the index and the revision that the state has reached
-    floor      what was read below this index says nothing about the present
-    read_at    when a client last read at this node: written by the api, for consensus (consensus/apply_pacer.py)
-    sync       how many ms a sync of the log takes here, while that is slow: written by consensus, for the api
-    starts     how often the node was started lately: written by the supervisor (runtime/supervisor_link.py)
-    log level  that was ordered for all processes of the node: written by the api (runtime/supervisor_link.py)
-    marks      for each group of keys (by their checksum), the index at which one of them last changed
+    floor      values read below this index cannot be validated
+    read_at    when a client last read at this node: written by the api, for consensus
+    sync       the duration of a log sync in ms, while syncs are slow: written by consensus, for the api
+    starts     how often the node was started recently: written by the supervisor
+    log level  the level set for all processes of the node: written by the api
+    marks      for each group of keys (by checksum), the index at which one of them last changed
 
-Storage marks what a write changed before it moves the position, and moves that before it answers anybody. The api looks
-at the position first, then at floor and mark, and at last whether the turn is still the same. So it never takes a value
-for present that was changed at or below that position; and a client that was shown one key's new value is shown no
-older one of another key. Values read from a storage process that has died stay valid, since the log alone decides what
-the state at an index is. But the next one may begin with a received state, and nobody marked the changes that it
-skipped: so the floor is where it begins. Or it begins at an older position, and marks older changes over newer ones:
-the turn tells an api process that stood still meanwhile.
+Storage first marks the keys that a write changed, then advances the position, and only then replies. The api reads the
+position, then the floor and the mark, and finally checks that the sequence is unchanged. So it never accepts a cached
+value that was changed at or below that position, and a client that has seen one key's new value never sees an older
+value of another key.
 
-Both rely on writes being seen in their order by other processors, as x86 does it; elsewhere there is no such memory.
+Values read from a storage process that has since died stay valid, because the log alone determines the state at an
+index. But its successor may start from a snapshot, whose skipped changes were never marked, so the floor is set to its
+starting index. It may also start at an older position, and overwrite newer marks with older ones. An api process that
+was paused meanwhile detects this by the sequence.
+
+Both sides rely on other processors seeing stores in order, as on x86. On other architectures the table is not used.
 """
 
 from __future__ import annotations
@@ -35,28 +38,28 @@ T = TypeVar("T")
 
 _SEQUENCE, _INDEX, _REVISION, _FLOOR, _READ_AT, _SYNC = range(6)
 LEASE_WORD = 8
-"""From here on stands the leader's lease (lease.py), which has nothing to do with the rest."""
+"""The first word of the leader's lease (lease.py), which only shares the memory with this table."""
 _MARKS = 16
 _RECENT_READ_NS = 10 * NS_PER_S
 
 
 def is_supported() -> bool:
-    """Whether this machine shows stores in their order."""
+    """Return whether this architecture makes stores visible to other processors in order."""
     return platform.machine() in ("x86_64", "AMD64")
 
 
 class CacheLookup(NamedTuple, Generic[T]):
-    """The state of several keys at `index`, as far as it is known."""
+    """The cached values of several keys that are known to be current at `index`."""
 
     found: list[T | None]
     missing: list[int]
-    """The places of the keys that storage must be asked for."""
+    """The positions of the keys that must be read from storage."""
     revision: int
     index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
 
 
 class AppliedTable:
-    """One process writes, one reads. Each word is read and written whole."""
+    """The table. Each word has a single writer, and is read and written atomically."""
 
     def __init__(self, memory: mmap.mmap) -> None:
         self._words = memoryview(memory).cast("Q")
@@ -65,15 +68,15 @@ class AppliedTable:
 
     @classmethod
     def of(cls, memory: mmap.mmap | None) -> Self | None:
-        """None where there is no shared memory, or where it cannot be used for this."""
+        """Return the table in `memory`, or None if there is no shared memory or the architecture is not supported."""
         return cls(memory) if memory is not None and is_supported() else None
 
-    # For storage.
+    # Called by storage.
 
     def begin(self, index: int, revision: int) -> None:
-        """A storage process starts at this position."""
+        """Publish the position at which a storage process starts."""
         words = self._words
-        sequence = words[_SEQUENCE] | 1  # its predecessor may have died in one
+        sequence = words[_SEQUENCE] | 1  # the previous process may have died during an update
         words[_SEQUENCE] = sequence
         words[_FLOOR] = index
         words[_REVISION] = revision
@@ -81,7 +84,7 @@ class AppliedTable:
         words[_SEQUENCE] = sequence + 1
 
     def record_write(self, keys: Iterable[bytes], index: int, revision: int) -> None:
-        """A write that brought the state to `index` changed these. To be told before it is answered."""
+        """Publish a write that changed `keys` and reached `index`. Call this before replying to the write."""
         words, marks, groups = self._words, self._marks, self._groups
         for checksum in map(crc32, keys):
             marks[checksum % groups] = index
@@ -91,28 +94,28 @@ class AppliedTable:
         words[_INDEX] = index
         words[_SEQUENCE] = sequence + 1
 
-    # For consensus.
+    # Called by consensus.
 
     def has_recent_reads(self, now_ns: int) -> bool:
-        """Whether clients have read here lately, by the monotonic clock."""
+        """Return whether clients have read from this node recently. `now_ns` is on the monotonic clock."""
         return now_ns - self._words[_READ_AT] < _RECENT_READ_NS
 
     def publish_slow_sync(self, slow_ms: int) -> None:
-        """0: the disk is quick."""
+        """Publish how long a log sync takes, or 0 if the disk is fast."""
         self._words[_SYNC] = slow_ms
 
-    # For the api.
+    # Called by the api.
 
     def record_read(self, now_ns: int) -> None:
         self._words[_READ_AT] = now_ns
 
     @property
     def slow_sync_ms(self) -> int:
-        """How long a sync of the log takes while the disk is slow; else 0."""
+        """The duration of a log sync while the disk is slow, or else 0."""
         return self._words[_SYNC]
 
     def slot_of(self, checksum: int) -> int:
-        """Of the mark of a key with this CRC-32, for `lookup_current`."""
+        """Return the position of the mark for a key with this CRC-32, as `lookup_current` needs it."""
         return _MARKS + checksum % self._groups
 
     def lookup_current(
@@ -123,9 +126,11 @@ class AppliedTable:
         min_revision: int,
         needs_all: bool,
     ) -> CacheLookup[T] | None:
-        """The current values of those keys that have a current entry. The entry of a key has the index at which it was
-        read, its value there, and the place of its mark; `entries` gives None for other keys. None if nothing is
-        certain, if this node has not reached `min_index` and `min_revision`, or if `needs_all` and a key is missing.
+        """Return the cached values of `keys` that are still current.
+
+        `entries` maps a key to (index at which it was read, value, slot of its mark), or to None if it is not cached.
+        Return None if the table was being updated, if this node has not reached `min_index` and `min_revision`, or if
+        `needs_all` is set and a key has no current entry.
         """
         words = self._words
         sequence, index, revision, floor = words[_SEQUENCE], words[_INDEX], words[_REVISION], words[_FLOOR]
@@ -144,10 +149,10 @@ class AppliedTable:
                 return None
             missing.append(len(found))
             found.append(None)
-        return CacheLookup(found, missing, revision, index) if words[_SEQUENCE] == sequence else None  # looked at last
+        return CacheLookup(found, missing, revision, index) if words[_SEQUENCE] == sequence else None  # checked last
 
     def are_unchanged(self, keys: Iterable[bytes], since: int, until: int) -> bool:
-        """Whether it is certain that the keys have the same values at both of these indexes."""
+        """Return whether the keys certainly have the same values at the indexes `since` and `until`."""
         words, marks, groups = self._words, self._marks, self._groups
         sequence = words[_SEQUENCE]
         if sequence & 1 or not words[_FLOOR] <= since <= until <= words[_INDEX]:
@@ -161,24 +166,26 @@ class AppliedTable:
 
 
 class TrackedKey:
-    """A key whose value an api process holds. While `words[0]` is `sequence`, nothing has changed at all, and it is the
-    present one for certain; otherwise `is_current` tells.
+    """Checks whether the cached value of one key is still current.
+
+    As long as `words[0]` equals `sequence`, nothing at all has changed, and the value is current. Otherwise call
+    `is_current`.
     """
 
     def __init__(self, words: memoryview, slot: int) -> None:
         self.words = words
         self.sequence = -1
-        """In which it was the present one."""
+        """The table's sequence when the value was last found to be current, or -1."""
         self._slot = slot
         self._read_at = -1
 
     def record_read(self, index: int) -> None:
-        """From the state at that index."""
+        """Record that the value was read from the state at `index`."""
         self._read_at = index
         self.sequence = -1
 
     def is_current(self) -> bool:
-        """Whether what was read is the present value, as `AppliedTable.lookup_current` tells it."""
+        """Return whether the value is still current, by the same test as `AppliedTable.lookup_current`."""
         words = self.words
         sequence = words[_SEQUENCE]
         is_same = words[self._slot] <= self._read_at <= words[_INDEX] and words[_FLOOR] <= self._read_at

@@ -1,6 +1,6 @@
-"""msgpack, configured once: bytes stay bytes and text stays text.
+"""msgpack, configured in one place so that bytes and text keep their types.
 
-Nothing unpacks larger than its message: msgpack derives its bounds from the length of the input.
+Unpacking cannot allocate much more than the message's size, because msgpack derives its limits from the input length.
 """
 
 from __future__ import annotations
@@ -20,21 +20,22 @@ def pack(value: Any) -> bytes:
 
 
 def packer() -> Callable[[Any], bytes]:
-    """A function like `pack` that takes half its time, for one caller in one thread. It keeps as much memory as the
-    largest value took.
+    """Return a function like `pack` that is twice as fast, but not thread-safe.
+
+    It holds on to as much memory as the largest value needed.
     """
     pack_next: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True).pack
     return pack_next
 
 
 def array_of(packed: Sequence[bytes]) -> bytes:
-    """An array of values that have been packed."""
+    """Return a packed array of values that are already packed."""
     header: bytes = msgpack.Packer().pack_array_header(len(packed))
     return header + b"".join(packed)
 
 
 def array_length(packed: bytes) -> int:
-    """How many elements a packed array has, by its first bytes alone; 0 for anything else."""
+    """Return the length of a packed array from its header, or 0 if it is not an array."""
     first = packed[0] if packed else 0
     if 0x90 <= first <= 0x9F:
         return first & 0x0F

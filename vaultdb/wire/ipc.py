@@ -1,142 +1,148 @@
 """The messages between the three processes of one node.
 
-Each is a msgpack array whose first element is a kind of this module. The two ROUTER sockets (consensus, storage) are
-bound by their owners; peers connect with a DEALER whose routing id is API or STORAGE below, so a restarted process
-takes its predecessor's place (ROUTER_HANDOVER). `instance_id` is drawn at random by a process at its start: what
-belongs to a predecessor is recognised and dropped. `deadline_ns` is on the machine's monotonic clock. A *batch* is what
-one process sent in one turn of its loop; its number is unique within an instance.
+A message is a msgpack array whose first element is one of the kinds below. Consensus and storage each bind a ROUTER
+socket. The other processes connect with a DEALER whose routing id is API or STORAGE, so a restarted process takes its
+predecessor's place (ROUTER_HANDOVER). Common fields:
+
+  instance_id   a random number that a process draws at its start. Messages for an earlier instance are dropped.
+  batch         the number of a request, which is unique within an instance and is echoed in the reply.
+  deadline_ns   a time on the machine's monotonic clock.
 
 api → consensus
     PROPOSE, instance_id, batch, deadline_ns, queued, payload
-        payload: the bytes of one PROPOSAL (below), which consensus never opens. queued: answer before commit, if the
+        payload: one packed PROPOSAL (below), which consensus never decodes. queued: reply before the commit, if the
         leader's asynchronous queue has room.
     READ_INDEX, instance_id, batch, deadline_ns, max_staleness_ms
-        For which applied index must a read wait? One question for all reads of a turn. max_staleness_ms -1: for a
-        linearizable one. Otherwise a read index will do that was confirmed for a question asked at most so long ago:
-        this node answers alone if it has one; REJECTED with the code too_stale if it cannot get one in that time.
+        Asks for the index that must be applied before a read. One request serves all reads of a loop iteration.
+        max_staleness_ms is -1 for linearizable reads. Otherwise, any read index will do that was confirmed for a
+        request made at most that long ago. The node replies by itself if it has one, and with REJECTED (code
+        too_stale) if it cannot get one in that time.
     STATUS, instance_id, batch
     ADMIN, instance_id, batch, deadline_ns, operation, argument
-        A question or an order about the members; operations and their arguments: api/http/endpoints/cluster.py.
+        An admin request about the members. The operations and their arguments are in api/http/endpoints/cluster.py.
 
 consensus → api
-    REJECTED, instance_id, batch, code, sentence, retry_after_s
-        Answer to PROPOSE or READ_INDEX: none of its commands happened or will (code: errors.REJECTIONS).
+    REJECTED, instance_id, batch, code, message, retry_after_s
+        Reply to PROPOSE or READ_INDEX. None of the commands was or will be executed. code: see errors.REJECTIONS.
     QUEUED, instance_id, batch, accepted
-        Answer to PROPOSE with queued: True, the commands stand in the leader's replication queue; False, the queue is
-        full and the RESULTS of the commit will answer.
+        Reply to a PROPOSE with `queued`. If accepted, the commands are in the leader's replication queue. Otherwise
+        the queue is full, and RESULTS will follow after the commit.
     READ_STATE, instance_id, batch, index, age_ms
-        age_ms: how long ago it was asked what has been committed; 0 for a linearizable read.
+        Reply to READ_INDEX. age_ms: the time since that index was requested; 0 for a linearizable read.
     ADMIN_DONE, instance_id, batch, document
-        Answer to ADMIN; a refusal comes as REJECTED.
+        Reply to ADMIN. A refusal is sent as REJECTED.
     STATUS_REPLY, instance_id, batch, {field: value}
 
 storage → consensus
     SUBSCRIBE, instance_id, applied_index, flushed_index, clock_ms, next_due_ms
-        Stream committed entries from applied_index + 1. Sent at the start and whenever the connection is made anew.
+        Asks for the committed entries from applied_index + 1 on. Sent at the start and after every reconnect.
     APPLIED, instance_id, applied_index, flushed_index, clock_ms, next_due_ms
-        Well before the window is full, every 100 ms while entries are applied, and after a flush; at once when more is
-        due already, or something is due earlier than was told last. flushed_index: durable in RocksDB; the log may be
-        cut below it. clock_ms: the log time of the applied state. next_due_ms: the log time of the next expiry in it, 0
-        if there is none; at or below clock_ms, something waits to be expired by the next entry.
+        Sent well before the window is full, every 100 ms while entries are applied, and after a flush. Also sent at
+        once if an expiry is overdue, or due earlier than last reported. flushed_index: durable in RocksDB, so the log
+        may be truncated below it. clock_ms: the log time of the applied state. next_due_ms: the log time of the next
+        expiry, or 0 if there is none. If it is at or below clock_ms, the next entry will expire something.
 
 consensus → storage
     ENTRIES, instance_id, first_index, [payload, ...]
-        instance_id: the subscriber's. Consecutive committed entries; a payload is an ENTRY or IN_USE (below), or empty
-        (no-op).
+        Consecutive committed entries. instance_id is the subscriber's. A payload is an ENTRY or IN_USE (below), or
+        empty for a no-op.
     INSTALL, name, index
-        Put the state in received/name (complete, and checked against its manifest, whose index this is) in place of
-        the database. Answered by SUBSCRIBE from the new position. Already at or above index: the database stays, and
-        is subscribed for again.
+        Replaces the database with the snapshot in received/name, which is complete, verified, and at this index.
+        Storage replies with SUBSCRIBE from the new position. If it has already reached the index, it keeps its
+        database and just subscribes again.
     CHECKPOINT, instance_id, batch, name
-        As from api; instance_id and batch are the asker's.
+        The same as from the api. instance_id and batch are the sender's.
 
 api → storage
     READ, instance_id, batch, min_index, min_revision, deadline_ns, [key, ...]
-        Answered once applied_index ≥ min_index and revision ≥ min_revision (both 0: at once). Dropped silently past
-        its deadline.
+        Answered once applied_index ≥ min_index and revision ≥ min_revision, so at once if both are 0. It is dropped
+        without a reply after its deadline.
     SCAN, instance_id, batch, min_index, min_revision, deadline_ns, view, start, end, keys_max, flags, revision_at_least
-        One page of the data keys from start (inclusive) to end (exclusive, empty: no end), of those whose revision is
-        at least revision_at_least (0: all). It waits as READ does. view 0: a new view, of the state as it is then; else
-        the view of an earlier PAGE, which shows the same state for ever, and is asked for the rest: by the next start,
-        or REVERSE by the next end. flags: REVERSE, the last keys first; KEYS_ONLY; COUNT_ONLY, how many there are, and
-        none of them (keys_max does not count); KEEP, the view is wanted for a next page.
+        Asks for one page of the data keys in [start, end) whose revision is at least revision_at_least. An empty end
+        is no upper bound. It waits as READ does. view: 0 for a new view of the current state, or the view of an
+        earlier PAGE, which always shows the same state. For the next page, pass that PAGE's `next` as start, or with
+        REVERSE as end. flags: REVERSE, descending order; KEYS_ONLY; COUNT_ONLY, the number of keys without any rows
+        (keys_max is ignored); KEEP, keep the view for another page.
     RELEASE, instance_id, view
-        The view is not wanted any more. No answer.
-    HISTORY, instance_id, batch, from_revision, bytes_max, deadline_ns
-        The events from from_revision on. Answered at once if there are any, or if they are not kept any more; otherwise
-        as soon as something is applied, or at the deadline without any. Several of one instance may wait.
-    PAST, instance_id, batch, min_index, min_revision, deadline_ns, what, start, end, revision, until, rows_max
-        About the keys from start to end, as in SCAN, at an earlier revision; it waits as READ does. what: VALUE, of the
-        one key in that range at `revision`; VERSIONS, the last changes of the one key up to `revision`; DIFFERENCES,
-        between `revision` and `until`; KEYS, the keys that there were at `revision`. NOW stands for the current
-        revision. MOMENT asks for the last revision whose recorded time is not after `revision`, which is a time in ms
-        here.
+        Releases a view. There is no reply.
+    POLL_CHANGES, instance_id, batch, from_revision, bytes_max, deadline_ns
+        Asks for the events from from_revision on. It is answered at once if there are any, or if they are no longer
+        stored. Otherwise it waits for the next change, or is answered without events at the deadline. One instance
+        may have several waiting.
+    HISTORY_QUERY, instance_id, batch, min_index, min_revision, deadline_ns, kind, start, end, revision, until, rows_max
+        Asks about the keys in [start, end) at an earlier revision. It waits as READ does. NOW stands for the current
+        revision. The kinds are:
+          VALUE             the state at `revision` of the one key in the range
+          VERSIONS          the latest changes of that one key, up to `revision`
+          DIFFERENCES       the keys that changed between `revision` and `until`
+          KEYS              the keys that existed at `revision`
+          REVISION_AT_TIME  the last revision whose recorded time is not after `revision`, which is a time in ms here
     CHECKPOINT, instance_id, batch, name
-        Make the state as it is now, or a little later, durable in checkpoints/name: files and their manifest
-        (vaultdb/runtime/checkpoint.py). It takes seconds, and everything else goes on meanwhile. The name is a plain
-        one that
-        is not there yet; deleting the directory is the asker's business.
+        Makes the current state, or a slightly later one, durable in checkpoints/name, with a manifest
+        (vaultdb/runtime/checkpoint.py). That takes seconds, and other requests are served meanwhile. The name must be a
+        plain file name that is not in use. The sender must delete the directory.
     DIGEST, instance_id, batch
-        The state hash; a scan in slices, so it may take seconds.
+        Asks for the state hash. It is computed in slices, and may take seconds.
     STATUS, instance_id, batch
 
 storage → api
     VALUES, instance_id, batch, applied_index, revision, [nil | versioned, ...]
-        versioned: [value, revision], or [value, revision, deadline_ms, lease] with one of the last two 0. In the order
-        of the keys: all from the same state, and as many as fit in a message, at least one. Ask again for the others.
+        Reply to READ. versioned: [value, revision], or [value, revision, deadline_ms, lease] where one of the last
+        two is 0. The values are in the order of the keys, and all from the same state. There are as many as fit into
+        a message, but at least one. The api must ask again for the others.
     PAGE, instance_id, batch, applied_index, revision, view, [[key, value | nil, revision], ...], more, count, next
-        Answer to SCAN, in the order asked. applied_index and revision are those of the view. view: for the next page,
-        0 when none is kept: nothing is left, or KEEP was not asked for. NO_VIEW: the view asked for is not there (any
-        more): views are dropped when they have not been used for a while. BUSY_VIEWS: too many are in use. Either has
-        no rows, and no more. more: the range may have keys behind these. A page of few rows, or none, and more: those
-        that are wanted are rare, and storage has looked for about a second. count: of these rows, or with COUNT_ONLY of
-        all in the range. next: where the rest begins if there is more: its start, or with REVERSE its end.
+        Reply to SCAN. applied_index and revision are those of the view. view: the view for the next page, or 0 if
+        nothing is left or KEEP was not set. It is NO_VIEW if the requested view does not exist, for example because it
+        was idle for too long, and BUSY_VIEWS if too many are in use. Both come without rows, and with `more` false.
+        more: the range may have further keys. A page can have few rows or none and still have `more`, if storage
+        searched for about a second and few keys matched. count: the number of rows, or with COUNT_ONLY of all keys in
+        the range. next: with `more`, the start of the remaining range, or with REVERSE its end.
     CHANGES, instance_id, batch, revision, oldest, [event, ...]
-        Answer to HISTORY: events (kv/store.py) without a gap from from_revision on, in as many bytes as were asked for,
-        or one event. revision: of the state now, so there may be more. oldest: the first revision whose event is there.
-        When that is above from_revision there are no events: those in between are gone.
+        Reply to POLL_CHANGES: consecutive events (kv/store.py) from from_revision on, up to bytes_max but at least
+        one. revision: the current one, so more events may exist. oldest: the first revision whose event is stored. If
+        that is above from_revision, the requested events are gone, and none are sent.
     HISTORY_REPLY, instance_id, batch, applied_index, revision, oldest, rows, next, purges
-        Answer to PAST. revision: the current one. oldest: the first revision whose event is there; without rows if that
-        is more than one above the revision asked about, or if that is above the current one; BUSY_VIEWS if too many
-        questions are under way. next: the key or revision where the rest begins, nil without any. Rows, by what:
-        VALUE, DIFFERENCES: [key, before, after], in the order of the keys that changed in between, and of a VALUE also
-        if it did not. Both are as in VALUES, nil if there was no such key, or a number if the state is not kept: the
-        revision of the first change that is. Only the present state has deadline and lease.
-        VERSIONS: [revision, clock_ms, value | nil, time_ms, by | nil], the last change first. Log time and recorded
-        time are 0 if they are not known. by: as in an event.
-        MOMENT: [revision, last, now_ms]. The range does not change from revision to last, and the revision of the time
-        is among these. now_ms is the recorded time of the current state. Without a row, next is [revision, time_ms] of
-        the first one whose time is known.
-        KEYS: [key, value, revision]. There may be few of them, or none, and a next key. Without rows, next may be a
-        number: what one of the keys was is not kept, and this is the first revision at which all that storage looked
-        at are known.
-        purges: for VALUE and VERSIONS, [revision, time_ms, by | nil] of the latest purges of the key, newest first.
-    RESULTS, instance_id, [[request, outcome, revision, count], ...], came_ns
-        Of commands whose origin is this node and this api instance. outcome: DONE; REFUSED, the command was
-        malformed; FAILED, it changed nothing. revision: of this command, or the current one when it changed nothing.
-        count: keys written or deleted. A row may go on with body, replayed (kv/store.py): what the command answers,
-        and whether that is the stored answer of an earlier one. came_ns: since when storage could have taken them, on
-        the machine's monotonic clock.
-    CHECKPOINT_REPLY, instance_id, batch, made, name or sentence, index, revision
-        Answer to CHECKPOINT, to whoever asked (consensus too). made False: the sentence says why, nothing is left of
-        it, index and revision are 0. Without an answer (storage ended meanwhile) nothing is left of it either, or all
-        of it: ask again under another name.
+        Reply to HISTORY_QUERY. history.py encodes and decodes it, and names the meanings of `oldest` and `next`.
+        revision: the current one. oldest: the first revision whose event is stored, or BUSY_VIEWS if too many queries
+        are running. There are no rows if the requested revision is below oldest - 1 or above the current one. next:
+        the key or revision at which the next page starts, or nil. purges: for VALUE and VERSIONS, [revision, time_ms,
+        author | nil] of the latest purges of the key, newest first. The rows depend on the kind:
+          VALUE, DIFFERENCES: [key, before, after] for each key that changed, in key order. VALUE also has a row if the
+            key did not change. A state is as in VALUES, or nil if the key did not exist. If it is no longer stored, it
+            is the revision of the first change that is. Only the current state has a deadline and lease.
+          VERSIONS: [revision, clock_ms, value | nil, time_ms, author | nil], newest first. The log time and the
+            recorded time are 0 if they are unknown. The author is as in an event.
+          KEYS: [key, value, revision]. A page may have few rows or none, and still a next key. If the state of a key
+            is no longer stored, there are no rows, and next is the first revision at which all examined keys are known.
+          REVISION_AT_TIME: one row [revision, last, now_ms]. The requested time belongs to a revision from `revision`
+            to `last`, and the range is the same at all of them. now_ms is the recorded time of the current state.
+            Without a row, next is [revision, time_ms] of the first revision whose time is known, or
+            [AMBIGUOUS_TIME, 0].
+    RESULTS, instance_id, [[request, outcome, revision, count], ...], arrived_ns
+        The results of the commands that this api instance proposed. outcome: DONE; REFUSED if the command was
+        malformed; FAILED if a condition did not hold. revision: the command's, or the current one if it changed
+        nothing. count: the number of keys written or deleted. A row may continue with body and replayed (kv/store.py):
+        the command's return value, and whether it is the stored result of an earlier attempt. arrived_ns: the earliest
+        time at which the entries may have reached storage, on the monotonic clock.
+    CHECKPOINT_REPLY, instance_id, batch, made, name or message, index, revision
+        Reply to CHECKPOINT, also to consensus. If `made` is false, the message gives the reason, index and revision
+        are 0, and no files are left. If storage stops without replying, the checkpoint is either complete or absent.
+        Retry under another name.
     DIGEST_REPLY, instance_id, batch, applied_index, revision, keys, hexdigest
     STATUS_REPLY, instance_id, batch, {field: value}
 
-Opaque bytes inside these messages
-    PROPOSAL  = [[request, command], ...]                  written by api, opened by storage
-        A pair may have a third element, by which a repeated command happens once (kv/deduplication.py). A string among
-        them
-        is the name of the token that the requests behind it came with. Programs that know only version 3 of the
-        commands pass it over.
-    ENTRY     = [stamp_ms, [[origin, instance_id, batch, PROPOSAL], ...]] or the same with behind_ms
-        written by the leader's consensus: origin is the node id whose api asked; stamp_ms is log time
-        (consensus/requests/log_time.py); behind_ms: how far that is behind the leader's wall clock, where it has
+Packed payloads inside these messages
+    PROPOSAL  = [[request, command], ...]
+        Written by the api, and decoded by storage. A pair may have a deduplication key as its third element
+        (kv/deduplication.py). A string in the list is the name of the token that the following requests came with.
+        Programs that know only version 3 of the commands ignore it.
+    ENTRY     = [stamp_ms, [[origin, instance_id, batch, PROPOSAL], ...]], optionally followed by behind_ms
+        Written by the leader's consensus. origin: the id of the node whose api proposed. stamp_ms: the log time
+        (consensus/requests/log_time.py). behind_ms: how far that is behind the leader's wall clock, if the offset has
         changed (consensus/requests/time_of_day.py).
     IN_USE    = [{format: version, ...}]
-        written by consensus for an entry that is about the members: the formats that are in use from there on, but for
-        those in their first version (vaultdb/versions.py).
+        Written by consensus for a membership entry: the format versions that are active from that entry on. Formats in
+        their first version are left out (vaultdb/versions.py).
 """
 
 from __future__ import annotations
@@ -200,13 +206,14 @@ _FIELDS: dict[int, list[type]] = {
     ENTRIES: [int, int, list],
     READ: [int] * 5 + [list],
 }
-"""Of the kinds that come all the time."""
+"""The field types of the most frequent messages."""
 _BYTES = {bytes}
 
 
 def is_well_formed(message: list[Any]) -> bool:
-    """Whether the fields of a message of one of these kinds are what they should be, and those of a list bytes.
-    Patterns such as `int(batch)` tell too, but take a microsecond each: CPython 3.11 raises an error inside.
+    """Return whether a message of a kind in _FIELDS has the right field types. A list field must contain only bytes.
+
+    Patterns such as `int(batch)` check the same, but take a microsecond each: CPython 3.11 raises an error internally.
     """
     last = message[-1]
     return [*map(type, message[1:])] == _FIELDS[message[0]] and (

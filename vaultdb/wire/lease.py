@@ -1,17 +1,16 @@
-"""The leader's lease, told by shared memory: while it lasts, the api process answers linearizable reads without a
-question to consensus.
+"""The leader's lease in shared memory. While it lasts, the api serves linearizable reads without asking consensus.
 
-    until   before that nobody else can lead, in µs of the clock that `boot_ns` reads; 0: this node has no lease
-    index   every write that anybody was told of lies at or below it
+    until   no other node can lead before this time, in µs of `boot_ns`; 0 if this node has no lease
+    index   every acknowledged write is at or below this index
 
-Consensus raises the index, and withdraws the lease, before anything leaves by which others hear of a commit, or may
-take over. The api looks at `until` first. If the lease held then, the index that it sees next covers whatever was
-acknowledged before the read came in; what happens later does not matter to that read. A process that dies leaves its
-last lease behind, which stays true: those who gave it keep their promise, and the node itself is bound by it when it
-starts again (`ElectionTimer`).
+Consensus raises the index before it sends anything that reveals a commit, and withdraws the lease before it sends
+anything that lets another node take over. The api reads `until` first. If the lease held at that moment, the index that
+it reads next covers every write acknowledged before the read arrived, and later events do not matter to that read.
 
-Both words are written whole, and rely on the order of writes as the table does that stands behind them
-(applied_table.py).
+A process that dies leaves its last lease behind, and that lease stays valid: the nodes that granted it keep their
+promise, and this node honours it after a restart (`ElectionTimer`).
+
+Both words are written atomically, and rely on the order of stores just as applied_table.py does.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _UNTIL, _INDEX = LEASE_WORD, LEASE_WORD + 1
 
 
 class SharedLeaderLease:
-    """Consensus writes it, the api reads it."""
+    """The lease, which consensus writes and the api reads."""
 
     def __init__(self, memory: mmap.mmap | bytearray) -> None:
         self._words = memoryview(memory).cast("Q")
@@ -35,7 +34,7 @@ class SharedLeaderLease:
 
     @classmethod
     def of(cls, memory: mmap.mmap | None) -> Self | None:
-        """The lease in this memory, or None if there is no shared memory or it cannot be used for this."""
+        """Return the lease in `memory`, or None if there is no shared memory or the architecture is not supported."""
         return cls(memory) if memory is not None and is_supported() else None
 
     def publish(self, until_us: int, index: int) -> None:
@@ -47,8 +46,8 @@ class SharedLeaderLease:
             words[_UNTIL] = self._until_us = until_us
 
     def index(self, now_us: int) -> int | None:
-        """The index of a state that includes everything which a linearizable read must see, if the read came in before
-        `now_us`. None if consensus must be asked. This is for the api.
+        """Return the read index for a linearizable read that arrived before `now_us`, or None if the lease has
+        expired.
         """
         words = self._words
         return words[_INDEX] if now_us < words[_UNTIL] else None

@@ -1,15 +1,20 @@
-"""ZeroMQ sockets with every option that matters set, and the only translation of its errors.
+"""Creates and configures ZeroMQ sockets, and translates their errors.
 
-Every socket belongs to one thread and is made after the fork. A send that would block is refused, and the caller
-counts it. Options and why: LINGER 0 (a stop does not wait for a dead peer), bounded HWM, MAXMSGSIZE, IMMEDIATE 1
-(nothing queues for a peer that is not there), ROUTER_MANDATORY (a send to nobody is an error, not silence),
-ROUTER_HANDOVER (a restarted peer replaces its predecessor), heartbeats on TCP (a stopped peer is noticed), with CURVE
-ZAP_ENFORCE_DOMAIN (without it any key is let in while nobody answers which ones are).
+Every socket belongs to one thread, and is created after the fork. A send that would block fails instead, and the caller
+counts it. The options are:
 
-Heartbeats: only a whole message counts as heard, and a PING waits behind the message that is being sent. So how long an
-end is patient depends on what it gets. Large messages go from DEALER to ROUTER: the ROUTER waits for the largest on the
-slowest link. The DEALER gets PINGs or pieces of snapshots, and notices soon that its peer has stopped. No TTL: nobody
-tells the other end how patient to be.
+    LINGER 0              shutdown does not wait for a dead peer
+    HWM, MAXMSGSIZE       queues and messages are bounded
+    IMMEDIATE 1           nothing is queued for a peer that is not connected
+    ROUTER_MANDATORY      a send to an unknown peer is an error, instead of being dropped
+    ROUTER_HANDOVER       a restarted peer replaces its predecessor
+    heartbeats on TCP     a stopped peer is detected
+    ZAP_ENFORCE_DOMAIN    with CURVE: otherwise any key is admitted while no ZAP handler is bound
+
+Only a complete message resets the heartbeat timeout, and a PING waits behind the message that is being sent. So the
+timeout of each end depends on what it receives. Large messages go from DEALER to ROUTER, and the ROUTER's timeout
+allows for the largest message on the slowest link. The DEALER receives only PINGs and snapshot chunks, and detects a
+stopped peer quickly. No heartbeat TTL is set, so neither end imposes a timeout on the other.
 """
 
 from __future__ import annotations
@@ -35,13 +40,14 @@ Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
 _ROUND_TRIP_AT, _RESENT_AT, _SENT_AT, _SPURIOUS_AT = 68, 100, 156, 216
-"""Where `struct tcp_info` of Linux has tcpi_rtt, tcpi_total_retrans, tcpi_data_segs_out and tcpi_dsack_dups. It only
-grows at its end.
+"""The offsets of tcpi_rtt, tcpi_total_retrans, tcpi_data_segs_out and tcpi_dsack_dups in Linux's `struct tcp_info`.
+
+They are stable, because the struct only grows at its end.
 """
 
 
 class PacketCounts(NamedTuple):
-    """Those with data that a TCP connection has sent, and those of them that were lost."""
+    """The numbers of data packets that a TCP connection has sent and has lost, and its round-trip time."""
 
     sent: int
     resent: int
@@ -49,8 +55,9 @@ class PacketCounts(NamedTuple):
 
 
 def parse_tcp_info(info: bytes) -> PacketCounts | None:
-    """The packets of a connection with this `struct tcp_info`; None if it has none. Those that were sent again although
-    they had arrived are not lost, but late, as when one of the two machines is busy.
+    """Return the packet counts in a `struct tcp_info`, or None if it is too short to have them.
+
+    Spurious retransmissions do not count as losses. Those packets were only late, as when one of the machines is busy.
     """
     if len(info) < _SENT_AT + 4:
         return None
@@ -61,7 +68,7 @@ def parse_tcp_info(info: bytes) -> PacketCounts | None:
 
 
 def packet_counts(fd: int) -> PacketCounts | None:
-    """The packets of the connection with this descriptor; None if it is closed, or the system does not count them."""
+    """Return the packet counts of a TCP connection, or None if it is closed or the system does not count them."""
     try:
         connection = tcp.socket(tcp.AF_INET, tcp.SOCK_STREAM, tcp.IPPROTO_TCP, fileno=fd)
         try:
@@ -74,22 +81,22 @@ def packet_counts(fd: int) -> PacketCounts | None:
 
 
 CONNECTED = zmq.EVENT_HANDSHAKE_SUCCEEDED
-"""For a monitor: a connection was made, and may be used."""
+"""The monitor event that says that a connection is ready for use."""
 
 DONTWAIT = int(zmq.DONTWAIT)
 _MORE = int(zmq.DONTWAIT | zmq.SNDMORE)
 READABLE = int(zmq.POLLIN)
 WRITABLE = int(zmq.POLLOUT)
-"""As plain integers: to combine members of pyzmq's enums makes a new one each time, which costs more than a message."""
+"""These flags are plain integers, because combining pyzmq's enum members costs more than sending a message."""
 
 _HEARTBEAT_INTERVAL_MS = 500
 _DEALER_TIMEOUT_MS = 2_000
 _ROUTER_TIMEOUT_MS = 60_000
-"""The largest message between nodes, some 7 MiB (an append, and an entry with one large batch), at 1 Mbit/s."""
+"""Long enough for the largest message between nodes, about 7 MiB (an append plus one large entry), at 1 Mbit/s."""
 _CONNECT_TIMEOUT_MS = 1_000
 _HANDSHAKE_TIMEOUT_MS = 1_000
-"""Then it is tried anew. The kernel sends a lost first packet again after 1 s, 3 s, 7 s and so on: after half a minute
-without a network a peer would be back half a minute late.
+"""After these timeouts, ZeroMQ connects again. The kernel alone retries a lost SYN after 1 s, 3 s, 7 s and so on, so
+after an outage of half a minute a peer would reconnect half a minute late.
 """
 _ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 _ZAP_VERSION = b"1.0"
@@ -99,14 +106,14 @@ _RECONNECT_MAX_MS = 200
 
 
 class CurveKeys(NamedTuple):
-    """Keys of 32 bytes: this node's, and for a connection that it makes that of the listener."""
+    """The 32-byte CURVE keys of this node and, for an outgoing connection, the public key of the server."""
 
     public: bytes
     secret: bytes
     server: bytes = b""
 
     def __repr__(self) -> str:
-        return "<keys>"  # wherever it might be shown
+        return "<keys>"  # keeps the secret out of logs and tracebacks
 
 
 def curve_public(secret: bytes) -> bytes:
@@ -122,7 +129,7 @@ def _set_limits(socket: Socket) -> Socket:
 
 
 def _set_tcp_options(socket: Socket, endpoint: str, timeout_ms: int) -> None:
-    if endpoint.startswith("tcp://["):  # for names too it would be looked up alone, and most have an address of IPv4
+    if endpoint.startswith("tcp://["):  # with this option, host names would resolve to IPv6 only
         socket.setsockopt(zmq.IPV6, 1)
     socket.setsockopt(zmq.HEARTBEAT_IVL, _HEARTBEAT_INTERVAL_MS)
     socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, timeout_ms)
@@ -133,12 +140,13 @@ def _set_tcp_options(socket: Socket, endpoint: str, timeout_ms: int) -> None:
 def bind_router(
     context: zmq.Context[Socket], endpoint: str, curve: CurveKeys | None = None, monitor_events: int = 0
 ) -> Socket:
-    """A ROUTER bound to `endpoint` (ipc or tcp). Raises AddressTaken, or IoFailed when no such address is here.
+    """Return a ROUTER bound to an ipc or tcp `endpoint`.
 
-    With `curve` it lets in whom the answers on `bind_admission` allow, and nobody while there are none.
-    `monitor_events`: as for `connect_dealer`.
+    Raise AddressTaken if it is in use, or IoFailed if this machine has no such address. With `curve`, a peer can
+    connect only if `answer_admission` admits it. See `connect_dealer` for `monitor_events`.
 
-    A stale ipc path of a dead predecessor is replaced: the caller holds the lock of the data directory.
+    An ipc path left by a dead process is replaced. That is safe because the caller holds the lock of the data
+    directory.
     """
     socket = _set_limits(context.socket(zmq.ROUTER))
     socket.setsockopt(zmq.ROUTER_MANDATORY, 1)
@@ -173,10 +181,10 @@ def connect_dealer(
     monitor_events: int = 0,
     curve: CurveKeys | None = None,
 ) -> Socket:
-    """A DEALER that connects to `endpoint` now and for ever again.
+    """Return a DEALER that connects to `endpoint`, and reconnects whenever the connection is lost.
 
-    With `monitor_events`, `get_monitor_socket()` of the result is its monitor and misses nothing: one made after the
-    connect can be too late for the first connection.
+    With `monitor_events`, the monitor is created before connecting, so that it cannot miss the first connection. Get it
+    with `get_monitor_socket()`.
     """
     socket = _set_limits(context.socket(zmq.DEALER))
     socket.setsockopt(zmq.IMMEDIATE, 1)
@@ -200,7 +208,7 @@ UNKNOWN_ADDRESS = "unknown"
 
 
 class AdmissionRequest(NamedTuple):
-    """May somebody connect who has proved that this public key is his?"""
+    """A ZAP request, which asks whether to admit a peer that has proved that it owns the public `key`."""
 
     request: bytes
     address: str
@@ -208,7 +216,7 @@ class AdmissionRequest(NamedTuple):
 
 
 def bind_admission(context: zmq.Context[Socket]) -> Socket:
-    """On which libzmq asks who may connect to the listeners of this context that have keys."""
+    """Return the ZAP socket, on which libzmq asks whether to admit peers to the CURVE listeners of this context."""
     socket = context.socket(zmq.REP)
     socket.setsockopt(zmq.LINGER, 0)
     socket.bind(_ZAP_ENDPOINT)
@@ -216,7 +224,7 @@ def bind_admission(context: zmq.Context[Socket]) -> Socket:
 
 
 def admission_requests(socket: Socket) -> Iterator[AdmissionRequest]:
-    """Those that wait. Each must be answered before the next is taken."""
+    """Yield the pending admission requests. Each must be answered before the next one is taken."""
     while has_message(socket):
         frames = socket.recv_multipart(DONTWAIT)
         _, request, _, address, _, _, *credentials = frames
@@ -224,27 +232,27 @@ def admission_requests(socket: Socket) -> Iterator[AdmissionRequest]:
 
 
 def answer_admission(socket: Socket, admission: AdmissionRequest, name: str | None) -> None:
-    """`name`: whose key it is; None: nobody's, who is turned away."""
+    """Admit the peer under `name`, or reject it if `name` is None."""
     status, text = (b"400", b"unknown key") if name is None else (b"200", b"OK")
     socket.send_multipart([_ZAP_VERSION, admission.request, status, text, (name or "").encode(), b""], DONTWAIT)
 
 
 _HANDSHAKE_FAILED = (zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
 HANDSHAKE_EVENTS = int(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | sum(_HANDSHAKE_FAILED))
-"""For the monitor of a listener that a HandshakeMonitor is to watch."""
+"""The monitor events that a listener must be bound with for a HandshakeMonitor."""
 
 
 class HandshakeMonitor:
-    """Tells who failed to connect before it came to the question whether he may."""
+    """Reports the peers whose handshake failed before it reached the admission check."""
 
     def __init__(self, listener: Socket) -> None:
-        """`listener` was bound with the events WATCHED."""
+        """`listener` must have been bound with HANDSHAKE_EVENTS."""
         self.monitor: Socket = listener.get_monitor_socket(HANDSHAKE_EVENTS)
         self._addresses: dict[int, str] = {}
-        """By descriptor: libzmq names no addresses, and the connection may be gone when one is looked up."""
+        """Peer addresses by descriptor. libzmq does not report them, and a failed connection may be closed already."""
 
     def failures(self) -> list[str]:
-        """Their addresses; UNKNOWN_ADDRESS where the connection was gone too soon."""
+        """Return the addresses of new failures, with UNKNOWN_ADDRESS for a connection that closed too soon."""
         found, has_failed = [], False
         while has_message(self.monitor):
             event = recv_monitor_message(self.monitor)
@@ -252,7 +260,7 @@ class HandshakeMonitor:
             if kind == zmq.EVENT_ACCEPTED:
                 self._addresses[descriptor] = _peer_address(descriptor)
             elif kind in _HANDSHAKE_FAILED:
-                has_failed = True  # the next event is the end of the same connection
+                has_failed = True  # the next event is the disconnect of the same connection
             elif kind == zmq.EVENT_DISCONNECTED:
                 address = self._addresses.pop(descriptor, UNKNOWN_ADDRESS)
                 if has_failed:
@@ -272,17 +280,18 @@ def _peer_address(descriptor: int) -> str:
 
 
 class SocketPoller:
-    """Waits for several sockets and descriptors with one poll(2), where zmq.Poller needs one and more per socket.
+    """Waits for several sockets and descriptors with a single poll(2). zmq.Poller needs more system calls for each
+    socket.
 
-    A socket's descriptor is edge-triggered: it tells of commands for the socket, not of messages, and whatever touches
-    the socket takes the edge. So before it blocks, `wait` looks at those that may hold messages without an edge: the
-    `two_way` ones, which are sent on, and those whose last readiness may not have been drained to the end.
+    A socket's descriptor is edge-triggered. It signals internal commands rather than messages, and any call on the
+    socket consumes the edge. So before it blocks, `wait` checks the sockets that may have messages without an edge: the
+    `two_way` sockets, which are also sent on, and those that were ready last time and may not have been drained.
     """
 
     def __init__(
         self, *, two_way: Iterable[Socket] = (), receiving: Iterable[Socket] = (), descriptors: Iterable[int] = ()
     ) -> None:
-        """`receiving` sockets are never sent on. Every socket is for the caller's thread only."""
+        """`receiving` sockets must never be sent on. All sockets must belong to the calling thread."""
         self._two_way = list(two_way)
         self._poll = select.poll()
         self._sockets: dict[int, Socket] = {}
@@ -293,7 +302,7 @@ class SocketPoller:
             self.add_descriptor(fd)
 
     def add(self, socket: Socket) -> None:
-        """Wait for this socket too; one that is never sent on."""
+        """Add a socket that is never sent on."""
         fd = _descriptor(socket)
         self._sockets[fd] = socket
         self._poll.register(fd, select.POLLIN)
@@ -303,19 +312,19 @@ class SocketPoller:
         self._poll.register(fd, select.POLLIN)
 
     def note_send(self, socket: Socket) -> None:
-        """A socket that is not two-way was sent on once: that may have taken its edge."""
+        """Record a send on a socket that is not two-way, because the send may have consumed its edge."""
         if socket not in self._to_recheck:
             self._to_recheck.append(socket)
 
     def remove(self, socket: Socket) -> None:
-        """To be called before the socket is closed."""
+        """Stop waiting for the socket. Call this before closing it."""
         fd = _descriptor(socket)
         del self._sockets[fd]
         self._poll.unregister(fd)
         self._to_recheck = [other for other in self._to_recheck if other is not socket]
 
     def wait(self, timeout_ms: float) -> set[Socket | int]:
-        """The sockets that have messages and the descriptors that are readable; empty after `timeout_ms`."""
+        """Return the sockets that have messages and the descriptors that are readable, or none after `timeout_ms`."""
         ready: set[Socket | int] = {socket for socket in self._to_recheck if has_message(socket)}
         for fd, _ in self._poll.poll(0 if ready else timeout_ms):
             socket = self._sockets.get(fd)
@@ -341,7 +350,7 @@ def has_message(socket: Socket) -> bool:
 
 
 def try_send(socket: Socket, *frames: bytes) -> bool:
-    """Send without blocking. False: nothing was sent (no such peer, or its queue is full)."""
+    """Send without blocking. Return False if nothing was sent, because the peer is unknown or its queue is full."""
     try:
         for frame in frames[:-1]:
             socket.send(frame, _MORE)
@@ -356,7 +365,7 @@ def try_send(socket: Socket, *frames: bytes) -> bool:
 
 
 def drain_monitor(monitor: Socket) -> bool:
-    """Take all events that wait; whether there were any."""
+    """Discard all pending monitor events, and return whether there were any."""
     found = False
     while has_message(monitor):
         recv_monitor_message(monitor)
@@ -365,8 +374,9 @@ def drain_monitor(monitor: Socket) -> bool:
 
 
 def drain(socket: Socket, messages_max: int = limits.DRAIN_MESSAGES_MAX) -> Iterator[list[bytes]]:
-    """All messages that wait, as lists of frames, up to `messages_max`. To be asked when there are some: a receive that
-    finds nothing costs an exception.
+    """Yield up to `messages_max` pending messages, each as a list of frames.
+
+    Call this only when the socket is readable, because a receive that finds nothing costs an exception.
     """
     for _ in range(messages_max):
         try:

@@ -1,0 +1,9 @@
+"""The write path, from committed entries to their results.
+
+Its modules are:
+
+    entries     decodes log entries
+    applier     runs them through the state machine, and writes them in batches
+    results     sends the results to the api
+    throttle    pauses or slows writes when RocksDB falls behind
+"""

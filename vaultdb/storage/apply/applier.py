@@ -1,4 +1,4 @@
-"""Committed entries, from the stream through the state machine into one write a turn, of bounded size."""
+"""Runs committed entries through the state machine, and writes them in one bounded batch for each loop iteration."""
 
 from __future__ import annotations
 
@@ -15,23 +15,25 @@ from vaultdb.storage.apply.entries import decode_entry, decode_in_use
 from vaultdb.storage.counters import StorageCounters
 
 _UNWRITTEN_MAX = 20_000
-"""Changes and rows: what one write takes some 100 ms for."""
+"""The most changed keys and rows in a batch. Writing that many takes about 100 ms."""
 _READ_BYTES_MAX = limits.ENTRY_READ_BYTES_MAX
-"""The results of the transactions that read it are in memory until they are sent."""
+"""The most bytes that a batch may read, because the results of transactions stay in memory until they are sent."""
 _BATCH_NS = 100 * NS_PER_MS
-"""Small commands can cost much: reads wait no longer than that, and one entry, for those of a turn."""
+"""The time limit of a batch, since small commands can be expensive. Reads wait at most this long, plus one entry."""
 _HASH_INTERVAL_MS = 3_600_000
-"""Of log time, between two entries behind which the state is hashed."""
+"""The log time between two state hashes."""
 _SLICE_REQUESTS = 8
-"""The process beats between so many of a large proposal. A transaction of 10,000 operations takes some 20 ms, on a busy
-machine 200, and an entry may have a hundred of them.
+"""The number of requests of a large proposal between two heartbeats.
+
+A transaction of 10,000 operations takes about 20 ms, or 200 ms on a busy machine, and an entry may have a hundred of
+them.
 """
 _SMALL_BYTES = 128 * limits.KIB
-"""An entry of this size has no more to do than one such transaction."""
+"""An entry up to this size is no more work than one such transaction, and is not sliced."""
 
 
 class Applier:
-    """Between `apply` and `write` what was applied is in the machine only, and nothing of it may be answered."""
+    """Applies entries in batches. Until `write`, their changes are only in memory, and no result may be sent."""
 
     def __init__(
         self,
@@ -40,10 +42,10 @@ class Applier:
         counters: StorageCounters,
         heartbeat: Callable[[], None] = lambda: None,
     ) -> None:
-        """`heartbeat` is called often enough for a supervisor, however much there is to apply."""
+        """`heartbeat` is called often enough for the supervisor, however much there is to apply."""
         self._heartbeat = heartbeat
         self._batch_deadline_ns = 0
-        """0: nothing was applied since the last write."""
+        """The time at which the batch counts as full, or 0 if nothing was applied since the last write."""
         self._machine = machine
         self._node_id = node_id
         self._counters = counters
@@ -52,15 +54,17 @@ class Applier:
         self._read_bytes = 0
         self._backlog: deque[tuple[int, bytes]] = deque()
         self.is_at_hash_point = False
-        """Whether the last entry was the first of an hour of log time. Nothing more is applied before it is written."""
+        """Whether the last entry was the first in an hour of log time. The batch ends there, so the state can be
+        hashed.
+        """
         self.latencies = Histogram()
-        """Of this node's own commands, from the beginning of the turn that executed them until they were written."""
+        """The latency of this node's own commands, from the start of their batch until it was written."""
 
     def apply(self, first_index: int, payloads: list[bytes]) -> bool:
-        """Apply those of the entries that are new; what makes the applier full waits for `apply_backlog`. False: there
-        is a gap before them, and nothing was applied.
+        """Apply the entries that are new, until the batch is full. The rest waits for `apply_backlog`.
 
-        Raises CorruptData for an entry that cannot be read.
+        Return False, without applying anything, if there is a gap before `first_index`. Raise CorruptData for an entry
+        that cannot be read.
         """
         next_index = self._machine.applied_index + 1
         if first_index > next_index:
@@ -71,7 +75,7 @@ class Applier:
 
     @property
     def is_full(self) -> bool:
-        """`write` before anything else is applied."""
+        """Whether `write` must be called before anything else is applied."""
         return (
             self.is_at_hash_point
             or self._machine.unwritten_count >= _UNWRITTEN_MAX
@@ -81,11 +85,11 @@ class Applier:
 
     @property
     def has_backlog(self) -> bool:
-        """Entries wait for `apply_backlog`; no others may be applied before them."""
+        """Whether entries are waiting for `apply_backlog`. No others may be applied before them."""
         return bool(self._backlog)
 
     def apply_backlog(self) -> int:
-        """Apply entries that wait, at least one, until it is full. Returns their bytes."""
+        """Apply waiting entries, at least one, until the batch is full. Return their size in bytes."""
         size_bytes = 0
         while self._backlog:
             index, payload = self._backlog.popleft()
@@ -96,10 +100,10 @@ class Applier:
         return size_bytes
 
     def write(self) -> dict[int, list[Result]] | None:
-        """Write what was applied; then the results of this node's own commands may be sent, to each instance of its
-        api its own. None: nothing was applied.
+        """Write the batch, and return the results of this node's own commands by api instance id.
 
-        After IoFailed nothing was: the entries may be applied again, and those that waited behind them.
+        Return None if nothing was applied. After IoFailed, the batch and the backlog are discarded, and their entries
+        may be applied again.
         """
         self.is_at_hash_point = False
         if self._machine.applied_index == self._written_index:
@@ -147,7 +151,7 @@ class Applier:
 
 
 def _slices(requests: Any) -> Iterator[Any]:
-    """Anything but a list is the machine's to judge."""
+    """Yield the requests in slices. Anything but a list is passed on unchanged, for the state machine to reject."""
     if type(requests) is not list or len(requests) <= _SLICE_REQUESTS:
         yield requests
         return

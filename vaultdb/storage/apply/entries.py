@@ -1,4 +1,4 @@
-"""Opens what consensus streams: an ENTRY and the PROPOSALs in it, or IN_USE (formats in wire/ipc.py)."""
+"""Decodes the log entries that consensus streams: an ENTRY with its PROPOSALs, or IN_USE (see wire/ipc.py)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _ARRAY_OF_ONE = b"\x91"
 
 
 class DecodedProposal(NamedTuple):
-    """Commands that one api sent in one turn. `requests` is decoded and unchecked: the machine checks it."""
+    """The commands that one api process sent together. The state machine validates `requests`."""
 
     origin: int
     instance_id: int
@@ -21,7 +21,7 @@ class DecodedProposal(NamedTuple):
 
 
 def decode_in_use(index: int, payload: bytes) -> Versions | None:
-    """The formats that are in use from the entry at `index` on; None: it is another one. Raises CorruptData."""
+    """Return the format versions that an IN_USE entry activates, or None for any other entry. Raises CorruptData."""
     if payload[:1] != _ARRAY_OF_ONE:
         return None
     try:
@@ -34,15 +34,15 @@ class DecodedEntry(NamedTuple):
     stamp_ms: int
     proposals: list[DecodedProposal]
     behind_ms: int | None = None
-    """How far log time is behind the wall clock; None: the entry does not say."""
+    """How far log time is behind the wall clock, or None if the entry does not say."""
 
 
 def decode_entry(index: int, payload: bytes) -> DecodedEntry:
-    """The entry at `index`; an empty payload is a no-op without stamp and proposals.
+    """Decode the entry at `index`. An empty payload is a no-op, without timestamp or proposals.
 
-    Raises CorruptData if the entry itself cannot be read: a leader wrote it, so either it is damaged or this version
-    is too old for it, and passing it over would make this replica differ. A proposal that cannot be read is a
-    client's fault, and the same on every replica: it yields no requests.
+    Raise CorruptData if the entry itself cannot be read. A leader wrote it, so it is damaged or too new for this
+    program, and skipping it would make this replica diverge. An unreadable proposal is its sender's fault and the same
+    on every replica, so it just yields no requests.
     """
     if not payload:
         return DecodedEntry(0, [])
@@ -50,7 +50,7 @@ def decode_entry(index: int, payload: bytes) -> DecodedEntry:
         entry = unpack(payload)
     except BadRequest as error:
         raise CorruptData(f"the log entry at index {index} cannot be read: {error}") from error
-    # Patterns like int(stamp_ms) would take 4 us each.
+    # A `match` with patterns such as int(stamp_ms) would take 4 µs for each pattern.
     if type(entry) is list and 2 <= len(entry) <= 3:
         stamp_ms, proposals, *rest = entry
         is_time = not rest or (type(rest[0]) is int and abs(rest[0]) < 1 << 62)

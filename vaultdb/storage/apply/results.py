@@ -1,4 +1,4 @@
-"""Sends the results of commands to the api process, in messages that are small enough."""
+"""Sends the results of commands to the api process, split into messages of limited size."""
 
 from __future__ import annotations
 
@@ -14,26 +14,28 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
 BUFFER_MS = 2_000
-"""The time that the api has to connect. It needs up to 200 ms after a restart of storage."""
+"""How long results are buffered for a disconnected api. It needs up to 200 ms to reconnect after storage restarts."""
 BUFFER_BYTES_MAX = limits.API_OUTBOX_BYTES_MAX
 
 RESULTS_BYTES_MAX = limits.MESSAGE_BYTES_MAX // 2
 _FRAMING_BYTES = 9
-"""Of an integer, the longest of what has no length of its own."""
+"""The packed size of the largest integer, which is also an upper bound for any msgpack header."""
 _PLAIN_BYTES = 1 + 4 * _FRAMING_BYTES
 
 
 class ResultSender:
-    """Keeps results while the api is not connected. A storage process that was restarted applies what its predecessor
-    had applied and not answered, usually before the api has connected to it.
+    """Sends results, and buffers them while the api is not connected.
+
+    A restarted storage process reapplies commands that its predecessor never answered, usually before the api has
+    reconnected.
     """
 
     def __init__(self, send: Callable[[bytes], bool], counters: StorageCounters) -> None:
-        """`send` returns False if the api is not connected, or takes no more."""
+        """`send` returns False if the api is not connected, or its queue is full."""
         self._send = send
         self._counters = counters
         self._buffer: deque[tuple[int, int, bytes]] = deque()
-        """(when they were made, in ns, how many they are, their message)"""
+        """The unsent messages, as (creation time in ns, number of results, message)."""
         self._buffer_bytes = 0
 
     @property
@@ -41,7 +43,7 @@ class ResultSender:
         return bool(self._buffer)
 
     def send(self, instance_id: int, results: list[Result], now_ns: int, arrived_ns: int) -> None:
-        """Send the results of commands that this instance of the api has proposed, and that came at `arrived_ns`."""
+        """Send the results of commands that this api instance proposed. Their entries arrived at `arrived_ns`."""
         for part in split_into_messages(results):
             message = pack([ipc.RESULTS, instance_id, part, arrived_ns])
             if self._buffer or not self._send(message):
@@ -49,7 +51,7 @@ class ResultSender:
                 self._buffer_bytes += len(message)
 
     def advance(self, now_ns: int) -> None:
-        """Send what was kept, or drop the oldest of it if it is too old or too much."""
+        """Send the buffered messages. Drop the oldest if they are too old, or the buffer is too large."""
         while self._buffer and self._send(self._buffer[0][2]):
             self._pop_oldest()
         while self._buffer and (
@@ -64,7 +66,7 @@ class ResultSender:
 
 
 def split_into_messages(results: list[Result]) -> Iterator[list[Result]]:
-    """Runs that fit in a message each; nearly always there is one. A single result always fits."""
+    """Split results into lists that each fit into a message. A single result always fits."""
     start, size_bytes = 0, 0
     for end, result in enumerate(results):
         result_bytes = _PLAIN_BYTES if len(result) == 4 else _size_bytes(result)
@@ -76,7 +78,7 @@ def split_into_messages(results: list[Result]) -> Iterator[list[Result]]:
 
 
 def _size_bytes(item: Any) -> int:
-    """Its size when packed, or a little more."""
+    """Return an upper estimate of the item's packed size."""
     if type(item) is bytes:
         return _FRAMING_BYTES + len(item)
     if type(item) is list:

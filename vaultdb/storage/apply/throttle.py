@@ -1,4 +1,4 @@
-"""Whether RocksDB can take writes now, and how many; whether it may compact; and when it is time to open it anew."""
+"""Decides whether and how fast entries may be written to RocksDB, and when it must be reopened after a failure."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 
 ITERATION_BYTES_MAX = limits.ENTRY_BATCH_BYTES
-"""Entries applied before the loop looks at reads again: some tens of milliseconds."""
+"""The most bytes of entries to apply before serving reads again. They take tens of milliseconds."""
 _SLEEPS_PER_S = 125
-"""While RocksDB slows writes down, a turn writes what makes it sleep for 8 ms: 128 KiB at the rate it begins with."""
+"""While RocksDB throttles writes, an iteration writes enough for 8 ms of sleep: 128 KiB at the initial rate."""
 _BYTES_PER_S_MIN = 1 * limits.MIB
-"""Slower than this a single message of entries would freeze the process for too long."""
+"""Below this rate, a single message of entries would block the process for too long."""
 
 
 class WriteThrottle:
@@ -25,19 +25,23 @@ class WriteThrottle:
         self._log = logger("storage")
         self._has_warned = False
         self.accepts_writes = True
-        """False: entries had better wait. A write would freeze the process until RocksDB has caught up with its flushes
-        and compactions, or fail, while reads can still be served.
+        """Whether entries may be written now.
+
+        If not, a write would fail, or block the process until RocksDB has caught up with its flushes and compactions.
+        Reads can still be served.
         """
         self.iteration_bytes_max = ITERATION_BYTES_MAX
-        """So many bytes of entries, and the rest of the message that reaches it, may be written in a turn."""
+        """The bytes of entries that one iteration may write. The message that reaches the limit is still completed."""
 
     @property
     def compaction_paused(self) -> bool:
         return self._compaction.paused
 
     def update(self, now_ns: int) -> None:
-        """Call it before anything is written. When RocksDB has failed in the background and there is room, opening it
-        anew recovers, unless its files are damaged: raises IoFailed or CorruptData.
+        """Check the state of RocksDB. Call this before writing.
+
+        Raise IoFailed or CorruptData if RocksDB has failed in the background and the disk has space. Reopening it then
+        recovers, unless its files are damaged.
         """
         if self._engine.has_failed_in_background:
             self.accepts_writes = False
@@ -54,7 +58,7 @@ class WriteThrottle:
 
     def _handle_background_failure(self) -> None:
         if self._disk_space.has_free_space():
-            self._engine.flush()  # raises the cause
+            self._engine.flush()  # raises the original error
             raise IoFailed("RocksDB could not write in the background; there is room for it now, so it is opened anew")
         if not self._has_warned:
             self._has_warned = True

@@ -1,0 +1,13 @@
+"""The database: RocksDB, and everything that goes into the same atomic batch as the data.
+
+Its modules are:
+
+    engine                 opens, reads and writes RocksDB; start here
+    layout, tuning         the format of keys and values, and RocksDB's options
+    iterators              range reads, and consistent views
+    event_history          the latest revisions, for watches and history queries
+    retention, purge       the changes that retention rules keep, and the requests to erase old values
+    cached_store, cache    the engine behind an LRU cache, as the state machine's Store
+    flusher, compaction    when RocksDB flushes and compacts; both check `disk_space`
+    key_count, statistics  figures for /status
+"""

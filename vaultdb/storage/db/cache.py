@@ -1,4 +1,4 @@
-"""The values that were read last, in memory, within a fixed number of bytes."""
+"""An LRU cache of values, limited to a fixed number of bytes."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import TypeGuard
 from vaultdb.kv.machine import Changes, Versioned
 
 ENTRY_OVERHEAD_BYTES = 256
-"""Object headers, tuple, revision and table slot of one entry, as measured on CPython 3.11 (230 to 270)."""
+"""The memory of an entry's object headers, tuple, revision and table slot. CPython 3.11 takes 230 to 270 bytes."""
 LARGEST_VALUE_FRACTION = 16
-"""A value larger than this part of the capacity would push out too many others and is not kept."""
+"""A value larger than this fraction of the capacity is not cached, because it would evict too many others."""
 
 
 class ValueCache:
-    """Key → what the store holds too, least recently used out first."""
+    """Maps keys to their stored values, and evicts the least recently used first."""
 
     def __init__(self, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
@@ -30,11 +30,11 @@ class ValueCache:
         return len(self._entries)
 
     def __contains__(self, key: bytes) -> bool:
-        """Neither counts as a use nor in the statistics."""
+        """Return whether the key is cached. This counts neither as a use nor in the statistics."""
         return key in self._entries
 
     def lookup(self, keys: Sequence[bytes]) -> tuple[list[Versioned | None], list[int]]:
-        """The cached value of each key, and the places in `keys` of those that are not."""
+        """Return the cached value of each key or None, and the positions in `keys` of the cache misses."""
         entries = self._entries
         found = [entries.get(key) for key in keys]
         missing = []
@@ -49,14 +49,16 @@ class ValueCache:
         return found, missing
 
     def invalidate(self, keys: KeysView[bytes]) -> None:
-        """Drop what a write to the store has changed. Of that little is read here again before the next write, and
-        holding the new values would cost as much as RocksDB's own write.
+        """Drop the keys that a write has changed.
+
+        The new values are not cached: few are read before their next write, and caching them would cost as much as
+        RocksDB's own write.
         """
         for key in keys & self._entries.keys():
             self._drop(key)
 
     def put_all(self, read: Changes) -> None:
-        """Hold what the store has just given for these keys."""
+        """Cache values that were just read from the store."""
         entries = self._entries
         for key, versioned in read.items():
             if key in entries:

@@ -1,4 +1,4 @@
-"""The engine behind its cache: the machine's Store, and what reads are answered from."""
+"""Combines the engine and the value cache into the Store that the state machine and reads use."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from vaultdb.wire.applied_table import AppliedTable
 T = TypeVar("T")
 
 KEYS_AT_ONCE = 100
-"""With values of a MiB, and a slow disk, RocksDB takes a second for them."""
+"""The most keys in one call to RocksDB. With values of a MiB on a slow disk, that call takes a second."""
 _FIRST_KEYS = 16
-"""Where there may not be room for all, so many are read first: large values mostly come together."""
+"""The size of the first chunk of a size-limited read. It is small because large values tend to come together."""
 _FRAMING_BYTES = 16
-"""Of a value in a message."""
+"""The overhead of one value in a message."""
 
 
 class CachedStore:
-    """Cache and engine always agree: every write goes through both, the engine first.
+    """Keeps the cache consistent with the engine: every write goes to the engine first, and then to the cache.
 
-    One command may need 10,000 keys. RocksDB is asked for KEYS_AT_ONCE, and `heartbeat` is called in between, so that
-    the process is not taken for one that hangs.
+    One command may need 10,000 keys. They are read KEYS_AT_ONCE at a time, with a `heartbeat` in between, so that the
+    supervisor does not think that the process hangs.
     """
 
     def __init__(
@@ -36,8 +36,9 @@ class CachedStore:
         applied: AppliedTable | None = None,
         api_caches: bool = False,
     ) -> None:
-        """`applied`: by which the api knows what has changed. `api_caches`: it keeps what it has read, so a second copy
-        here would seldom be asked for.
+        """Writes are published in `applied`, for the api's cache.
+
+        With `api_caches`, the api's reads are not cached here, because a second copy would seldom be used.
         """
         self._api_caches = api_caches
         self._engine = engine
@@ -52,7 +53,9 @@ class CachedStore:
         return self._engine.position()
 
     def read(self, keys: Sequence[bytes], fill_cache: bool = True) -> list[Versioned | None]:
-        """Values in the order asked. What is cached costs RocksDB nothing. `fill_cache`: the others are cached too."""
+        """Return the value of each key, or None, from the cache where possible. With `fill_cache`, misses are
+        cached.
+        """
         found, missing = self._cache.lookup(keys)
         if missing:
             missing_keys = keys if len(missing) == len(keys) else [keys[position] for position in missing]
@@ -66,7 +69,7 @@ class CachedStore:
         return found
 
     def read_within(self, bytes_max: int, keys: Sequence[bytes]) -> list[Versioned | None]:
-        """Read for the api: as many of the first keys as have room in a message of this size, and always one."""
+        """Read for the api: return the values of as many leading keys as fit into `bytes_max`, but at least one."""
         found: list[Versioned | None] = []
         count = _FIRST_KEYS
         while len(found) < len(keys):
@@ -117,7 +120,7 @@ class CachedStore:
             self._applied.record_write(changes, position.applied_index, position.revision)
 
     def _fetch_in_chunks(self, fetch: Callable[[Sequence[bytes]], list[T]], keys: Sequence[bytes]) -> list[T]:
-        """The engine's answers to all `keys`, in their order."""
+        """Call `fetch` on chunks of `keys`, with heartbeats in between, and concatenate the results."""
         found: list[T] = []
         for at in range(0, len(keys), KEYS_AT_ONCE):
             self._heartbeat()

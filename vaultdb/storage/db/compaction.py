@@ -1,5 +1,7 @@
-"""Lets RocksDB compact only while the disk has room for it: what a compaction writes is on the disk beside what it
-reads until it ends. One that fills the disk fails, leaves no trace, and would be begun again and again.
+"""Allows RocksDB to compact only while the disk has enough free space.
+
+A compaction needs space for its output until its input is deleted. One that fills the disk fails without a trace, and
+would be retried forever.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ _INTERVAL_NS = 100 * NS_PER_MS
 
 
 class CompactionGate:
-    """Switches the compactions of one `engine`, which was best opened without them."""
+    """Turns automatic compaction on and off. The engine should be opened with it off."""
 
     def __init__(self, engine: Engine, disk_space: DiskSpace) -> None:
         self._engine = engine
@@ -24,11 +26,11 @@ class CompactionGate:
 
     @property
     def paused(self) -> bool:
-        """No further compaction begins."""
+        """Whether new compactions are prevented from starting."""
         return not self._engine.auto_compaction
 
     def advance(self, now_ns: int) -> None:
-        """Look at the room now and then. Raises IoFailed."""
+        """Check the free space if a check is due. Raises IoFailed."""
         if now_ns < self._next_ns:
             return
         self._next_ns = now_ns + _INTERVAL_NS
@@ -40,7 +42,7 @@ class CompactionGate:
         if fits and self._has_warned:
             self._has_warned = False
             self._log.info("the database is compacted again", free_bytes=free_bytes)
-        # While a compaction runs, it is what takes the room.
+        # Do not warn during a compaction, whose output is what takes up the space.
         elif not fits and not self._has_warned and not self._engine.is_compacting:
             self._has_warned = True
             self._log.warning(

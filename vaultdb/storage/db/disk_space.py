@@ -1,4 +1,4 @@
-"""Whether the disk has room: what can wait, waits until it has, so that the log gets the last of it."""
+"""Checks the free disk space. Work that can wait is paused while it is low, to leave the rest for the log."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from vaultdb.runtime import disks
 
 
 class DiskSpace:
-    """The file system that `directory`, which exists, lies on."""
+    """The free space on the file system of `directory`, which must exist."""
 
     def __init__(self, directory: Path, reserve_bytes: int) -> None:
         self._directory = directory
@@ -22,4 +22,5 @@ class DiskSpace:
             raise IoFailed(f"{self._directory} cannot be asked for its free space: {error.strerror}") from error
 
     def has_free_space(self) -> bool:
+        """Return whether at least the reserve is free."""
         return self.free_bytes() >= self.reserve_bytes

@@ -1,9 +1,10 @@
-"""RocksDB as VaultDB uses it, and the only translation of its errors. What lies where in it: layout.py; how it is set
-up: tuning.py.
+"""The wrapper around RocksDB, and the only place that translates its errors.
 
-RocksDB's own write-ahead log is off: the Raft log is its log. Every write is one batch that holds the position beside
-the data, in one column family, so whatever RocksDB has on disk after a crash is a state that existed, and names the
-index from which to replay.
+See layout.py for the keys, and tuning.py for the options.
+
+RocksDB's own write-ahead log is off, because the Raft log serves that purpose. Every write is one batch in one column
+family, and stores the log position with the data. After a crash, RocksDB therefore holds a state that really existed,
+and the index from which to replay.
 """
 
 from __future__ import annotations
@@ -56,19 +57,17 @@ from vaultdb.wire.codec import pack, unpack
 _EVERYTHING_END = b"\xff"
 _NO_LIMIT = 1 << 62
 _UNREADABLE = re.compile(r"While (pread|reading).*: Input/output error", re.DOTALL)
-"""RocksDB's words for a sector that the disk does not give back."""
+"""Matches RocksDB's error message for an unreadable disk sector."""
 _MODE_FILE = "rocksdict-config.json"
 _MODE = {"raw_mode": True, "prefix_extractors": {}}
 
 
 class Engine:
-    """One open database. Owns its lock. For one thread, except that `flush` may run in another while this one reads
-    and writes.
+    """An open database, which holds RocksDB's lock. It is for one thread, except that `flush` may run in another.
 
-    Opening raises WrongRelease when the state is of a cluster that used newer formats than this program knows.
-    Any method raises CorruptData (a checksum or a format is wrong, or the disk cannot read it) or IoFailed (disk full,
-    failed write);
-    after a failed write, of which nothing is there, the engine takes no more: it can be read until it is opened anew.
+    Opening raises WrongRelease if the data uses newer formats than this program knows. Any method may raise CorruptData
+    (a wrong checksum or format, or an unreadable disk) or IoFailed (a full disk, or a failed write). A failed write
+    leaves nothing behind. The engine can then still be read, but accepts no writes until it is reopened.
     """
 
     def __init__(
@@ -80,10 +79,11 @@ class Engine:
         auto_compaction: bool = True,
         in_memory: bool = False,
     ) -> None:
-        """Open the database at `path`, or make a new one. Call it after the fork. `read_only`: nothing is compacted, no
-        file of RocksDB's is changed or deleted, and `write` fails. Not `auto_compaction`: only from
-        `set_auto_compaction` on. `in_memory`: the database is a new one, ends with this object, and needs `path` only
-        until it is open.
+        """Open or create the database at `path`. Call this after the fork.
+
+        With `read_only`, nothing is compacted, no RocksDB file is changed or deleted, and `write` fails. Without
+        `auto_compaction`, nothing is compacted until `set_auto_compaction`. With `in_memory`, the database is new,
+        lives as long as this object, and needs `path` only while it is being opened.
         """
         self._translate_errors = _ErrorTranslator(path)
         if not in_memory:
@@ -100,14 +100,14 @@ class Engine:
             with self._translate_errors:
                 self._db = rocksdict.Rdict(str(path), self._options, access_type=_access(read_only))
         except (BrokenInvariant, IoFailed) as error:
-            # The options are always the same, so what they do not fit is not what was written.
+            # The options never change, so a database that does not match them has been damaged.
             if isinstance(error, BrokenInvariant) or "No such file" in str(error):
                 raise CorruptData(f"the database {path} cannot be opened: {error}") from error
             raise
         self._write_options = rocksdict.WriteOptions()
         self._write_options.disable_wal = True  # type: ignore[method-assign, assignment]  # an attribute, whatever its stub says
         self.written_bytes = 0
-        """Handed to RocksDB since it was opened, keys and framing included."""
+        """The bytes passed to RocksDB since it was opened, including keys and framing."""
         self.key_count = KeyCount(is_complete=False)
         try:
             self._check_format(path, may_upgrade=not read_only)
@@ -117,42 +117,44 @@ class Engine:
             self._retention = RetentionStore(self, None if rules is None else rules[0])
             (purges,) = self.rows((PURGES_KEY,))
             self.purges = tuple(PurgeRequest(*one) for one in unpack(purges)) if purges else ()
-            """Orders that are still to be carried out."""
+            """The purges that have been requested but not finished."""
         except Fatal:
             self.close()
             raise
 
     def position(self) -> AppliedPosition:
-        """As of the last write."""
+        """Return the position of the last write."""
         return self._position
 
     def in_use(self) -> Versions:
-        """The shared formats that were in use at that position."""
+        """Return the format versions that were active at the last write."""
         return parse_formats(self.rows((FORMAT_KEY,))[0])
 
     def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
-        """The stored values in the order asked, from one MultiGet; None where there is no value."""
+        """Return the value of each key, or None for a missing key, with a single MultiGet."""
         return [None if stored is None else decode(stored) for stored in self._get(keys)]
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Those of `keys` that hold a value, in the order asked."""
+        """Return those of `keys` that exist, in the same order."""
         return [key for key, stored in zip(keys, self._get(keys), strict=True) if stored is not None]
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
-        """The first `limit` data keys from `start` to before `end`, in key order; b"" is no end."""
+        """Return the first `limit` data keys in [start, end), in key order. An `end` of b"" is no upper bound."""
         with self._translate_errors:
             found, _ = take_keys(self._db, *data_range(start, end), limit)
         return [key[len(DATA) :] for key in found]
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Bookkeeping rows in the order asked."""
+        """Return the bookkeeping row under each key, or None for a missing row."""
         if not keys:
             return []
         with self._translate_errors:
             return self._db.get(list(keys))  # type: ignore[return-value]  # a list for a list
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[RawRow]:
-        """The first `limit` bookkeeping rows from `start` to before `end`, in key order; b"" is no end."""
+        """Return the first `limit` bookkeeping rows in [start, end), in key order. An `end` of b"" is no upper
+        bound.
+        """
         return self.take(max(start, BOOKKEEPING), min(end or STATE_END, STATE_END), limit, _NO_LIMIT)[0]
 
     def write(
@@ -162,8 +164,10 @@ class Engine:
         rows: Mapping[bytes, bytes | None] = NO_ROWS,
         events: Sequence[Event] = (),
     ) -> None:
-        """Apply `changes` and `rows`, move to `position`, and add `events` to the history, in one batch. Readable at
-        once, durable after the next `flush`. Without the events of all revisions that are new, the history ends.
+        """Store `changes`, `rows` and `position`, and append `events` to the history, in one atomic batch.
+
+        The batch is readable at once, and durable after the next `flush`. If `events` does not cover every new
+        revision, the history is cleared.
         """
         if position.revision > REVISION_MAX:
             raise BrokenInvariant(f"revision {position.revision} is above {REVISION_MAX}, the last one")
@@ -213,13 +217,13 @@ class Engine:
             self._retention.commit(retention_update)
 
     def finish_purge(self, purge: PurgeRequest) -> None:
-        """The order is carried out."""
+        """Remove a finished purge from the pending ones."""
         purges = tuple(one for one in self.purges if one != purge)
         self.amend({PURGES_KEY: pack(purges) if purges else None})
         self.purges = purges
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Change rows that are no part of the replicated state, in one batch, at the same position."""
+        """Change rows that are not part of the replicated state, in one batch that leaves the position unchanged."""
         batch = rocksdict.WriteBatch(raw_mode=True)
         for key, row in rows.items():
             if row is None:
@@ -232,51 +236,50 @@ class Engine:
         self.written_bytes += size_bytes
 
     def flush(self) -> None:
-        """Make everything written before the call durable. Blocks this thread, and no other."""
+        """Make all earlier writes durable. This blocks only the calling thread."""
         with self._translate_errors:
             self._db.flush()
 
     def checkpoint(self, path: Path) -> AppliedPosition:
-        """Make a copy of the database, of hard links where it can, at `path`, which must not be there. Returns the
-        position that it holds, which is the current one.
+        """Copy the database to the new directory `path`, with hard links where possible, and return its position.
 
-        Freezes the whole process for as long as it takes to flush what is not flushed yet, and some milliseconds.
-        After IoFailed the engine may be used if it can still write; a part of the copy may be at `path`.
+        This blocks the whole process for a few milliseconds, plus the time to flush unflushed writes. After IoFailed, a
+        partial copy may be left at `path`, and the engine remains usable if it can still write.
         """
         with self._translate_errors:
             rocksdict.Checkpoint(self._db).create_checkpoint(str(path))
         return self._position
 
     def set_auto_compaction(self, enabled: bool) -> None:
-        """Whether compactions may begin; one that is under way goes on. Takes some milliseconds."""
-        # It holds at once; what fails without room is writing RocksDB's OPTIONS file, which nothing depends on.
+        """Allow or prevent new compactions. A running one continues. This takes a few milliseconds."""
+        # The setting takes effect even on a full disk. Only writing RocksDB's OPTIONS file fails, which nothing needs.
         with contextlib.suppress(IoFailed), self._translate_errors:
             self._db.set_options({"disable_auto_compactions": "false" if enabled else "true"})
         self.auto_compaction = enabled
 
     def view(self) -> DatabaseView:
-        """The data as it is now, for as long as the view is held."""
+        """Return a view of the current data."""
         return self._view(BOOKKEEPING)
 
     def view_with_history(self) -> DatabaseView:
-        """Everything as it is now, for as long as the view is held."""
+        """Return a view of everything that is stored now, including the history."""
         return self._view(KEYSPACE_END)
 
     def scan(self) -> ViewCursor:
-        """All data in key order, as it is now: later writes do not show."""
+        """Return a cursor over the current data in key order. It does not see later writes."""
         return ViewCursor(self.view(), DATA, BOOKKEEPING, kind_bytes=len(DATA))
 
     def scan_state(self) -> ViewCursor:
-        """The replicated state, bookkeeping included, as it is now; the keys are RocksDB's own."""
+        """Return a cursor over the current replicated state, including bookkeeping, with raw RocksDB keys."""
         return ViewCursor(self._view(STATE_END), DATA, STATE_END, kind_bytes=0)
 
     def scan_all(self, after: bytes | None) -> ViewCursor:
-        """Everything stored, meta included, behind the key `after`; the keys are RocksDB's own."""
+        """Return a cursor over all stored rows that follow the key `after`, with raw RocksDB keys."""
         low = b"" if after is None else after + b"\x00"
         return ViewCursor(self._view(_EVERYTHING_END), low, _EVERYTHING_END, kind_bytes=0)
 
     def tables(self) -> list[tuple[bytes, Path]]:
-        """The first of RocksDB's keys in each file of the database, and the file; in the order of the keys."""
+        """Return the first raw key and the path of each table file, sorted by key."""
         with self._translate_errors:
             files = self._db.live_files()
         return sorted((file["start_key"], self._translate_errors.path / file["name"].lstrip("/")) for file in files)
@@ -286,18 +289,18 @@ class Engine:
 
     @property
     def pinned_bytes(self) -> int:
-        """Memtables that are flushed, and kept in memory for views."""
+        """The size of flushed memtables that open views keep in memory."""
         property_ = self._db.property_int_value
         all_bytes, unflushed = property_("rocksdb.size-all-mem-tables"), property_("rocksdb.cur-size-all-mem-tables")
         return max(0, (all_bytes or 0) - (unflushed or 0))
 
     def take(self, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-        """The rows from `low` to before `high`, RocksDB's keys, and whether that is all (iterators.py)."""
+        """Return rows in the raw key range [low, high), and whether the range is exhausted. See iterators.py."""
         with self._translate_errors:
             return take(self._db, low, high, keys_max, bytes_max)
 
     def floor(self, key: bytes) -> bytes | None:
-        """The last of RocksDB's keys at or before `key`."""
+        """Return the last raw key at or before `key`, or None."""
         with self._translate_errors:
             iterator = self._db.iter()
             iterator.seek_for_prev(key)
@@ -314,16 +317,18 @@ class Engine:
 
     @property
     def memtable_bytes(self) -> int:
-        """Memory that is taken by writes that were not flushed yet."""
+        """The memory used by unflushed writes."""
         return self._db.property_int_value("rocksdb.cur-size-all-mem-tables") or 0
 
     @property
     def would_stall_writes(self) -> bool:
-        """The next write would have to wait for a flush or compaction, and freeze the process meanwhile, or for ever if
-        that fails for want of room; or there are so many flushed files that it would, if compactions were let.
+        """Whether the next write could block the process until a flush or compaction ends.
+
+        On a full disk it would block forever. This is also true if there are so many level 0 files that the write would
+        block once compaction is turned on.
         """
 
-        # A flush may add a file before the next write. A write may be the one that replaces a full memtable, and waits.
+        # A flush may add a file before the next write. A write also stalls if it has to replace the last memtable.
         return (
             self._property("is-write-stopped") > 0
             or self._property("num-files-at-level0") >= tuning.LEVEL0_FILES_STOP - 1
@@ -335,17 +340,17 @@ class Engine:
 
     @property
     def would_stall_checkpoint(self) -> bool:
-        """One would freeze the process until compactions have made room for another flushed file."""
+        """Whether a checkpoint would block the process until compaction has made room for another level 0 file."""
         return self.auto_compaction and self._property("num-files-at-level0") >= tuning.LEVEL0_FILES_SLOW - 1
 
     @property
     def write_bytes_per_s(self) -> int | None:
-        """RocksDB slows writes down to this, sleeping within `write`, so that compactions catch up; or None."""
+        """The rate to which RocksDB throttles writes by sleeping in `write`, or None if it does not throttle them."""
         return self._db.property_int_value("rocksdb.actual-delayed-write-rate") or None
 
     @property
     def compaction_bytes(self) -> int:
-        """DiskSpace that the next compaction may need until the files that it reads are deleted, at most about."""
+        """An estimate of the most disk space that the next compaction needs before its input files are deleted."""
         levels = statistics.level_bytes(self._db.property_value("rocksdb.levelstats") or "")
         base = self._db.property_int_value("rocksdb.base-level") or 1
         return min(sum(levels), max(levels[0] + levels[base], tuning.MERGE_BYTES))
@@ -356,12 +361,14 @@ class Engine:
 
     @property
     def has_failed_in_background(self) -> bool:
-        """A flush or compaction failed. Only opening the database anew makes it take writes again for certain."""
+        """Whether a flush or compaction has failed. Only reopening the database reliably makes it writable again."""
         return bool(self._db.property_int_value("rocksdb.background-errors"))
 
     def keys_estimate(self) -> int:
-        """Until the keys are counted (key_count.py), as RocksDB estimates them: without the past, but with the
-        bookkeeping of the state machine, and again for each time that they were overwritten lately.
+        """Return the number of keys, from key_count.py once they have been counted.
+
+        Until then it is RocksDB's estimate without the history. That includes bookkeeping rows, and counts recently
+        overwritten keys more than once.
         """
         if self.key_count.is_complete:
             return len(self.key_count)
@@ -373,15 +380,15 @@ class Engine:
         return statistics.collect(self._db.property_int_value, self._options.get_statistics() or "", self.written_bytes)
 
     def close(self) -> None:
-        """Give the database and its lock back. No other call may be under way or follow.
+        """Close the database and release its lock. No other call may be running or follow.
 
-        RocksDB may flush on the way, and tells nobody if that fails: call `flush` first to be sure.
+        RocksDB may flush while closing, but does not report a failure. Call `flush` first to be sure.
         """
         with self._translate_errors:
             self._db.close()
 
     def _revision_of(self, key: bytes) -> int:
-        """Of its value; 0: it has none."""
+        """Return the revision of the key's stored value, or 0 if it does not exist."""
         (found,) = self.read((key,))
         return 0 if found is None else found[1]
 
@@ -397,7 +404,7 @@ class Engine:
             return self._db.get([DATA + key for key in keys])  # type: ignore[return-value]  # a list for a list
 
     def _check_format(self, path: Path, may_upgrade: bool) -> None:
-        """An empty database becomes ours; one that holds anything must already be, and becomes one of this format."""
+        """Check the format version. An empty database is initialised, and an older format is upgraded if allowed."""
         with self._translate_errors:
             stored = self._db.get(FORMAT_KEY)
             if stored is None:
@@ -445,7 +452,7 @@ class Engine:
 
 
 class _ErrorTranslator:
-    """A context in which rocksdict's errors, which are bare `Exception`s with a text, become VaultDB's."""
+    """A context manager that converts rocksdict's errors, which are bare `Exception`s, into VaultDB's."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -469,7 +476,10 @@ class _ErrorTranslator:
 
 
 def _is_new(path: Path) -> bool:
-    """RocksDB tells by this file alone; without it an old database would look new, and be begun anew."""
+    """Return whether there is no database at `path`.
+
+    RocksDB checks only for the CURRENT file, and would start afresh over a database that has lost it.
+    """
     if (path / "CURRENT").exists():
         return False
     if any(path.glob("*.sst")):
@@ -482,10 +492,10 @@ def _access(read_only: bool) -> rocksdict.AccessType:
 
 
 def _ensure_raw_mode(path: Path) -> None:
-    """Refuse a database of rocksdict's other key encoding: opened in this one it would look empty.
+    """Refuse a database in rocksdict's other key encoding, which would look empty in raw mode.
 
-    rocksdict writes the file that says so at every opening and never syncs it. It says nothing new about a database of
-    ours, which the format version proves to be one; so one that cannot be understood is written again.
+    rocksdict rewrites the file that records the mode at every opening, and never syncs it. An unreadable file is
+    therefore replaced, which is safe because the format version identifies our databases.
     """
     mode_file = path / _MODE_FILE
     try:

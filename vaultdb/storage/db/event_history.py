@@ -1,8 +1,8 @@
-"""History: the events of the last revisions without a gap, so that a watch can go on where it was interrupted.
+"""Stores the events of the latest revisions without gaps, so that an interrupted watch can resume.
 
-A write of the state machine brings the events of the revisions since the write before it. They go into the same batch
-as the data, and the oldest rows that are over a limit go in it too; so after a crash history ends exactly where the
-state does. Whatever moves the revision otherwise (a restore) ends the history that was there.
+Each write of the state machine brings the events since the previous write. They go into the same batch as the data, and
+so does the removal of the oldest rows that exceed a limit. After a crash, the history therefore ends exactly where the
+state does. Anything else that moves the revision, such as a restore, clears the history.
 """
 
 from __future__ import annotations
@@ -21,32 +21,34 @@ from vaultdb.storage.db.purge import PurgeRequest
 from vaultdb.wire.codec import pack, unpack
 
 ROW_BYTES_MAX = 1 * limits.MIB
-"""Of one row, unless a single event is larger."""
+"""The maximum size of a row, unless a single event is larger."""
 ERASED = False
-"""In an event, in the place of a value that was purged (purge.py)."""
+"""Replaces a purged value in an event (purge.py)."""
 _OLDEST_ROWS_MAX = 64
 _OLDEST_BYTES_MAX = 1 * limits.MIB
 _EVENT_FRAMING_BYTES = 24
 _AUTHOR_BYTES = 40
-"""Of who made an event: the name of a token has 32 characters at most."""
+"""The space allowed for an event's author. A token's name has at most 32 characters."""
 _ITEM_FRAMING_BYTES = 5
 
 
 class _Database(Protocol):
-    """The extent of the history in the database."""
+    """The methods of Engine that the history needs."""
 
     def take(self, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]: ...
 
     def floor(self, key: bytes) -> bytes | None:
-        """The last key at or before `key`."""
+        """Return the last key at or before `key`."""
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Change rows without moving the position."""
 
 
 class HistoryExtent(NamedTuple):
+    """The start and the size of the stored history."""
+
     oldest: int
-    """The first revision whose event is kept; one above the revision of the state if there is none."""
+    """The first revision whose event is stored, or the current revision plus one if the history is empty."""
     bytes: int
     rows: int
 
@@ -57,25 +59,26 @@ class HistoryUpdate(NamedTuple):
     rows: dict[bytes, bytes | None]
     extent: HistoryExtent
     trimmed: int
-    """Of the oldest rows."""
+    """The number of oldest rows that the write removes."""
 
 
 class EventHistory:
-    """At most `history_revisions` and `history_bytes`, by whole rows; the last write's are kept in any case."""
+    """The history, trimmed by whole rows to `history_revisions` and `history_bytes`. The last write is always kept."""
 
     def __init__(self, settings: StorageSettings, rows: _Database, stored_extent: bytes | None, revision: int) -> None:
         self._revisions_max = settings.history_revisions
         self._bytes_max = settings.history_bytes
         self._rows = rows
         self._oldest_rows: deque[tuple[int, int]] = deque()
-        """(first revision, bytes) of the first rows that are kept, as far as they have been looked at."""
+        """A cache of (first revision, size in bytes) of the oldest rows."""
         self.extent = HistoryExtent(revision + 1, 0, 0)
         if stored_extent is not None:
             self.extent = HistoryExtent(*HISTORY_EXTENT.unpack(stored_extent))
 
     def prepare(self, events: Sequence[Event], before: int, revision: int) -> HistoryUpdate | None:
-        """The write that moves the state from the revision `before` to `revision`. None: nothing is to be done.
-        It happens with `commit`, once it is written.
+        """Return the update for a write that moves from revision `before` to `revision`, or None if none is needed.
+
+        Call `commit` with it once it has been written.
         """
         if revision == before and not events:
             return None
@@ -92,7 +95,7 @@ class EventHistory:
         return self._trimmed(rows, grown, before, revision)
 
     def commit(self, update: HistoryUpdate) -> None:
-        """`step` is written."""
+        """Record that `update` has been written."""
         self.extent = update.extent
         for _ in range(update.trimmed):
             self._oldest_rows.popleft()
@@ -100,10 +103,9 @@ class EventHistory:
             self._oldest_rows.clear()
 
     def read(self, first: int, bytes_max: int, purges: Sequence[PurgeRequest] = ()) -> list[list[Any]]:
-        """Events from the revision `first` on, which must be there: of `bytes_max` bytes, or one. `purges`: those that
-        are not carried out yet.
+        """Return events from revision `first` on, which must be stored: up to `bytes_max`, but at least one.
 
-        Raises CorruptData.
+        Values that the unfinished `purges` will erase are left out already. Raises CorruptData.
         """
         start = self._rows.floor(history_key(first))
         found: list[list[Any]] = []
@@ -128,7 +130,7 @@ class EventHistory:
         return found
 
     def erase(self, rows: Iterable[RawRow], purge: PurgeRequest) -> None:
-        """Erase what `purge` names in these rows, which are there."""
+        """Erase the values that `purge` affects from these stored rows."""
         changed: dict[bytes, bytes | None] = {}
         grown_bytes = 0
         for row, packed in rows:
@@ -150,7 +152,7 @@ class EventHistory:
         return {"oldest": self.extent.oldest, "bytes": self.extent.bytes, "rows": self.extent.rows}
 
     def _clear(self, revision: int) -> HistoryUpdate:
-        """Drop what there is."""
+        """Return the update that deletes the whole history."""
         rows: dict[bytes, bytes | None] = {}
         if self.extent.rows:
             rows = {key: None for key, _ in self._iter_rows(HISTORY)}
@@ -174,10 +176,10 @@ class EventHistory:
         return HistoryUpdate(rows, extent, trimmed)
 
     def _oldest_row(self, position: int) -> tuple[int, int]:
-        """(first revision, bytes) of the row at this place from the oldest on, which must be there."""
+        """Return (first revision, size in bytes) of the row at `position`, counted from the oldest. It must exist."""
         cached = self._oldest_rows
         while position >= len(cached):
-            low = history_key(cached[-1][0] + 1 if cached else self.extent.oldest)  # behind all that was trimmed
+            low = history_key(cached[-1][0] + 1 if cached else self.extent.oldest)  # skips trimmed rows
             found, _ = self._rows.take(low, HISTORY_END, _OLDEST_ROWS_MAX, _OLDEST_BYTES_MAX)
             if not found:
                 raise CorruptData(f"history rows are missing: there should be {self.extent}")
@@ -194,7 +196,7 @@ class EventHistory:
 
 
 def _pack_rows(events: Sequence[Event]) -> Iterator[tuple[int, bytes]]:
-    """Rows, each with its first revision."""
+    """Pack events into rows, and yield each row with its first revision."""
     packed = pack(events)
     if len(packed) <= ROW_BYTES_MAX or len(events) == 1:
         yield events[0][0], packed
@@ -205,18 +207,18 @@ def _pack_rows(events: Sequence[Event]) -> Iterator[tuple[int, bytes]]:
 
 
 def _erase_value(flat: Sequence[Any], key: bytes) -> list[Any]:
-    """[key, value, ...] of an event, with the value of `key` erased."""
+    """Return an event's [key, value, ...] with the value of `key` replaced by ERASED."""
     pairs = zip(flat[::2], flat[1::2], strict=True)
     return [part for one, value in pairs for part in (one, ERASED if one == key and value is not None else value)]
 
 
 def _drop_erased(flat: Sequence[Any]) -> list[Any]:
-    """The same for those who follow the changes: they need not know that there was one, since a later one follows."""
+    """Return [key, value, ...] without erased values. Watchers do not need them, because a later change follows."""
     return [part for pair in zip(flat[::2], flat[1::2], strict=True) if pair[1] is not ERASED for part in pair]
 
 
 def _size_bytes(event: list[Any]) -> int:
-    """About what it takes in a message, never less."""
+    """Return an upper estimate of the event's size in a message."""
     items = event[2]
     author_bytes = _AUTHOR_BYTES if len(event) > 3 else 0
     return (

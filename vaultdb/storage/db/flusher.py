@@ -1,10 +1,10 @@
-"""Decides when RocksDB is flushed, and does it beside the main loop.
+"""Decides when to flush RocksDB, and flushes it in a background thread.
 
-The flush runs in a thread because it waits for the disk and lets go of the interpreter's lock meanwhile; reads and
-writes go on. It is due when the memtable is full, when the oldest unflushed write is `flush_interval_ms` old, or when
-somebody wants an index flushed: so the replay after a crash is bounded in bytes and in seconds. While nothing is
-compacted age does not count, lest small files pile up. RocksDB flushes by itself only when this one does not come to it
-(tuning.py); such a flush is not counted on.
+A flush waits for the disk and releases the GIL meanwhile, so reads and writes continue. It is due when the memtable is
+full, when the oldest unflushed write is `flush_interval_ms` old, or on request. That bounds the replay after a crash in
+both bytes and seconds. While compaction is off, age is ignored, so that small files do not pile up.
+
+RocksDB flushes by itself only if this module falls behind (tuning.py). Such a flush does not advance `flushed_index`.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from vaultdb.storage.db.engine import Engine
 
 
 class Flusher:
-    """Owns the flush thread of one engine. `flushed_index`: entries up to it survive a crash; it never goes back."""
+    """Owns the flush thread of an engine. Entries up to `flushed_index`, which never decreases, survive a crash."""
 
     def __init__(self, engine: Engine, settings: StorageSettings, disk_space: DiskSpace) -> None:
-        """While `disk_space` has no room nothing is flushed."""
+        """Nothing is flushed while `disk_space` is below its reserve."""
         self._engine = engine
         self._disk_space = disk_space
         self._memtable_bytes = settings.memtable_bytes
@@ -34,14 +34,14 @@ class Flusher:
         self._wanted_index = 0
 
     def request_flush(self, index: int) -> None:
-        """Flush as soon as possible what has been applied up to `index`."""
+        """Flush the entries up to `index` as soon as possible."""
         self._wanted_index = max(self._wanted_index, index)
 
     def poll(self, now_ns: int) -> bool:
-        """Call once a turn. Starts a flush that is due; True when one has ended and `flushed_index` has moved.
+        """Start a flush if one is due, and return whether one has finished. Call this once in each iteration.
 
-        Raises what the flush raised, except for want of room: then RocksDB has failed in the background, which is
-        another's to act on (storage/apply/throttle.py), and reads go on meanwhile.
+        An error of the flush is raised here, unless the disk is full. In that case reads continue, and
+        apply/throttle.py handles RocksDB's background error.
         """
         if self._running is not None:
             if not self._running.done():
@@ -59,7 +59,9 @@ class Flusher:
         return False
 
     def close(self) -> None:
-        """Flush what is left, if there is room, and end the thread: a restart then has nothing to replay."""
+        """Flush the remaining writes if there is disk space, so that a restart has nothing to replay. Stop the
+        thread.
+        """
         try:
             if self._running is not None:
                 self._finish()
@@ -70,7 +72,7 @@ class Flusher:
             self.abandon()
 
     def abandon(self) -> None:
-        """End the thread; wait for a flush under way, and start none."""
+        """Wait for a running flush, and stop the thread without starting another one."""
         self._pool.shutdown(wait=True)
 
     def _is_due(self, now_ns: int) -> bool:
@@ -82,7 +84,7 @@ class Flusher:
         )
 
     def _finish(self) -> bool:
-        """Wait for the running flush and take its success into account."""
+        """Wait for the running flush, and advance `flushed_index` if it succeeded."""
         assert self._running is not None
         running, self._running = self._running, None
         try:

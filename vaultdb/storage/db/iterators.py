@@ -1,9 +1,10 @@
-"""Walks over ranges of the database, in either direction, of the state as it is or as it was at one instant.
+"""Iterates over ranges of raw RocksDB keys (layout.py), in the current state or in a view of one instant.
 
-Everything is in RocksDB's own keys (layout.py). A damaged block ends RocksDB's iteration as if the data ended there:
-only the iterator's status tells. rocksdict's fast iterators have none, so wherever one ends, another one is asked
-whether that was the end. Two things of rocksdict are not used: iterators of its snapshots show later writes, and its
-lower bound for iterators takes the place of the upper one.
+A damaged block ends RocksDB's iteration as if the data ended there, and only the iterator's status shows it.
+rocksdict's fast iterators have no status, so when one of them ends, a second iterator confirms the end.
+
+Two features of rocksdict are avoided: iterators over its snapshots see later writes, and its lower bound for iterators
+overwrites the upper bound.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from vaultdb.kv.machine import AppliedPosition
 from vaultdb.storage.db import tuning
 
 RawRow = tuple[bytes, bytes]
-"""A key of RocksDB's and what is stored under it."""
+"""A RocksDB key, and the bytes stored under it."""
 
 
 class RocksDatabase(Protocol):
-    """rocksdict's database."""
+    """The methods of rocksdict's database that this module needs."""
 
     def items(self, backwards: bool, from_key: Any, read_opt: Any) -> Iterable[Any]: ...
 
@@ -30,9 +31,9 @@ class RocksDatabase(Protocol):
 
 
 def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-    """Rows from `low` to before `high`, and whether that is all there are.
+    """Return rows in [low, high), and whether the range is exhausted.
 
-    At most `keys_max` rows of `bytes_max` bytes in sum, but at least one row.
+    The list has at most `keys_max` rows and `bytes_max` bytes, except that one row is always allowed.
     """
     taken: list[RawRow] = []
     if low >= high:
@@ -52,8 +53,10 @@ def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_ma
 
 
 def take_keys(source: RocksDatabase, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
-    """As `take`, without what is stored. One pass, although it is slower a key: ranges are removed again and again, and
-    passing over what is left of removed keys is dear.
+    """Like `take`, but return only the keys.
+
+    It uses a single iterator, although that is slower for each key. Ranges are deleted repeatedly, and skipping their
+    tombstones twice would cost more.
     """
     if low >= high:
         return [], True
@@ -78,7 +81,7 @@ def _options(high: bytes) -> Any:
 
 
 def _confirm_end(source: RocksDatabase, low: bytes, high: bytes) -> None:
-    """Raises what RocksDB knows, or IoFailed, when there is anything from `low` to before `high`."""
+    """Raise RocksDB's error, or IoFailed, unless the range [low, high) is really empty."""
     iterator = source.iter(_options(high))
     iterator.seek(low)
     iterator.status()
@@ -87,14 +90,15 @@ def _confirm_end(source: RocksDatabase, low: bytes, high: bytes) -> None:
 
 
 class DatabaseView:
-    """The state of one instant: later writes do not show. It is one iterator of RocksDB's, which keeps in memory the
-    memtables of that instant, and on disk its files: close it soon, and before the engine.
+    """A consistent view of the database at one instant, which does not see later writes.
+
+    It is a RocksDB iterator, which pins the memtables and files of that instant. Close it soon, and before the engine.
     """
 
     def __init__(
         self, db: RocksDatabase, high: bytes, position: AppliedPosition, translate_errors: AbstractContextManager[None]
     ) -> None:
-        """Nothing from `high` on can be asked for."""
+        """The view covers only the keys below `high`."""
         self.position = position
         self._translate_errors = translate_errors
         with translate_errors:
@@ -103,11 +107,13 @@ class DatabaseView:
     def take(
         self, low: bytes, high: bytes, keys_max: int, bytes_max: int, *, reverse: bool = False
     ) -> tuple[list[RawRow], bool]:
-        """Rows from `low` to before `high`, `reverse` the last one first, and whether that is all there are. At most
-        `keys_max` rows of `bytes_max` bytes in sum, but at least one row; none of a closed view.
+        """Return rows in [low, high), descending with `reverse`, and whether the range is exhausted.
 
-        RocksDB passes over deleted rows one by one. Behind the row `low` there may be very many, so a walk backwards
-        ends at it.
+        The list has at most `keys_max` rows and `bytes_max` bytes, except that one row is always allowed. A closed view
+        has no rows.
+
+        RocksDB skips tombstones one by one, and there may be very many below `low`. A reverse iteration therefore stops
+        on the row `low`, without moving past it.
         """
         taken: list[RawRow] = []
         if self._iterator is None or low >= high:
@@ -135,7 +141,7 @@ class DatabaseView:
         return taken, ended
 
     def last(self, low: bytes, high: bytes) -> RawRow | None:
-        """The last row from `low` to before `high`."""
+        """Return the last row in [low, high), or None."""
         if self._iterator is None or low >= high:
             return None
         with self._translate_errors:
@@ -146,14 +152,14 @@ class DatabaseView:
         return found
 
     def take_keys(self, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
-        """As `take`, without what is stored."""
+        """Like `take`, but return only the keys."""
         if self._iterator is None or low >= high:
             return [], True
         with self._translate_errors:
             return _keys_from(self._iterator, low, high, keys_max)
 
     def _seek(self, low: bytes, high: bytes, reverse: bool) -> Callable[[], None]:
-        """Go to the first row. Returns how to go to the next."""
+        """Seek to the first row, and return the function that moves to the next one."""
         if not reverse:
             self._iterator.seek(low)
             return self._iterator.next  # type: ignore[no-any-return]
@@ -167,19 +173,19 @@ class DatabaseView:
 
 
 class ViewCursor:
-    """A walk from `low` to before `high` over a view, which it owns. Close it before the engine."""
+    """A cursor over [low, high) in a view, which it owns. Close it before the engine."""
 
     def __init__(self, view: DatabaseView, low: bytes, high: bytes, *, kind_bytes: int) -> None:
-        """`kind_bytes` are cut off at the front of every key."""
+        """The first `kind_bytes` bytes are removed from every key."""
         self._view = view
         self._low = low
         self._high = high
         self._kind_bytes = kind_bytes
 
     def take(self, keys_max: int, bytes_max: int) -> list[RawRow]:
-        """The next keys, each with what is stored; empty at the end, and only there.
+        """Return the next rows. The list is empty only at the end of the range.
 
-        At most `keys_max` rows of `bytes_max` bytes in sum, but at least one row.
+        It has at most `keys_max` rows and `bytes_max` bytes, except that one row is always allowed.
         """
         taken, _ = self._view.take(self._low, self._high, keys_max, bytes_max)
         if taken:

@@ -1,14 +1,14 @@
-"""Counts the keys of the database without a read at each write.
+"""Counts the keys in the database without a read for each write, by adaptive sampling.
 
-It remembers the hashes of some keys, and the hash alone decides whether a key is one of them. At first all are, so the
-count is exact. Above SAMPLE_MAX, every second one is forgotten, and each of the others stands for twice as many
-(adaptive sampling). The count is then right within 2 % in 95 of 100 cases.
+It remembers the hashes of a sample of keys, and the hash alone decides whether a key is in the sample. At first all
+keys are, so the count is exact. Above SAMPLE_MAX, half of the sample is dropped, and each remaining hash stands for
+twice as many keys. The count is then within 2 % of the truth in 95 % of cases.
 
 A database that was not empty when it was opened is counted by the scrubber's first pass, which reads every key anyway.
-Writes to keys that it has not reached yet do no harm: it finds there what is there by then. Another pass counts anew
-once most keys are deleted, and too few are remembered.
+Writes ahead of the pass do no harm, because it finds whatever exists when it gets there. A later pass counts again if
+so many keys were deleted that the sample is too small.
 
-The cluster's own keys do not count.
+The cluster's internal keys are not counted.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ SAMPLE_MAX = 16_384
 
 class KeyCount:
     def __init__(self, *, is_complete: bool) -> None:
-        """`is_complete`: the database is empty."""
+        """Pass True for `is_complete` if the database is empty."""
         self.is_complete = is_complete
-        """All keys have been counted."""
+        """Whether all keys have been counted."""
         self._sample: set[int] = set()
         self._mask = 0
-        """The bits that are 0 in the hashes that are kept."""
+        """The bits that are 0 in every sampled hash."""
 
     @property
     def is_exact(self) -> bool:
@@ -36,7 +36,7 @@ class KeyCount:
 
     @property
     def is_coarse(self) -> bool:
-        """Counting anew would make it exact."""
+        """Whether so few keys are left that counting again would give an exact result."""
         return self._mask > 0 and len(self) <= SAMPLE_MAX // 2
 
     def __len__(self) -> int:
@@ -54,7 +54,7 @@ class KeyCount:
             self._halve_sample()
 
     def record_existing(self, keys: Iterable[bytes]) -> None:
-        """These are in the database now."""
+        """Count keys that were found in the database."""
         mask = self._mask
         self._sample.update(key_hash for key in keys if not (key_hash := hash(key)) & mask and key < limits.KEYS_END)
         if len(self._sample) > SAMPLE_MAX:

@@ -1,43 +1,43 @@
-"""The keys of RocksDB and what lies under them, format 2. The first byte of a RocksDB key is its kind:
+"""The layout of keys and values in RocksDB, format 2. The first byte of a RocksDB key is its kind:
 
     ====  ============  ============================  =================================================================
     byte  kind          rest of the key               value
     ====  ============  ============================  =================================================================
     0x00  meta          "format"                      version, 4 bytes; or the formats in use (kv/rows.py)
     0x00  meta          "position"                    applied index, revision, clock in ms, 8 bytes each
-    0x00  meta          "history"                     oldest revision that is kept, bytes of all history rows, their
+    0x00  meta          "history"                     oldest stored revision, total size of the history rows, their
                                                       number, 8 bytes each; missing while there is no history
-    0x00  meta          "kept"                        number of all rows of the kinds 0x05 and 0x06, and their bytes, 8
+    0x00  meta          "kept"                        number of rows of the kinds 0x05 and 0x06, and their total size, 8
                                                       bytes each; missing while there are none
-    0x00  meta          "complete"                    msgpack {prefix: revision | nil} of the rules of retention: from
-                                                      there on the rows of the kind 0x05 have every change of the keys
-                                                      for which it is the longest; nil while these are being copied.
+    0x00  meta          "complete"                    msgpack {prefix: revision | nil} of the retention rules. From that
+                                                      revision on, the 0x05 rows have every change of the keys whose
+                                                      longest prefix it is; nil while their values are being copied.
                                                       It may have the prefixes of removed rules (retention.py)
-    0x00  meta          "gaps"                        msgpack [[last, next, restored_ms], ...]: restored backups
-                                                      (storage/history/key_history.py); missing while there are none
-    0x00  meta          "purges"                      msgpack [[key, until, last], ...]: orders to erase the past of a
-                                                      key that are not carried out yet (purge.py)
-    0x00  meta          "purged", the SHA-256 of a    msgpack [clock_ms, by | nil]: the record of a purge
+    0x00  meta          "gaps"                        msgpack [[backup revision, restored revision, restored_ms], ...]:
+                                                      restores (history/key_history.py); missing while there are none
+    0x00  meta          "purges"                      msgpack [[key, until, kept revision], ...]: the purges that are
+                                                      not finished yet (purge.py)
+    0x00  meta          "purged", the SHA-256 of a    msgpack [clock_ms, author | nil]: the record of a purge
                         key, and the complement of
                         the purge's revision
     0x01  data          the key                       flags, 1 byte; revision, 7 bytes; with flag 1 a deadline (log
                                                       time, ms), 8 bytes; with flag 2 a lease, 8 bytes; the value
-    0x02  bookkeeping   as the state machine says     sessions, answers, idempotency keys, leases (kv/rows.py)
-    0x03  expiry index  as the state machine says     what is due when (kv/rows.py)
+    0x02  bookkeeping   see kv/rows.py                sessions, stored results, idempotency keys, leases
+    0x03  expiry index  see kv/rows.py                the deadlines of keys, leases and sessions
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
-    0x05  kept change   the key, in which 0x00 is     msgpack [clock_ms, value | nil, ...]: what followed the keys in
-                        0x00 0x01; 0x00 0x00; the     its event comes last. nil alone: the key's state is unknown from
-                        complement of its revision,   this revision until its next row. With revision 0, older rows
-                        8 bytes: the last comes first were removed; with another one, values were purged
-    0x06  moment        a revision, 8 bytes           its log time in ms, 8 bytes. The revisions up to the next
-                                                      moment are less than a second later
+    0x05  retained      the key, with 0x00 escaped    msgpack [clock_ms, value | nil], followed by the event's author if
+          change        as 0x00 0x01; 0x00 0x00; the  it has one. nil alone: the key's state is unknown from this
+                        complement of the revision,   revision until its next row. With revision 0, older rows were
+                        8 bytes, so newest first      removed; with any other, values were purged
+    0x06  time sample   a revision, 8 bytes           its log time in ms, 8 bytes. The revisions up to the next sample
+                                                      are less than a second later
     ====  ============  ============================  =================================================================
 
 All numbers are big-endian. Kinds 0x01 to 0x03 are the replicated state, which the state hash covers. The kinds from
-0x04 on are no part of it: how many events are in a row, and how far back rows are kept, is each replica's own affair.
+0x04 on are local: replicas may group events into rows differently, and keep different amounts of them.
 
-Format 1 had neither flags, which were the highest byte of the revision and 0, nor kinds 0x02 to 0x04: a database of
-format 1 is one of format 2 without bookkeeping and history.
+Format 1 had no kinds 0x02 to 0x04, and no flags: that byte was the highest of the revision, and always 0. A database of
+format 1 is therefore a valid one of format 2 without bookkeeping and history.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ FORMATS_READ = (1, 2)
 
 DATA = b"\x01"
 BOOKKEEPING = b"\x02"
-"""The first key behind the data, too."""
+"""The prefix of the bookkeeping rows, which is also the first key after the data."""
 STATE_END = b"\x04"
 HISTORY = b"\x04"
 HISTORY_END = b"\x05"
@@ -61,7 +61,7 @@ RETAINED = b"\x05"
 RETAINED_END = b"\x06"
 TIME_SAMPLES = b"\x06"
 KEYSPACE_END = b"\x07"
-"""Behind everything that is stored."""
+"""The first key after everything that is stored."""
 
 FORMAT_KEY = rows.FORMAT
 POSITION_KEY = b"\x00position"
@@ -84,11 +84,11 @@ _BOUND_BYTES = 8
 _COMPLEMENT = (1 << 64) - 1
 _NUMBER_BYTES = 8
 _RETAINED_SUFFIX = struct.Struct(">HQ")
-"""Behind the key: 0x00 0x00, and the complement of the revision."""
+"""The end of a retained row's key: 0x00 0x00, and the complement of the revision."""
 
 
 def data_range(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The RocksDB keys of the data from `start` to before `end`; b"" is no end."""
+    """Return the RocksDB key range of the data keys in [start, end). An `end` of b"" is no upper bound."""
     return DATA + start, DATA + end if end else BOOKKEEPING
 
 
@@ -97,12 +97,12 @@ def history_key(first_revision: int) -> bytes:
 
 
 def retained_start(key: bytes) -> bytes:
-    """Before the kept changes of `key` and of all keys behind it, and behind those of all others."""
+    """Return the RocksDB key at which the retained changes of `key` and of all greater keys begin."""
     return RETAINED + key.replace(b"\x00", b"\x00\x01")
 
 
 def retained_range(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The RocksDB keys of the kept changes of the keys from `start` to before `end`; b"" is no end."""
+    """Return the RocksDB key range of the retained changes of the keys in [start, end). An `end` of b"" is no bound."""
     return retained_start(start), retained_start(end) if end else RETAINED_END
 
 
@@ -113,7 +113,7 @@ def retained_key(key: bytes, revision: int) -> bytes:
 
 
 def parse_retained_key(row: bytes) -> tuple[bytes, int]:
-    """(key, revision)"""
+    """Return the data key and the revision that a retained row's key contains."""
     key = row[len(RETAINED) : -_RETAINED_SUFFIX.size].replace(b"\x00\x01", b"\x00")
     return key, _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
@@ -123,7 +123,10 @@ def time_sample_key(revision: int) -> bytes:
 
 
 def purge_record_key(key: bytes, revision: int) -> bytes:
-    """The records of one key sort newest first. They outlive the key, so they do not contain its name."""
+    """Return the RocksDB key of a purge record. The records of one key sort newest first.
+
+    They outlive the key, so they contain a hash instead of its name.
+    """
     return b"\x00purged" + hashlib.sha256(key).digest() + (_COMPLEMENT - revision).to_bytes(_NUMBER_BYTES, "big")
 
 
@@ -132,7 +135,7 @@ def purge_record_revision(row: bytes) -> int:
 
 
 def encode(versioned: Versioned) -> bytes:
-    """The data row of a value."""
+    """Encode a value as a data row."""
     if len(versioned) == 2:
         value, revision = versioned
         return revision.to_bytes(HEADER_BYTES, "big") + value
@@ -144,7 +147,7 @@ def encode(versioned: Versioned) -> bytes:
 
 
 def decode(stored: bytes) -> Versioned:
-    """The value of a data row."""
+    """Decode a data row."""
     header = int.from_bytes(stored[:HEADER_BYTES], "big")
     if header <= REVISION_MAX:
         return stored[HEADER_BYTES:], header

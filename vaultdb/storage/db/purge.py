@@ -1,9 +1,9 @@
-"""Orders to erase the past of a key: the cluster gives one by writing PURGE_KEY with the name of that key as its value.
+"""Requests to erase the old values of a key. The cluster makes one by writing the key's name to PURGE_KEY.
 
-The last change stays, so that those who follow the changes end with the present value. The order is stored in the same
-batch as that write. From then on nobody is told an earlier value: those who follow the changes get them without it
-(storage/reads/polls.py), and questions about the past wait (storage/history/reader.py) until all is erased
-(storage/history/purge_job.py). The same batch stores a record of the purge, which is never removed.
+The latest change is kept, so that watchers still end up with the current value. The request is stored in the same batch
+as that write, and from then on no earlier value is returned. Watchers get events without them (reads/polls.py), and
+history queries wait (history/reader.py) until they are erased (history/purge_job.py). The same batch stores a record of
+the purge, which is never removed.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ _RECORDS_LISTED_MAX = 100
 
 
 class PurgeRequest(NamedTuple):
-    """All values that `key` had up to the revision `until` go, but not that of the revision `kept_revision`."""
+    """A request to erase all values of `key` up to revision `until`, except the one at `kept_revision`."""
 
     key: bytes
     until: int
     kept_revision: int
-    """0: the key was deleted."""
+    """The revision of the key's value at the time of the request, or 0 if the key did not exist."""
 
     def affects(self, event: Sequence[Any]) -> bool:
-        """Whether the event has such a value, or the deletion of the key."""
+        """Return whether the event has a value that this purge erases, or a deletion of the key."""
         return self.kept_revision != event[0] <= self.until and self.key in event[2][::2]
 
 
 def find_purges(events: Sequence[Event], stored_revision: Callable[[bytes], int]) -> list[PurgeRequest]:
-    """The orders among `events`, which are not written yet. `stored_revision` tells that of a key's value, or 0."""
+    """Return the purge requests in the unwritten `events`. `stored_revision` gives a key's stored revision, or 0."""
     found: list[PurgeRequest] = []
     for position, event in enumerate(events):
         key = _values(event).get(limits.PURGE_KEY)
@@ -49,14 +49,14 @@ def find_purges(events: Sequence[Event], stored_revision: Callable[[bytes], int]
 
 
 def record_rows(events: Sequence[Event]) -> Iterator[RawRow]:
-    """The rows that record the purges among `events`."""
+    """Yield the rows that record the purges in `events`."""
     for event in events:
         if (key := _values(event).get(limits.PURGE_KEY)) is not None:
             yield purge_record_key(key, event[0]), pack((event[1], event[3] if len(event) > 3 else None))
 
 
 def read_records(view: DatabaseView, key: bytes) -> list[tuple[int, int, str | None]]:
-    """The revision, log time and author of the latest purges of `key`, newest first."""
+    """Return the revision, log time and author of the latest purges of `key`, newest first."""
     span = purge_record_key(key, REVISION_MAX), purge_record_key(key, 0)
     rows, _ = view.take(*span, _RECORDS_LISTED_MAX, limits.MIB)
     return [(purge_record_revision(row), *unpack(packed)) for row, packed in rows]

@@ -1,8 +1,9 @@
-"""Keeps the changes of some keys by key, beyond the history: those that a rule of retention names (kv/retention.py).
+"""Stores the changes of the keys that retention rules cover (kv/retention.py), indexed by key.
 
-Each change is one row, written in the same batch as the data. So a row that is there is never ahead of the state, and
-an entry that is applied again after a crash writes the same rows. What was before a rule is copied, and what it no
-longer keeps is removed, by storage/history/retention_worker.py.
+They can outlive the event history. Each change is one row, written in the same batch as the data. So a row is never
+ahead of the state, and an entry that is applied again after a crash writes the same rows.
+
+history/retention_worker.py copies the values that predate a rule, and removes the rows that a rule no longer keeps.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ from vaultdb.wire.codec import pack, packer, unpack
 UNKNOWN = pack(None)
 """The row that marks the state of a key as unknown until its next row (layout.py)."""
 ROW_WEIGHT = 128
-"""A row takes about as long as so many bytes, beside its own."""
+"""The fixed cost of processing a row, expressed in bytes."""
 TIME_SAMPLE_INTERVAL_MS = 1_000
-"""A revision gets a moment if its log time is at least this much later than that of the last moment."""
+"""A revision gets a time sample if its log time is at least this much later than the previous sample."""
 
 
 class _Database(Protocol):
-    """The database."""
+    """The methods of Engine that the retention store needs."""
 
     def floor(self, key: bytes) -> bytes | None:
-        """The last key at or before `key`."""
+        """Return the last key at or before `key`."""
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]: ...
 
@@ -52,6 +53,8 @@ class _Database(Protocol):
 
 
 class RetainedExtent(NamedTuple):
+    """The number and total size of the retained changes and time samples."""
+
     rows: int = 0
     bytes: int = 0
 
@@ -64,13 +67,15 @@ class RetainedExtent(NamedTuple):
 class RetentionState(NamedTuple):
     rules: list[PrefixRule]
     complete: dict[bytes, int | None]
-    """By prefix, the revision from which on all changes are kept; None while present values are still to be copied. The
-    prefix of a removed rule stays for as long as its keys have a shorter past than the other keys of the outer rule.
+    """For each prefix, the revision from which all changes are retained, or None while current values are being copied.
+
+    The prefix of a removed rule stays as long as its keys have a shorter history than the other keys of the enclosing
+    rule.
     """
 
 
 class RetentionUpdate(NamedTuple):
-    """What one write does here."""
+    """The changes that one write makes to the retained rows and the rules."""
 
     rows: dict[bytes, bytes | None]
     extent: RetainedExtent
@@ -79,41 +84,43 @@ class RetentionUpdate(NamedTuple):
 
 
 class RetentionStore:
-    """The rules, and how much is kept under them."""
+    """Writes the retained changes, and tracks the rules and the size of what they retain."""
 
     def __init__(self, db: _Database, rules: bytes | None) -> None:
-        """`rules`: what is stored under RETENTION_KEY."""
+        """`rules` is the value stored under RETENTION_KEY, if there is one."""
         self._db = db
         self._pack = packer()
         extent, complete = db.rows((RETAINED_EXTENT_KEY, COMPLETE_KEY))
         self.extent = RetainedExtent() if extent is None else RetainedExtent(*RETAINED_EXTENT.unpack(extent))
         self.added_weight = 0
-        """Of the rows that writes have added since the database was opened."""
+        """The weight of the rows that writes have added since the database was opened."""
         self._set_rules(RetentionState(retention.decode_rules(rules), {} if complete is None else unpack(complete)))
         self._next_sample_ms = self._time_sample(REVISION_MAX)[1] + TIME_SAMPLE_INTERVAL_MS
 
     def _set_rules(self, rules: RetentionState) -> None:
         self.rules, self.complete = rules
         self.prefixes = _prefixes(rules)
-        """Of the keys whose changes are kept."""
+        """The prefixes of the keys whose changes are retained."""
         self._head_bytes = min(map(len, self.prefixes), default=0)
         self._heads = {prefix[: self._head_bytes] for prefix in self.prefixes}
-        """How these begin, all with the same length: however many rules there are, one look finds most other keys."""
+        """The prefixes cut to a common length. One set lookup rules out most other keys, however many rules there
+        are.
+        """
 
     def prepare(self, changes: Changes, events: Sequence[Event]) -> RetentionUpdate | None:
-        """What the write of `changes` and `events` adds. It happens with `commit`, once it is written."""
+        """Return the update for a write of `changes` and `events`, or None. Call `commit` once it has been written."""
         rows: dict[bytes, bytes | None] = {}
         rules, prefixes = RetentionState(self.rules, self.complete), self.prefixes
         if limits.RETENTION_KEY in changes:
             versioned = changes[limits.RETENTION_KEY]
             rules = self._with_rules(retention.decode_rules(None if versioned is None else versioned[0]))
             prefixes = _prefixes(rules)
-        elif self._heads.isdisjoint([key[: self._head_bytes] for key in changes]):  # a tenth of the time
+        elif self._heads.isdisjoint([key[: self._head_bytes] for key in changes]):  # ten times as fast
             prefixes = ()
         next_sample_ms = self._next_sample_ms
         if rules.rules and events and events[-1][1] >= next_sample_ms:
             next_sample_ms = self._add_time_samples(rows, events)
-        if rules.rules and rules.rules is not self.rules and events:  # so that the start of a rule has an exact time
+        if rules.rules and rules.rules is not self.rules and events:  # gives the start of a rule an exact time
             rows[time_sample_key(events[-1][0])] = events[-1][1].to_bytes(8, "big")
         if prefixes:
             self._add_changes(rows, events, prefixes)
@@ -127,7 +134,7 @@ class RetentionStore:
         return RetentionUpdate(rows, extent, rules, next_sample_ms)
 
     def _add_time_samples(self, rows: dict[bytes, bytes | None], events: Sequence[Event]) -> int:
-        """Returns when the next one is due."""
+        """Add time samples for `events` to `rows`, and return the log time at which the next sample is due."""
         next_sample_ms = self._next_sample_ms
         for revision, clock_ms, *_ in events:
             if clock_ms >= next_sample_ms:
@@ -146,7 +153,7 @@ class RetentionStore:
                     rows[retained_key(key, event[0])] = pack_change((event[1], value, *event[3:]))
 
     def commit(self, update: RetentionUpdate) -> None:
-        """`step` is written."""
+        """Record that `update` has been written."""
         self.added_weight += update.extent.weight - self.extent.weight
         self.extent = update.extent
         self._next_sample_ms = update.next_sample_ms
@@ -154,7 +161,9 @@ class RetentionStore:
             self._set_rules(update.rules)
 
     def replace(self, old: Iterable[RawRow], new: Mapping[bytes, bytes] | None = None) -> None:
-        """Remove the `old` rows, and write `new` ones, which are either among the old ones or not there yet."""
+        """Remove the `old` rows, and write the `new` ones. Each new row must be among the old ones, or not exist
+        yet.
+        """
         new = new or {}
         rows: dict[bytes, bytes | None] = {}
         count, size_bytes = self.extent
@@ -172,29 +181,34 @@ class RetentionStore:
             self.extent = extent
 
     def mark_truncated(self, key: bytes) -> None:
-        """Note that it is not known what `key` was before the first change that is kept."""
+        """Record that the state of `key` before its oldest retained change is unknown."""
         row = retained_key(key, 0)
         if self._db.rows((row,)) == [None]:
             self.replace((), {row: UNKNOWN})
 
     def time_sample_row(self, revision: int, clock_ms: int) -> dict[bytes, bytes]:
-        """The row that preserves the log time of a change that is being erased, if one is needed."""
+        """Return the row that preserves the log time of a change that is being erased, if one is needed."""
         is_needed = clock_ms and 0 < self.last_sampled_revision(revision) < revision
         return {time_sample_key(revision): clock_ms.to_bytes(8, "big")} if is_needed else {}
 
     def last_sampled_revision(self, revision: int) -> int:
-        """The last revision up to this one that has a moment, or 0."""
+        """Return the last revision at or before `revision` that has a time sample, or 0."""
         return self._time_sample(revision)[0]
 
     def mark_complete(self, prefix: bytes, since: int) -> None:
-        """All changes of the keys with this prefix are kept from the revision `since` on, and none before."""
+        """Record that the changes of the keys with this prefix are complete from revision `since` on, and not
+        before.
+        """
         complete = _normalised({**self.complete, prefix: max(since, self.complete[prefix] or 0)}, self.prefixes)
         if complete != self.complete:
             self._db.amend({COMPLETE_KEY: pack(complete)})
             self.complete = complete
 
     def revision_at(self, clock_ms: int) -> int:
-        """A revision at which log time was not later: the last one, or of the second before. 0: none is known."""
+        """Return the last sampled revision at or before the log time `clock_ms`, or 0 if there is none.
+
+        It may be up to a second older than the last revision before that time.
+        """
         low, high = 0, REVISION_MAX
         while low < high:
             middle = (low + high + 1) // 2
@@ -206,7 +220,7 @@ class RetentionStore:
         return self._time_sample(low)[0]
 
     def _time_sample(self, revision: int) -> tuple[int, int]:
-        """The last revision up to this one whose log time is kept, and that; or zeros."""
+        """Return (revision, log time) of the last time sample at or before `revision`, or (0, 0) if there is none."""
         key = self._db.floor(time_sample_key(revision))
         if key is None or not key.startswith(TIME_SAMPLES):
             return 0, 0
@@ -216,7 +230,7 @@ class RetentionStore:
         return {"rules": len(self.rules), "rows": self.extent.rows, "bytes": self.extent.bytes}
 
     def _with_rules(self, rules: list[PrefixRule]) -> RetentionState:
-        """The new rules. Where another one kept the changes before, they are as complete as they were."""
+        """Return the state for new rules. A rule inherits the completeness of the rule that covered its keys before."""
         complete: dict[bytes, int | None] = {}
         for rule in rules:
             before = retention.longest_prefix(self.complete, rule.prefix)
@@ -237,19 +251,19 @@ def _prefixes(rules: RetentionState) -> tuple[bytes, ...]:
 
 
 def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) -> dict[bytes, int | None]:
-    """`complete` without those prefixes of removed rules that make no difference. `prefixes` are those of the rules."""
+    """Return `complete` without the prefixes of removed rules that make no difference. `prefixes` are the active
+    rules.
+    """
     found = {prefix: complete[prefix] for prefix in prefixes}
     for prefix in sorted(complete.keys() - found.keys()):
         outer, nearest = retention.longest_prefix(prefixes, prefix), retention.longest_prefix(found, prefix)
         if outer is not None and nearest is not None and (outer_since := found[outer]) is not None:
-            since = max(
-                outer_since, complete[prefix] or 0
-            )  # it is complete too: storage/history/retention_worker.py takes the longest first
+            since = max(outer_since, complete[prefix] or 0)  # the worker copies longer prefixes first
             if since != found[nearest]:
                 found[prefix] = since
     return found
 
 
 def is_deletion(packed: bytes) -> bool:
-    """Whether a kept row records the deletion of its key."""
+    """Return whether a retained row records the deletion of its key."""
     return packed != UNKNOWN and unpack(packed)[1] is None

@@ -1,4 +1,4 @@
-"""RocksDB's own statistics, as plain figures. Cheap enough to be asked for every second."""
+"""Converts RocksDB's statistics into plain numbers. They are cheap enough to collect every second."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _LEVEL_MB = 1 << 20
 
 
 def level_bytes(levelstats: str) -> list[int]:
-    """Bytes on every level, from RocksDB's table of level, files and MB; rounded up, because it rounds."""
+    """Return the bytes on each level, from RocksDB's "levelstats" table. Its sizes are rounded, so a MB is added."""
     found = [0] * LEVELS
     for line in levelstats.splitlines():
         words = line.split()
@@ -38,10 +38,11 @@ def level_bytes(levelstats: str) -> list[int]:
 
 
 def collect(property_: Callable[[str], int | None], tickers: str, written_bytes: int) -> dict[str, int | float]:
-    """`property_` asks RocksDB for a property by its name, `tickers` is its statistics as text; `written_bytes` is what
-    the application has handed over. All sums count from the last opening of the database.
+    """Return RocksDB's statistics by name. All totals count from when the database was opened.
 
-    `write_amplification`: bytes that went into files for each byte handed over; 0 before the first flush.
+    `property_` reads a RocksDB property, `tickers` is RocksDB's statistics dump, and `written_bytes` is the size of all
+    write batches. `write_amplification` is the bytes written to files for each of those bytes, or 0 before the first
+    flush.
     """
     figures: dict[str, int | float] = {
         name: property_(property_name) or 0 for name, property_name in _PROPERTIES.items()

@@ -1,15 +1,16 @@
-"""How RocksDB is set up, and why. `python -m bench.perf.many_keys` measures it.
+"""RocksDB's options, and the reasons for them. bench/many_keys.py measures their effect.
 
-Memory. RocksDB holds
+RocksDB's memory does not grow with the number of keys. It consists of:
 
-- `block_cache_bytes` of file blocks, indexes and filters among them: these are cut into pieces of 4 KiB, because whole
-  they are as large as a shard of the cache and push each other out (146 µs for a get of 10 million keys, not 60);
-- memtables of `memtable_bytes`: one that fills, one that is being flushed, and at most two more before writes are held
-  back (storage/apply/throttle.py);
-- some KiB for each open file, of which there are at most `_OPEN_FILES_MAX`.
+    - `block_cache_bytes` of file blocks, including indexes and filters. These are partitioned into 4 KiB pieces,
+      because whole ones are as large as a cache shard and evict each other (146 µs instead of 60 for a get among
+      10 million keys).
+    - Memtables of `memtable_bytes`: one that is filling, one that is being flushed, and at most two more before
+      writes are paused (apply/throttle.py).
+    - A few KiB for each of at most `_OPEN_FILES_MAX` open files.
 
-So its memory does not grow with the number of keys. Unordered writes gain nothing with one writer, pipelined ones
-nothing without RocksDB's log; both stay off.
+Unordered writes gain nothing with a single writer, and pipelined writes gain nothing without RocksDB's log, so both
+stay off.
 """
 
 from __future__ import annotations
@@ -20,25 +21,28 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 
 _MEMTABLE_HEADROOM = 4
-"""RocksDB flushes by itself a quarter above `memtable_bytes`: the Flusher comes first, unless it may not."""
+"""RocksDB flushes by itself a quarter above `memtable_bytes`, so the Flusher acts first unless it is paused."""
 WRITE_BUFFERS_MAX = 4
 _OPEN_FILES_MAX = 900
-"""With all else that its process opens, within the 1,024 that are the most on some systems."""
+"""Keeps the whole process within 1,024 open files, which is the limit on some systems."""
 _BACKGROUND_JOBS = 2
 _LEVEL0_FILES = 12
-"""So many flushed memtables are merged into the next level together, which is as large as they are: few and large
-merges cost a third less writing than many small ones. 16 would save more, but each is one more filter to ask in a read
-that misses. Universal compaction writes less, too, and needs twice the space while it merges.
+"""The number of flushed memtables that are compacted together into the next level, which has their total size.
+
+A few large compactions write a third less than many small ones. 16 would save more, but each file is one more filter to
+check when a read misses. Universal compaction also writes less, but needs twice the disk space while it runs.
 """
 LEVEL0_FILES_SLOW = 28
 LEVEL0_FILES_STOP = 40
 _TABLE_BYTES = 64 * limits.MIB
 MERGE_BYTES = 11 * _TABLE_BYTES
-"""Below the first two levels one table is merged with those that it overlaps in the next one, about ten."""
+"""The size of a compaction below the first two levels: one table, and about ten that it overlaps in the next level."""
 _DELETIONS_MAX = 24_576
 _DELETIONS_WINDOW = 32_768
-"""A file where so many of that many entries in a row are deletions is merged at once, so that a walk does not have to
-skip many in one go: some 5 ms for each such file. Lower, a few deletions between two flushes would merge a whole level.
+"""A file is compacted at once if _DELETIONS_MAX of this many consecutive entries are tombstones.
+
+Otherwise an iterator would spend about 5 ms skipping them in each such file. With a lower threshold, a few deletions
+between two flushes would compact a whole level.
 """
 _DELETIONS_RATIO_OFF = 0.0
 _DIAGNOSTICS_FILE_BYTES = 1 * limits.MIB
@@ -48,9 +52,7 @@ _DIAGNOSTICS_FILES_MAX = 2
 def options(
     settings: StorageSettings, *, may_create: bool, auto_compaction: bool, in_memory: bool = False
 ) -> rocksdict.Options:
-    """`may_create`: a database that is not there is made; otherwise that is an error. `auto_compaction`: from the
-    start.
-    """
+    """Return the options for opening a database. Without `may_create`, a missing database is an error."""
     table = rocksdict.BlockBasedOptions()
     table.set_format_version(5)
     table.set_bloom_filter(settings.bloom_bits_per_key, block_based=False)
@@ -82,7 +84,7 @@ def options(
     options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_STOP)
     options.set_target_file_size_base(_TABLE_BYTES)
     options.set_max_bytes_for_level_base(_LEVEL0_FILES * settings.memtable_bytes)
-    options.set_compression_type(rocksdict.DBCompressionType.lz4())  # zstd costs a quarter more time for a put
+    options.set_compression_type(rocksdict.DBCompressionType.lz4())  # zstd makes a put a quarter slower
     options.set_disable_auto_compactions(not auto_compaction)
     options.add_compact_on_deletion_collector_factory(_DELETIONS_WINDOW, _DELETIONS_MAX, _DELETIONS_RATIO_OFF)
 
@@ -92,7 +94,7 @@ def options(
 
 
 def uncached_read_options() -> rocksdict.ReadOptions:
-    """For walks over everything: what is used often stays in the block cache."""
+    """Return read options for iterators, which leave frequently used blocks in the block cache."""
     options = rocksdict.ReadOptions()
     options.fill_cache(False)  # type: ignore[call-arg]  # it takes one, whatever its stub says
     options.set_verify_checksums(True)

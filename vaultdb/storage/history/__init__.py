@@ -1,0 +1,11 @@
+"""Queries about earlier revisions, and the background jobs that maintain the retained changes.
+
+    reader              chooses a search for each query, and runs it in slices; start here
+    search              searches in the event history for a value, the versions of a key, or differences
+    range_search        reconstructs a key range from the event history
+    retained_search     answers the same queries from the retained changes, which `key_history` reads
+    time_search         finds the revision at a time of day
+    retention_worker    schedules `prune_job` and `purge_job`, and copies the current values for new rules
+
+The rows themselves are written with the data, by db/event_history.py and db/retention.py.
+"""

@@ -1,7 +1,7 @@
-"""Reads the changes that are kept by key, under the rules of retention (storage/db/retention.py).
+"""Reads the changes that retention rules keep for each key (db/retention.py).
 
-They are complete from some revision on, for each rule. What a key was before that is not known here, but the history
-may still have it.
+Each rule has all changes from some revision on. Earlier states of a key are unknown here, but the event history may
+still have them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from vaultdb.storage.db.retention import UNKNOWN
 from vaultdb.wire.codec import pack, unpack
 
 _REVISION_BYTES = 8
-"""At the end of a kept row's key. Comparing them is faster than parsing the key."""
+"""The size of the revision at the end of a retained row's key. Comparing those bytes is faster than parsing the key."""
 _TAKE_ROWS_MAX = 500
 _TAKE_BYTES = 64 * limits.KIB
 
@@ -41,25 +41,25 @@ from that revision on.
 class RetainedChange(NamedTuple):
     revision: int
     clock_ms: int
-    """0: it is not known."""
+    """The log time of the change, or 0 if it is unknown."""
     value: bytes | None
-    """None: the key was deleted."""
+    """The new value, or None if the key was deleted."""
     author: Any = None
 
 
 class RestoreGap(NamedTuple):
-    """A backup was restored. What happened after it is lost."""
+    """The revisions that were lost when a backup was restored."""
 
     backup_revision: int
-    """The revision of the backup."""
+    """The last revision in the backup."""
     restored_revision: int
-    """The one that the same state has in the restored cluster."""
+    """The revision that the same state has in the restored cluster."""
     restored_ms: int
-    """By the wall clock."""
+    """The wall-clock time of the restore."""
 
 
 class KeyHistory:
-    """What a view has of it. Made anew for each view, of `Engine.view_with_history`."""
+    """The retained changes in one view, which must come from `Engine.view_with_history`."""
 
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
@@ -69,8 +69,10 @@ class KeyHistory:
         self._gaps = [RestoreGap(*gap) for gap in unpack(gaps[0][1])] if gaps else []
 
     def complete_since(self, start: bytes, end: bytes) -> int | None:
-        """The revision from which on all changes of the keys from `start` to before `end` are here; None if no rule
-        keeps them, or does so only since a moment ago. b"" is no end.
+        """Return the revision from which all changes of the keys in [start, end) are retained.
+
+        Return None if no rule covers the range, or if a new rule is still copying the current values. An `end` of b""
+        is no upper bound.
         """
         covering = [prefix for prefix in self._complete if _is_within(start, end, prefix)]
         if not covering or _is_within(start, end, limits.MESSAGE_PREFIX):
@@ -84,23 +86,25 @@ class KeyHistory:
         return None if None in found else max(since for since in found if since is not None)
 
     def gap(self, revision: int) -> RestoreGap | None:
-        """The one that this revision lies in or ends."""
+        """Return the restore gap that contains `revision` or ends at it, or None."""
         return next((gap for gap in self._gaps if gap.backup_revision < revision <= gap.restored_revision), None)
 
     def state_at(self, key: bytes, revision: int) -> State:
-        """What `key`, which a rule keeps, was at `revision`."""
+        """Return the state at `revision` of a key that a rule covers."""
         since = self._key_complete_since(key)
         state = self._find(key, max(revision, since))
         return since if revision < since and type(state) is not int else state
 
     def state_if_retained(self, key: bytes, revision: int, unknown: int) -> State:
-        """The state of any key at `revision`, or `unknown` if no rule covered the key then."""
+        """Return the state of any key at `revision`, or `unknown` if no rule covered the key then."""
         since = self.complete_since(key, key + b"\x00")
         return unknown if since is None or revision < since else self._find(key, revision)
 
     def changes(self, key: bytes, until: int, rows_max: int, bytes_max: int) -> tuple[list[RetainedChange], bool]:
-        """The changes of `key`, which a rule keeps, up to the revision `until`, the last one first; and whether that
-        was all that is known. At most `rows_max` of `bytes_max` bytes in sum, but at least one.
+        """Return the changes of a retained key up to revision `until`, newest first, and whether no older ones are
+        known.
+
+        The list has at most `rows_max` changes and `bytes_max` bytes, except that one change is always allowed.
         """
         since = self._key_complete_since(key)
         found: list[RetainedChange] = []
@@ -110,15 +114,16 @@ class KeyHistory:
             if change is None:
                 return found, True
             found.append(RetainedChange(parse_retained_key(row)[1], *change))
-            if found[-1].revision <= since:  # it tells what the key was then
+            if found[-1].revision <= since:  # this is the key's state when the rule began
                 return found, True
         return found, ended
 
     def keys(
         self, start: bytes, end: bytes, revision: int, keys_max: int
     ) -> tuple[list[tuple[bytes, State]], bytes | None]:
-        """What the keys from `start` to before `end`, which a rule keeps, were at `revision`; those that were not there
-        are left out. Looks at `keys_max` keys, and returns where to go on; None: that was all.
+        """Return the states at `revision` of the retained keys in [start, end), without keys that did not exist then.
+
+        At most `keys_max` keys are examined. The second result is the key at which to continue, or None at the end.
         """
         found: list[tuple[bytes, State]] = []
         low, high = retained_range(start, end)
@@ -128,7 +133,7 @@ class KeyHistory:
             if not rows:
                 return found, None
             key, _ = parse_retained_key(rows[0][0])
-            if key.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 kept messages
+            if key.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 retained messages
                 following = commands.end_of_prefix(limits.MESSAGE_PREFIX)
             else:
                 following = key + b"\x00"
@@ -138,8 +143,9 @@ class KeyHistory:
         return found, following
 
     def change_times(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[tuple[int, int]]]:
-        """The revision and log time of the changes in a range of keys that came after the revision `after` and up to
-        `until`, in small portions that may be empty.
+        """Yield (revision, log time) of the changes to a key range with revisions in (after, until].
+
+        They come in small lists, which may be empty.
         """
         low, high = retained_range(start, end)
         newest, too_old = (retained_key(b"", revision)[-_REVISION_BYTES:] for revision in (until, after))
@@ -159,7 +165,7 @@ class KeyHistory:
             low = retained_start(key + b"\x00") if revision <= after else retained_key(key, min(revision - 1, until))
 
     def time_sample(self, revision: int) -> tuple[int, int]:
-        """The last revision up to this one whose log time is stored, and that time; zeros if there is none."""
+        """Return (revision, log time) of the last time sample at or before `revision`, or (0, 0) if there is none."""
         found = self._view.last(time_sample_key(0), time_sample_key(revision + 1))
         return (
             (int.from_bytes(found[0][len(TIME_SAMPLES) :], "big"), int.from_bytes(found[1], "big")) if found else (0, 0)
@@ -167,7 +173,7 @@ class KeyHistory:
 
     @property
     def first_sampled_revision(self) -> int | None:
-        """The first revision whose log time is known."""
+        """The first revision whose log time is stored, or None."""
         rows, _ = self._view.take(TIME_SAMPLES, KEYSPACE_END, 1, limits.MIB)
         return int.from_bytes(rows[0][0][len(TIME_SAMPLES) :], "big") if rows else None
 
@@ -188,11 +194,11 @@ class KeyHistory:
             row, packed = later
             if packed != UNKNOWN:
                 return parse_retained_key(row)[1]
-        return None  # the last change is never erased, so the key had none
+        return None  # the newest value is never erased, so the key did not exist
 
 
 def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
-    """The row that adds it to those that are there."""
+    """Return the row that adds `gap` to the stored restore gaps."""
     (stored,) = engine.rows((GAPS_KEY,))
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
 

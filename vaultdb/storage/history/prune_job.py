@@ -1,7 +1,7 @@
-"""Removes the changes that the rules of retention no longer keep, in one pass over them and in slices.
+"""Removes the changes that retention rules no longer keep, in a pass that runs in slices.
 
-A question may come between any two slices, and so may a crash. It is answered with the last row at or before its
-revision, so there must never be a hole among the rows of a key: they go all at once, or the oldest first.
+A query or a crash may come between any two slices. A query is answered from the last row at or before its revision, so
+the rows of a key must never have a hole. They are removed all at once, or oldest first.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from vaultdb.storage.db.layout import (
 from vaultdb.storage.db.retention import RetainedExtent, is_deletion
 
 _Range = tuple[bytes, bytes, PrefixRule | None, int]
-"""(low, high, rule, cutoff): what was before the revision `cutoff` is not kept."""
+"""A range of rows to prune: (low, high, rule, cutoff). States from before the revision `cutoff` are not retained."""
 
 
 class PruneJob:
-    """A pass over all changes that are kept under a rule with limits, or under none. After an error it cannot go on."""
+    """One pass over the retained changes whose rule has limits or was removed. It cannot continue after an error."""
 
     def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
-        """The pass begins at `first`, which an earlier one has `resume_key`, and comes round to the rows before it."""
+        """The pass starts at `first`, the `resume_key` of an earlier pass, and wraps around to the rows before it."""
         self._engine = engine
         self._slice = slice_rows, slice_bytes
         self._retention = engine.retention
@@ -43,21 +43,21 @@ class PruneJob:
         self._low, self._high, self._cutoff = b"", b"", 0
         self._rule: PrefixRule | None = None
         self._key = b""
-        """The one that the last row belongs to."""
+        """The data key of the last row examined."""
         self._first = self.resume_key = first
-        """Where another pass can take over: always between two keys."""
+        """The row at which another pass can take over. It is always between the rows of two keys."""
         self._changes = 0
-        """So many of it are kept so far."""
+        """The number of the current key's changes that are kept so far."""
         self._remove_from: bytes | None = None
-        """All its changes from this row on go."""
+        """The row from which all changes of the current key are removed, or None."""
         self._reached_cutoff = False
-        """All since the cutoff are kept."""
+        """Whether all changes of the current key since the cutoff are kept."""
         self._pending_range: tuple[bytes, bytes] | None = None
-        """Rows of one key that go, but did not end within a slice."""
+        """The range of one key's rows that must be removed, but did not fit into a slice."""
         self.read_weight = self.removed = 0
 
     def advance(self) -> bool:
-        """Do a slice. True: that was all."""
+        """Process one slice, and return whether the pass is finished."""
         if self._pending_range is not None:
             self._remove_oldest(*self._pending_range)
             return False
@@ -74,13 +74,15 @@ class PruneJob:
         return False
 
     def close(self) -> None:
-        """There is nothing to let go of."""
+        """Do nothing: the job holds no resources."""
 
     def _note_progress(self, last_row: bytes | None) -> None:
-        """`last_row`: of this slice, unless its range has ended. A pass that takes over begins that row's key again,
-        but not if this one did too: one long history must not hold up all other keys.
+        """Update `resume_key`. `last_row` is the last row of this slice, or None if its range has ended.
+
+        A pass that takes over starts that row's key again, unless this pass started with it too. That keeps one long
+        history from holding up all other keys.
         """
-        if self._high > RETAINED_END:  # the moments
+        if self._high > RETAINED_END:  # the time samples
             self.resume_key = self.resume_key if last_row else b""
         elif last_row is None:
             self.resume_key = self._high
@@ -103,7 +105,7 @@ class PruneJob:
         rules = {rule.prefix: rule for rule in self._retention.rules}
         clock_ms = self._engine.position().clock_ms
         for start, end, prefix in prefix_ranges({*rules, limits.MESSAGE_PREFIX}):
-            if prefix is None or prefix.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 kept messages
+            if prefix is None or prefix.startswith(limits.MESSAGE_PREFIX):  # release 0.2.0 retained messages
                 yield *retained_range(start, end), None, 0
                 continue
             rule = rules[prefix]
@@ -113,14 +115,14 @@ class PruneJob:
                 yield *retained_range(start, end), rule, self._retention.complete[prefix] or 0
 
     def _select_removals(self, rows: list[RawRow], rule: PrefixRule, ended: bool) -> list[RawRow]:
-        """Those of the rows that go now. Decides where the pass goes on."""
+        """Return the rows to remove now, and set the position at which the pass continues."""
         removals = []
         at = 0
         while at < len(rows):
             if self._should_remove(rows[at], rule):
                 removals.append(rows[at])
             at += 1
-            if self._remove_from is None and not rule.count:  # all that came after the cutoff stay
+            if self._remove_from is None and not rule.count:  # all changes after the cutoff are kept
                 old = retained_key(self._key, self._cutoff)
                 at, self._low = bisect_left(rows, (old,), at), max(self._low, old)
         if ended or self._remove_from is None:
@@ -131,7 +133,7 @@ class PruneJob:
         return removals[: bisect_left(removals, (self._remove_from,))]
 
     def _should_remove(self, row: RawRow, rule: PrefixRule) -> bool:
-        """Whether this row is removed. The last change of each key comes first."""
+        """Return whether to remove this row. The rows of a key must be passed newest first."""
         key, revision = parse_retained_key(row[0])
         if key != self._key:
             self._key, self._changes, self._remove_from, self._reached_cutoff = key, 0, None, False
@@ -146,7 +148,7 @@ class PruneJob:
         self._changes += 1
         if revision > self._cutoff:
             return False
-        # It is what the key was at the cutoff. Without a row, there was no such key.
+        # This row is the key's state at the cutoff. A deletion can go, because no row also means no key.
         should_remove = is_deletion(row[1])
         self._remove_from, self._reached_cutoff = row[0] if should_remove else row[0] + b"\x00", True
         return should_remove

@@ -1,8 +1,9 @@
-"""Carries out the first order to purge a key (storage/db/purge.py), in slices: in the history, and in the changes that
-are kept by key. A slice that is done again changes nothing, so an order that a restart interrupts begins anew.
+"""Executes the oldest pending purge (db/purge.py) in slices: first in the history, then in the retained changes.
 
-Among the kept changes, each run of erased values is replaced by one UNKNOWN row at the revision where the run began.
-Deletions stay, so the times at which the key did not exist remain readable.
+Slices are idempotent, so a purge that a restart interrupts simply starts again.
+
+Among the retained changes, each run of erased values is replaced by one UNKNOWN row at the revision where the run
+began. Deletions stay, so the times at which the key did not exist remain readable.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class PurgeJob:
         self._retained_low, self._retained_high = retained_key(key, until), retained_start(key + b"\x00")
 
     def advance(self) -> bool:
-        """Do a slice. True: that was all."""
+        """Process one slice, and return whether the purge is finished."""
         if self._low < self._high:
             self._erase_in_history()
             return False
@@ -40,7 +41,7 @@ class PurgeJob:
         return True
 
     def close(self) -> None:
-        """There is nothing to let go of."""
+        """Do nothing: the job holds no resources."""
 
     def _erase_in_history(self) -> None:
         history = self._engine.history

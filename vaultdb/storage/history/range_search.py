@@ -1,4 +1,4 @@
-"""A range as it was at an earlier revision: the present keys, with what has changed since put back."""
+"""Reconstructs a key range at an earlier revision, by reading the current keys and undoing later changes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from vaultdb.storage.db.layout import DATA, data_range, decode
 from vaultdb.storage.history.search import ANSWER_BYTES_MAX, DiffSearch, HistoryQuery, ReadCurrent, ReadRetained, State
 
 _EXAMINED_MAX = 10_000
-"""So many present keys, or changed ones, are looked at for one page. It may have few rows then, or none."""
+"""The most current keys, and the most changed keys, that one page examines. The page may then have few rows or none."""
 _SLICE_KEYS = 500
 _SLICE_BYTES = 64 * limits.KIB
 _ROW_FRAMING_BYTES = 16
@@ -18,7 +18,7 @@ _MESSAGES = DATA + limits.MESSAGE_PREFIX
 
 
 class RangeSearch:
-    """`next` is a number if what one of the keys was is not kept: of the first revision at which it is known."""
+    """Lists the keys of a range that existed at a revision, with their values."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class RangeSearch:
         self._query = query
         self._low, self._high = data_range(query.start, query.end or limits.KEYS_END)
         self._states: dict[bytes, State] = {}
-        """Of the keys that were there, as far as it is known."""
+        """The states of the keys at the requested revision, as far as they are known."""
         self._examined = self._bytes = 0
         self._until, self._oldest, self._read_current, self._read_retained = until, oldest, read_current, read_retained
         self._changes: DiffSearch | None = None
@@ -61,7 +61,9 @@ class RangeSearch:
         return True
 
     def _take(self) -> bool:
-        """Take a slice of the present keys that are as they were. True: these are enough."""
+        """Collect a slice of the current keys that are unchanged since the revision. Return whether the page has
+        enough.
+        """
         rows, ended = self._view.take(self._low, self._high, _SLICE_KEYS, _SLICE_BYTES)
         self._examined += len(rows)
         for row, stored in rows:

@@ -1,7 +1,7 @@
-"""PAST: questions about earlier revisions, each answered by a search (search.py).
+"""Serves HISTORY_QUERY: it chooses a search for each query about an earlier revision, and runs it in slices.
 
-One slice of one question is done per turn of the loop, so the longest history holds up nobody. Each question has a view
-of its own, so what is trimmed meanwhile still shows.
+Each loop iteration runs one slice of one query, so even the longest history does not delay other requests. Each query
+has its own view, so it still sees rows that are trimmed meanwhile.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from vaultdb.storage.history.time_search import TimeSearch
 from vaultdb.wire import ipc
 
 QUERIES_MAX = 16
-"""Under way, one view each."""
+"""The most queries that may run at once. Each holds a view."""
 
 _KINDS = {ipc.VALUE, ipc.VERSIONS, ipc.DIFFERENCES, ipc.REVISION_AT_TIME, ipc.KEYS}
 
 
 def parse_query(sender: bytes, message: Any) -> HistoryQuery | None:
-    """The PAST in a decoded message. None: it is none."""
+    """Return the query in a decoded HISTORY_QUERY message, or None if it is malformed."""
     match message:
         case [
             ipc.HISTORY_QUERY, int(instance_id), int(batch), int(min_index), int(min_revision), int(deadline_ns),
@@ -56,22 +56,22 @@ class _RunningQuery(NamedTuple):
 
 
 class HistoryReader:
-    """To be called only when nothing applied is unwritten."""
+    """Runs history queries. Call it only when everything applied has been written."""
 
     def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
         self._engine = engine
         self._reply = reply
         self._running: deque[_RunningQuery] = deque()
         self._waiting: list[HistoryQuery] = []
-        """For the end of a purge."""
+        """The queries that wait for a purge to finish."""
 
     @property
     def busy(self) -> bool:
-        """There is work that waits for nothing."""
+        """Whether there is work that can be done right away."""
         return bool(self._running or self._waiting)
 
     def begin(self, query: HistoryQuery) -> None:
-        """Take up a question whose index and revision are applied."""
+        """Start a query whose `min_index` and `min_revision` have been applied."""
         current, oldest = self._engine.position().revision, self._engine.history.extent.oldest
         until = current if query.until < 0 else query.until
         if len(self._running) + len(self._waiting) >= QUERIES_MAX:
@@ -105,7 +105,7 @@ class HistoryReader:
     def _search(
         self, query: HistoryQuery, until: int, view: DatabaseView, retained: KeyHistory | None, since: int | None
     ) -> HistorySearch:
-        """A search in the history. `retained` supplies the values that are older than it."""
+        """Return a search in the event history. `retained` supplies the values that are older than the history."""
         read_retained = None if retained is None else retained.state_if_retained
         arguments = (view, query, until, self._engine.history.extent.oldest, self._read_current)
         match query.kind:
@@ -122,8 +122,10 @@ class HistoryReader:
     def _retained_search(
         self, retained: KeyHistory, since: int, query: HistoryQuery, until: int, view: DatabaseView
     ) -> HistorySearch | None:
-        """A search in the changes that a rule keeps, if it tells more than one in the history, or is quicker. A rule
-        by count may keep less than the history does.
+        """Return a search in the retained changes, or None if the event history is the better source.
+
+        The retained changes are used if they know more or are faster. A rule with a count may keep less than the
+        history does.
         """
         oldest = self._engine.history.extent.oldest
         match query.kind:
@@ -140,7 +142,7 @@ class HistoryReader:
         return None
 
     def advance(self, now_ns: int) -> None:
-        """Do each turn's share: a slice of one question. Those whose deadline is over are forgotten."""
+        """Run one slice of one query. A query whose deadline has passed is dropped."""
         if self._engine.purges:
             self._postpone(now_ns)
             return
@@ -167,13 +169,13 @@ class HistoryReader:
         self._answer(query, oldest, view.position, search.rows, search.next, purges)
 
     def _postpone(self, now_ns: int) -> None:
-        """Ask all questions anew once the purge is over: their views have what is being erased."""
+        """Restart all queries after the purge, because their views contain the values that are being erased."""
         queries = [*self._waiting, *(running.query for running in self._running)]
         self.close()
         self._waiting = [query for query in queries if query.deadline_ns > now_ns]
 
     def close(self) -> None:
-        """Let go of the engine; what was not answered never will be."""
+        """Release all views. Running queries are never answered."""
         while self._running:
             self._running.pop().view.close()
 

@@ -1,5 +1,6 @@
-"""Searches for what keys under a rule of retention were: they have an index (key_history.py), which may go back further
-than the history.
+"""Searches the changes that retention rules keep (key_history.py).
+
+These are indexed by key, and may go back further than the event history.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ _ROW_FRAMING_BYTES = 16
 
 
 class RetainedValueSearch:
+    """Finds the state of one retained key at a revision."""
+
     def __init__(self, retained: KeyHistory, query: HistoryQuery) -> None:
         state = retained.state_at(query.start, query.revision)
         self.rows: list[Any] = [[query.start, state, None]]
@@ -26,6 +29,8 @@ class RetainedValueSearch:
 
 
 class RetainedVersionsSearch:
+    """Lists the changes of one retained key up to a revision, newest first."""
+
     def __init__(self, retained: KeyHistory, query: HistoryQuery, view: DatabaseView) -> None:
         times = RecordedTimes(view)
         last = view.position.revision if query.revision < 0 else query.revision
@@ -38,7 +43,7 @@ class RetainedVersionsSearch:
         is_cut = type(retained.state_at(query.start, before)) is int
         self.next: Any = None if is_all or is_cut or not changes else before
         self.known_from = before + 1 if changes and is_cut else 0
-        """The revision of the last row, if the change before it was removed or erased."""
+        """The revision of the last row if the change before it was removed or erased, or else 0."""
         self.unknown_until = before if is_cut else -1
         """The rule has dropped the key's changes up to this revision; -1 if the rows end for another reason."""
 
@@ -47,10 +52,10 @@ class RetainedVersionsSearch:
 
 
 class RetainedRangeSearch:
-    """The keys that there were at `revision`, or those that were not the same at `until`."""
+    """Lists the retained keys that existed at a revision, or those that differ between it and `until`."""
 
     def __init__(self, retained: KeyHistory, query: HistoryQuery, until: int | None, present: ReadCurrent) -> None:
-        """`until` is None if the keys are wanted, and not the differences."""
+        """With `until` None, the search lists keys. Otherwise it lists differences."""
         self.rows: list[Any] = []
         self.next: Any = None
         self._retained = retained

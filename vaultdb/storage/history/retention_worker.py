@@ -1,14 +1,14 @@
-"""Does in the background what the rules of retention (storage/db/retention.py) need beside the writes, and purges
-(purge_job.py).
+"""Schedules the background jobs for retention rules (db/retention.py) and purges (purge_job.py).
 
-A new rule needs the present values, which are what its keys were before their first change: they are copied from a view
-that was opened when all changes were kept already. From the revision of that view on the rule is complete, once all are
-there; a restart in between begins with a new view. What rules no longer keep is removed in passes (prune_job.py).
+A new rule needs the current values of its keys, which are their states before their first retained change. These are
+copied from a view that was opened after the rule took effect. Once all are copied, the rule is complete from the
+revision of that view. After a restart, the copy starts again with a new view. Changes that rules no longer keep are
+removed in passes (prune_job.py).
 
-All is done in slices of a few milliseconds, and all but purging takes at most a twentieth of the time. That alone would
-let fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the write has
-added. The pass is then over before the rows have grown by a third, and they never take much more than twice the space
-of what the rules keep.
+Jobs run in slices of a few milliseconds, and all but purges take at most a twentieth of the time. That alone would let
+fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the write has added.
+The pass then ends before the rows have grown by a third, and they never take much more than twice the space of what the
+rules keep.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from vaultdb.wire.codec import pack
 
 PASS_INTERVAL_NS = 60 * NS_PER_S
 _PASS_PAUSE_FACTOR = 9
-"""The next pass waits so many times as long as the last one lasted, if that is more."""
+"""After a pass, the next one waits at least this many times as long as the pass took."""
 _GROWTH_ONE_IN = 8
 _GROWTH_WEIGHT_MIN = 8 * limits.MIB
-"""A pass does not wait for its time once the rows have grown by that part, and by that much."""
+"""A pass starts early once the rows have grown both by this weight and by one part in _GROWTH_ONE_IN."""
 _READ_FACTOR = 3
 _PAUSE_NS = NS_PER_S
-"""Between two looks whether there is something to do, or room on the disk again."""
+"""The time between two checks for work or for free disk space."""
 _SLICE_PAUSE_FACTOR = 19
-"""So many times as long as a slice took, nothing is done after it."""
+"""After a slice, the worker pauses this many times as long as the slice took."""
 _SLICE_ROWS = 1_000
 _SLICE_BYTES = 128 * limits.KIB
 _KEYS_END = DATA + limits.KEYS_END
@@ -45,42 +45,42 @@ _KEYS_END = DATA + limits.KEYS_END
 
 class _Job(Protocol):
     def advance(self) -> bool:
-        """Do a slice. True: that was all."""
+        """Process one slice, and return whether the job is finished."""
 
     def close(self) -> None: ...
 
 
 class RetentionWorker:
-    """Of one engine. Close it before that."""
+    """Runs one background job at a time. Close it before the engine."""
 
     def __init__(
         self, engine: Engine, has_free_space: Callable[[], bool], clock: Callable[[], int] = monotonic_ns
     ) -> None:
-        """Nothing is written while no `has_free_space`. `clock` tells how long a slice took."""
+        """Nothing is written while `has_free_space` returns False. `clock` measures the duration of slices."""
         self._engine = engine
         self._has_free_space = has_free_space
         self._clock = clock
         self._rules, self._purges = engine.retention.rules, engine.purges
         self._job: _Job | None = None
         self._pass: PruneJob | None = None
-        """The last one."""
+        """The current or most recent prune pass."""
         self._first_row = b""
-        """Of the next pass. If each purge made it begin at the start, it might never reach the last keys."""
+        """The row at which the next pass starts. If every purge restarted it, it might never reach the last keys."""
         self._pass_began_ns = self._next_pass_ns = 0
         self._added_before = 0
-        """The weight that writes had added when it began."""
+        """The weight that writes had added when the last pass began."""
         self._removed_before = 0
-        """By those before it."""
+        """The number of rows removed by the passes before the last one."""
         self.next_ns = 0
-        """When `advance` has something to do, unless the rules change."""
+        """The time at which `advance` next has work, unless the rules change."""
 
     def advance(self, now_ns: int) -> None:
-        """Do what is due. Raises CorruptData, IoFailed."""
+        """Do the work that is due. Raises CorruptData or IoFailed."""
         rules, purges = self._engine.retention.rules, self._engine.purges
         if self._rules is not rules or self._purges is not purges:
             if self._pass is not None and self._job is self._pass:
                 self._first_row = self._pass.resume_key
-            self.close()  # a copy of the present values could bring back one that is to be purged
+            self.close()  # a running backfill could bring back a value that is to be purged
             self._rules, self._purges, self._next_pass_ns = rules, purges, now_ns
         elif now_ns < self.next_ns and not self._is_behind:
             return
@@ -96,15 +96,15 @@ class RetentionWorker:
             except IoFailed:
                 if self._has_free_space():
                     raise
-                self.close()  # the work has gone past a slice that was not written, so it begins anew
+                self.close()  # the job has moved past a slice that was not written, so it must restart
                 self._next_pass_ns = now_ns
                 return
             self.next_ns = now_ns
-            if not self._purges:  # questions wait for these
+            if not self._purges:  # history queries wait for purges, so these run without pauses
                 self.next_ns += _SLICE_PAUSE_FACTOR * (self._clock() - begun_ns)
 
     def _run_job(self, job: _Job, now_ns: int) -> None:
-        """Do one slice, or as many as the last writes call for."""
+        """Run one slice, or as many as it takes to keep up with recent writes."""
         while not job.advance():
             if not self._is_behind:
                 return
@@ -114,7 +114,7 @@ class RetentionWorker:
 
     @property
     def _is_behind(self) -> bool:
-        """Whether writes add rows faster than passes by the clock can look at them."""
+        """Whether writes add rows faster than the scheduled passes examine them."""
         retention = self._engine.retention
         added = retention.added_weight - self._added_before
         if self._job is None:
@@ -122,7 +122,7 @@ class RetentionWorker:
         return self._job is self._pass and self._pass.read_weight < _READ_FACTOR * added
 
     def close(self) -> None:
-        """Let go of the engine."""
+        """Abandon the current job, and release its view."""
         if self._job is not None:
             self._job.close()
             self._job = None
@@ -156,7 +156,7 @@ class RetentionWorker:
 
 
 class _BackfillJob:
-    """Of the present values of the keys that one rule is for. What an earlier rule has left there goes first."""
+    """Copies the current values of the keys that a new rule covers, after removing the rows of earlier rules there."""
 
     def __init__(self, engine: Engine, prefix: bytes) -> None:
         self._engine = engine
@@ -171,7 +171,7 @@ class _BackfillJob:
             *((self._clear, *retained_range(*key_range)) for key_range in key_ranges),
             *((self._copy, *data_range(*key_range)) for key_range in key_ranges),
         ]
-        """Each step, with the first key of RocksDB's that it still has to look at, and the end."""
+        """The remaining steps, each with the RocksDB key range that it still has to process."""
         self._low = self._high = b""
 
     def advance(self) -> bool:

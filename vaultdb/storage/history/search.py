@@ -1,7 +1,7 @@
-"""Searches for what keys were at earlier revisions (reader.py).
+"""Searches the event history for the states of keys at earlier revisions, on behalf of reader.py.
 
-The history has the new value of each change, and no index: a search reads it from its newest row back, until everything
-that it looks for is found. An answer has about ANSWER_BYTES_MAX at most, or a single row.
+The history holds the new value of each change, and has no index. A search therefore reads it backwards from the newest
+row until it has found everything. A reply has at most about ANSWER_BYTES_MAX, or a single row.
 """
 
 from __future__ import annotations
@@ -26,19 +26,20 @@ _SLICE_KEYS = 100
 _ROW_FRAMING_BYTES = 16
 
 ReadCurrent = Callable[[bytes], Versioned | None]
-"""Reads a key as it is now, perhaps later than the state of the question. Of a deleted key, a view would pass over all
-that was deleted behind it.
+"""Reads the latest value of a key, which may be newer than the query's view.
+
+The view is not used for this, because seeking to a deleted key would skip over all tombstones that follow it.
 """
 State = list[Any] | int | None
 """Of a key at some revision: [value, revision], or None if there was no such key. The present state goes on with
 deadline and lease if the key is bound to one. An int: it is not kept, and the first change that is, has that revision.
 """
 ReadRetained = Callable[[bytes, int, int], State]
-"""Reads the state of a key at a revision from the kept changes. Returns its last argument if no rule covers the key."""
+"""Reads the state of a key at a revision from the retained changes. Returns its last argument if no rule covers it."""
 
 
 class HistoryQuery(NamedTuple):
-    """One PAST message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+    """A HISTORY_QUERY message. `instance_id` and `batch` are echoed in the reply."""
 
     min_index: int
     min_revision: int
@@ -55,21 +56,24 @@ class HistoryQuery(NamedTuple):
 
 
 class _ChangeCursor:
-    """The changes of a range up to a revision, the last one first. Published messages are left out."""
+    """Iterates over the changes of a key range up to a revision, newest first. Published messages are left out."""
 
     def __init__(self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int) -> None:
         self._view = view
         self._low = history_key(oldest)
         self._start, self._end = query.start, query.end or limits.KEYS_END
         self._common_prefix = _common_prefix(self._start, self._end)
-        """The beginning that all keys of the range share. A row without it need not be unpacked."""
+        """The prefix that all keys of the range share. A row that does not contain it need not be unpacked."""
         self._until = until
         self._high = history_key(until + 1)
         self.reached = until + 1
-        """All changes from this revision on have been taken."""
+        """All changes from this revision on have been returned."""
 
     def take(self) -> tuple[list[tuple[int, int, bytes, Any, Author | None]], bool]:
-        """A slice: (revision, clock_ms, key, value or None or ERASED, by) of each; and whether that was all."""
+        """Return the next slice of changes, and whether the history is exhausted.
+
+        A change is (revision, clock_ms, key, value, author), where the value may be None or ERASED.
+        """
         rows, ended = self._view.take(self._low, self._high, _SLICE_ROWS_MAX, _SLICE_BYTES, reverse=True)
         if rows:
             self._high = rows[-1][0]
@@ -92,16 +96,16 @@ def _common_prefix(start: bytes, end: bytes) -> bytes:
 
 
 class RecordedTimes:
-    """The recorded times of revisions (kv/recorded_time.py), asked for from the last one back."""
+    """Looks up the recorded times of revisions (kv/recorded_time.py). Revisions must be passed in descending order."""
 
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
         self._first = limits.MIB << 40
-        """The first revision that `_row` is for."""
+        """The first revision that `_row` applies to."""
         self._row: rows.TimeRow | None = None
 
     def recorded_ms(self, revision: int, clock_ms: int) -> int:
-        """0: it was not recorded."""
+        """Return the recorded time of `revision`, whose log time is `clock_ms`, or 0 if none was recorded."""
         if revision < self._first:
             found = self._view.last(rows.time_from(0), rows.time_from(revision + 1))
             self._first = int.from_bytes(found[0][rows.TIME_REVISION_AT :], "big") if found else 0
@@ -115,11 +119,11 @@ class HistorySearch(Protocol):
     """The key or revision where the rest begins, if there is any."""
 
     def advance(self) -> bool:
-        """Do a slice. True: the search is done."""
+        """Process one slice, and return whether the search is finished."""
 
 
 class DiffSearch:
-    """The keys of a range that were not the same at both revisions."""
+    """Finds the keys of a range that changed between two revisions, with their states at both."""
 
     def __init__(
         self,
@@ -132,8 +136,9 @@ class DiffSearch:
         *,
         include_later: bool = True,
     ) -> None:
-        """`read_retained`: for what the history does not have. Not `include_later`: only the earlier states are
-        wanted.
+        """`read_retained` supplies states that are older than the history.
+
+        Without `include_later`, only the states at the earlier revision are collected.
         """
         self.rows: list[Any] = []
         self.next: Any = None
@@ -148,12 +153,12 @@ class DiffSearch:
         self._erased: set[bytes] = set()
         """The keys whose earlier state was purged."""
         self._states: dict[bytes, list[State]] = {}
-        """Of each key that has changed in between, at the earlier revision as far as it is known, and at the later."""
+        """For each changed key, its state at the earlier revision as far as it is known, and at the later one."""
         self._unresolved = 0
-        """Of how many keys the earlier state is not known yet."""
+        """The number of keys whose earlier state has not been found yet."""
         self._bytes = 0
         self._keys_to_emit: Iterator[bytes] | None = None
-        """The keys that are still to be told, once all states are known."""
+        """The keys that still have to be added to `rows`, or None while the history is being read."""
 
     def advance(self) -> bool:
         if self._keys_to_emit is None:
@@ -165,7 +170,7 @@ class DiffSearch:
         return not keys
 
     def read_slice(self) -> bool:
-        """Read a slice of the history. True: the states are known, or not kept."""
+        """Read a slice of the history. Return True once all states are found, or the history is exhausted."""
         changes, ended = self._changes.take()
         for revision, _, key, value, _ in changes:
             states = self._states.get(key)
@@ -201,7 +206,7 @@ class DiffSearch:
         return ended or not (self._unresolved or self._changes.reached > self._revision + 1)
 
     def earlier_states(self) -> dict[bytes, State]:
-        """What each key was."""
+        """Return the state of each changed key at the earlier revision."""
         return {key: self._before(key) for key in self._states}
 
     def _before(self, key: bytes) -> State:
@@ -219,7 +224,7 @@ class DiffSearch:
         return [key, before, after]
 
     def _truncate(self) -> None:
-        """Leave the last keys to another question."""
+        """Drop the greatest keys until the reply fits its limits. The next query continues with them."""
         self._bytes = 0
         kept: dict[bytes, list[State]] = {}
         for key in sorted(self._states):
@@ -235,7 +240,7 @@ class DiffSearch:
 
 
 class ValueSearch:
-    """One key at a revision, as a difference to what it is now."""
+    """Finds the state of one key at a revision, as a difference from its current state."""
 
     def __init__(self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, present: ReadCurrent) -> None:
         self.rows: list[Any] = []
@@ -256,9 +261,7 @@ class ValueSearch:
 
 
 class VersionsSearch:
-    """The changes of one key up to a revision, the last one first. A value that is older than the history ends the
-    list.
-    """
+    """Lists the changes of one key up to a revision, newest first. A value older than the history ends the list."""
 
     def __init__(
         self,
@@ -269,12 +272,12 @@ class VersionsSearch:
         present: ReadCurrent,
         first: State = None,
     ) -> None:
-        """`first` is the state of the key when its rule of retention began."""
+        """`first` is the state of the key when its retention rule began."""
         self._older = [(first[1], 0, query.start, first[0], None)] if type(first) is list and first[1] < oldest else []
         self.rows: list[Any] = []
         self.next: Any = None
         self.known_from = 0
-        """The revision of the last row, if the change before it was erased."""
+        """The revision of the last row if the change before it was erased, or else 0."""
         self._changes: _ChangeCursor | None = None
         self._rows_max, self._oldest = query.rows_max, oldest
         self._bytes = 0
@@ -293,7 +296,7 @@ class VersionsSearch:
         for revision, clock_ms, _, value, author in [*changes, *self._older] if ended else changes:
             if value is ERASED:
                 self.known_from = self.rows[-1][0] if self.rows else 0
-                return True  # so were all before it
+                return True  # all earlier values were erased too
             self._bytes += _ROW_FRAMING_BYTES + len(value or b"")
             if len(self.rows) == self._rows_max or (self.rows and self._bytes > ANSWER_BYTES_MAX):
                 self.next = max(revision, self._oldest - 1)

@@ -1,4 +1,4 @@
-"""Finds the revision that belongs to a time of day."""
+"""Finds the revision that was current at a given time of day."""
 
 from __future__ import annotations
 
@@ -16,25 +16,26 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
 
 _CLOCK_SKEW_MS = 5_000
-"""By less than this the clocks of any two machines may differ."""
+"""The difference between the clocks of two machines that is still considered normal."""
 _SLICE_PORTIONS = 10
 
 
 class TimeSearch:
-    """The last revision whose recorded time is not later than the one asked about, found by binary search.
+    """Finds the last revision whose recorded time is at or before the requested time, by binary search.
 
-    Beyond the shared history, only about one revision a second has its time stored, but every kept change has its own.
-    So within that second, the result is the last change of the requested keys that is not later. Those keys were then
-    exactly as they were at the time, even if other keys changed in between.
+    Before the start of the event history, only about one revision a second has a time sample, but every retained change
+    has its own time. Within that second, the result is therefore the last change of the requested keys that is not too
+    late. Those keys were then exactly as at the requested time, even if other keys changed in between.
 
-    Recorded time stands still for long if the clock of a leader was far ahead of the next one's. Then a later revision
-    may have been written before the time asked about, and nobody knows which of the clocks was right.
+    Recorded time stands still for a long while if a leader's clock was far ahead of its successor's. A later revision
+    may then have been written before the requested time. Such a time is ambiguous, because it is unknown which clock
+    was right.
     """
 
     def __init__(
         self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, retained: KeyHistory | None
     ) -> None:
-        """`oldest`: of the history. The changes that `retained` has may go back further, and their times as well."""
+        """`oldest` is the first revision in the event history. `retained` may have older changes, with their times."""
         self.rows: list[Any] = []
         self.next: Any = None
         self._view = view
@@ -75,7 +76,7 @@ class TimeSearch:
             self.next = [first, self._latest_time_of(first)]
 
     def _search_last_second(self) -> Iterator[bool]:
-        """Go back to the last moment, and from there forward to the last change that is not too late."""
+        """Step back to the last time sample, and search forward for the last change that is not too late."""
         assert self._retained is not None, "the shared history has exact times"
         self._low, _ = self._retained.time_sample(self._high)
         portions = self._retained.change_times(self._query.start, self._query.end, self._low, self._high)
@@ -93,7 +94,7 @@ class TimeSearch:
                 yield False
 
     def _latest_time_of(self, revision: int) -> int:
-        """The upper bound of a revision's recorded time. `_time_of` is the lower bound."""
+        """Return the upper bound of a revision's recorded time. `_time_of` is the lower bound."""
         if self._retained is None or revision >= self._history_oldest:
             return self._time_of(revision)
         stored, clock_ms = self._retained.time_sample(revision)
@@ -112,18 +113,18 @@ class TimeSearch:
         return False
 
     def _gap(self) -> RestoreGap | None:
-        """The one that the time lies in."""
+        """Return the restore gap that the requested time falls into, or None."""
         gap = None if self._retained is None or self._low < self._oldest else self._retained.gap(self._low)
         return gap if gap is not None and self._time_of(gap.backup_revision) < self._time_ms < gap.restored_ms else None
 
     def _time_of(self, revision: int) -> int:
-        """0: it is not known."""
+        """Return the recorded time of a revision, or 0 if it is unknown."""
         return (
             0 if revision < self._oldest else RecordedTimes(self._view).recorded_ms(revision, self._clock_of(revision))
         )
 
     def _clock_of(self, revision: int) -> int:
-        """Log time. Beyond the history, up to a second less."""
+        """Return the log time of a revision. Before the start of the event history, it may be up to a second early."""
         if self._retained is not None and revision < self._history_oldest:
             return self._retained.time_sample(revision)[1]
         found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))

@@ -1,11 +1,11 @@
-"""The state hash: equal on two replicas exactly if they hold the same state at the same revision.
+"""The state hash, which is equal on two replicas exactly if they hold the same state at the same revision.
 
-    blake2b-256 over, for every key of the kinds 0x01 to 0x03 (storage/db/layout.py) in byte order,
-        key length (4 bytes) · stored length (4 bytes) · key (its kind first) · stored (as it is)
+    blake2b-256 over, for every key of the kinds 0x01 to 0x03 (db/layout.py) in byte order,
+        key length (4 bytes) · stored length (4 bytes) · key (its kind first) · stored bytes
     and at the end the revision of the state (8 bytes).
 
-All numbers are big-endian. Data and the state machine's bookkeeping are hashed alike, so that sessions, leases and
-deadlines that differ show too. History is no part of the state.
+All numbers are big-endian. The state machine's bookkeeping is hashed like data, so differences in sessions, leases and
+deadlines show too. The history is not part of the state.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ _KEYS_END = DATA + limits.KEYS_END
 _REQUESTS_WAITING_MAX = 16
 _SLICE_KEYS_MAX = 2_000
 _SLICE_BYTES_MAX = 1 * limits.MIB
-"""A slice takes some 2 ms, so that requests get their turn in between."""
+"""The limits of one slice, which takes about 2 ms. Requests are served between slices."""
 
 
 class StateDigest:
-    """The hash of the state at one instant, computed in slices while the state moves on. Close it before the engine."""
+    """Hashes the state of one instant in slices, while writes continue. Close it before the engine."""
 
     def __init__(self, engine: Engine) -> None:
         self.position: AppliedPosition = engine.position()
         self.keys = 0
-        """Of clients."""
+        """The number of client keys hashed so far."""
         self._hash = hashlib.blake2b(digest_size=_DIGEST_BYTES)
         self._scan = engine.scan_state()
 
     def advance(self) -> bool:
-        """Hash one slice. True when that was the last. Raises CorruptData rather than leave anything out."""
+        """Hash one slice, and return whether the hash is complete. Raise CorruptData rather than skip anything."""
         slice_ = self._scan.take(_SLICE_KEYS_MAX, _SLICE_BYTES_MAX)
         if not slice_:
             self._hash.update(_REVISION.pack(self.position.revision))
@@ -55,16 +55,16 @@ class StateDigest:
         return False
 
     def hexdigest(self) -> str:
-        """Meaningful once `advance` returned True."""
+        """Return the hash. It is valid only after `advance` has returned True."""
         return self._hash.hexdigest()
 
     def close(self) -> None:
-        """Let go of the pinned view."""
+        """Release the database view."""
         self._scan.close()
 
 
 class DigestRequest(NamedTuple):
-    """A process that wants the hash; `instance_id` and `batch` are its own and are sent back as they came."""
+    """A DIGEST message. `instance_id` and `batch` are echoed in the reply."""
 
     sender: bytes
     instance_id: int
@@ -72,7 +72,7 @@ class DigestRequest(NamedTuple):
 
 
 class DigestQueue:
-    """At most one scan at a time; all who asked before it began get its result."""
+    """Computes one state hash at a time. All requests that arrived before it started share its result."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -85,14 +85,14 @@ class DigestQueue:
         return self._digest is not None or bool(self._waiting)
 
     def add(self, request: DigestRequest) -> bool:
-        """False, and the asker is forgotten, when too many wait."""
+        """Queue a request. Return False, and drop it, if too many are waiting."""
         if len(self._waiting) >= _REQUESTS_WAITING_MAX:
             return False
         self._waiting.append(request)
         return True
 
     def advance(self) -> tuple[list[DigestRequest], StateDigest] | None:
-        """Do one slice, if there is anything to do. At the end of a scan: who asked, and the finished digest."""
+        """Hash one slice, if there is work. Return the requests and their digest when it is complete, or else None."""
         if self._digest is None:
             if not self._waiting:
                 return None
@@ -104,7 +104,7 @@ class DigestQueue:
         return self._served, finished
 
     def close(self) -> None:
-        """Let go of the pinned view; a scan under way is given up."""
+        """Abandon the hash in progress, and release its view."""
         if self._digest is not None:
             self._digest.close()
             self._digest = None

@@ -1,12 +1,13 @@
-"""Reads the whole database now and then, so that damage is found before it is needed, while other copies are whole.
+"""Reads the whole database periodically, so that damage is found while other replicas are still intact.
 
-Every block that is read is checked by RocksDB against its checksum. What the kernel's page cache holds of a file proves
-nothing, and is dropped shortly before the file's turn: one after the other, so that most of what clients read stays.
-What lies in RocksDB's own cache is taken from there. A slice takes less than a millisecond or so of the loop, and ends
-with its iterator, so that no old file is kept alive; but it skips deleted keys in one go, 0.2 ms for a thousand of them
-until they are merged away (storage/db/tuning.py). Damage is raised as CorruptData, with the file's name.
+RocksDB verifies the checksum of every block that it reads, and damage raises CorruptData with the file's name. A read
+from the kernel's page cache proves nothing, so each file is dropped from it shortly before it is read. Files are
+dropped one at a time, so that most of what clients read stays cached. Blocks in RocksDB's own cache are not read again.
 
-The first pass also counts the keys, and so does a later one if that is worth it (storage/db/key_count.py).
+A slice takes about a millisecond at most, and closes its iterator, so that it keeps no old file alive. Tombstones are
+skipped in one go, however, at 0.2 ms for a thousand, until they are compacted (db/tuning.py).
+
+The first pass also counts the keys, and so does a later pass if the count has become imprecise (db/key_count.py).
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ from vaultdb.storage.db.layout import DATA
 _SLICE_BYTES = 128 * limits.KIB
 _SLICE_KEYS_MAX = 1_000
 _PASS_INTERVAL_NS = 3_600 * NS_PER_S
-"""From the beginning of a pass to the next one's: a small database is not read all the time."""
+"""The time from the start of one pass to the start of the next, so that a small database is not read constantly."""
 _PAUSE_NS = NS_PER_S
-"""Between two looks whether there is room on the disk again."""
+"""The time between two checks for free disk space while the scrubber is paused."""
 
 
 class Scrubber:
-    """At most `bytes_per_s` (keys and values, uncompressed; 0: never anything) from `engine`. Pauses where the disk has
-    no room.
+    """Reads at most `bytes_per_s` of uncompressed keys and values, or nothing if that is 0. It pauses on a full
+    disk.
     """
 
     def __init__(
@@ -51,18 +52,18 @@ class Scrubber:
         self._after: bytes | None = None
         """The last key that was read in this pass."""
         self._tables: deque[tuple[bytes, Path]] = deque()
-        """Files whose turn comes yet in this pass."""
+        """The files that this pass has not reached yet."""
         self._dropped_to = b""
         """The first key of the last file that was dropped from the page cache."""
         self._pass_started_ns = now_ns
         self.next_ns = now_ns
-        """When `advance` has something to do."""
+        """The time at which `advance` next has work."""
         self._passes = 0
         self._total_bytes = 0
         self._finished_ms = 0
 
     def advance(self, now_ns: int) -> None:
-        """Read a slice if it is time for one. Raises CorruptData, IoFailed."""
+        """Read a slice if one is due. Raises CorruptData or IoFailed."""
         if now_ns < self.next_ns:
             return
         if not self._bytes_per_s or not self._disk_space.has_free_space():
@@ -92,14 +93,16 @@ class Scrubber:
         self.next_ns = now_ns + slice_bytes * NS_PER_S // self._bytes_per_s
 
     def _drop_cached(self, position: bytes) -> None:
-        """Of the files that begin up to `position`, and of the next one."""
+        """Drop from the page cache the files that start at or before `position`, and the next one."""
         while self._tables and self._dropped_to <= position:
             self._dropped_to, path = self._tables.popleft()
-            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:  # it was merged away
+            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:  # a compaction may have deleted it
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def statistics(self) -> dict[str, int]:
-        """`finished_ms`: when a pass last came to its end, by the wall clock; 0 if none has yet."""
+        """Return the statistics. `finished_ms` is the wall-clock time at which the last pass ended, or 0 if none
+        has.
+        """
         return {
             "passes_total": self._passes,
             "bytes_total": self._total_bytes,

@@ -1,7 +1,7 @@
-"""Hashes the state at the same log index on every node, so that the copies can be compared while they change.
+"""Hashes the state at the same log index on every node, so that replicas can be compared while they change.
 
-Each entry carries the log time. The first entry of an hour is therefore the same one everywhere, and the applier stops
-behind it. The hashes are shown in /status, and vaultdb/health compares them.
+Each entry carries the log time. The first entry of an hour is therefore the same on all nodes, and the applier ends its
+batch there. The hashes are shown in /status, and vaultdb/health compares them.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.integrity.digest import StateDigest
 
 _PAUSE_NS = 50 * NS_PER_MS
-"""Between two slices of some 2 ms."""
+"""The pause between two slices, each of which takes about 2 ms."""
 _NEVER_NS = 1 << 62
 _HASHES_KEPT = 3
-"""Nodes do not finish at the same time."""
+"""The number of hashes to report. One is not enough, because nodes finish at different times."""
 
 
 class StateHasher:
-    """At most one scan at a time. Close it before the engine."""
+    """Computes the hourly state hashes, one at a time. Close it before the engine."""
 
     def __init__(self, engine: Engine, *, enabled: bool) -> None:
         self._engine = engine
@@ -29,16 +29,16 @@ class StateHasher:
         self._digest: StateDigest | None = None
         self._finished: deque[dict[str, Any]] = deque(maxlen=_HASHES_KEPT)
         self.next_ns = _NEVER_NS
-        """When `advance` has something to do."""
+        """The time at which `advance` next has work."""
 
     def begin(self, now_ns: int) -> None:
-        """Hash the state as it is now, unless an earlier one is still being hashed."""
+        """Start hashing the current state, unless an earlier state is still being hashed."""
         if self._enabled and self._digest is None:
             self._digest = StateDigest(self._engine)
             self.next_ns = now_ns
 
     def advance(self, now_ns: int) -> None:
-        """Hash a slice if it is time for one. Raises CorruptData, IoFailed."""
+        """Hash a slice if one is due. Raises CorruptData or IoFailed."""
         if self._digest is None or now_ns < self.next_ns:
             return
         self.next_ns = now_ns + _PAUSE_NS
@@ -47,11 +47,11 @@ class StateHasher:
             self._finished.append({"applied_index": done.position.applied_index, "digest": done.hexdigest()})
 
     def statistics(self) -> list[dict[str, Any]]:
-        """The latest hashes, the oldest first."""
+        """Return the latest hashes, oldest first."""
         return list(self._finished)
 
     def close(self) -> None:
-        """Let go of the pinned view."""
+        """Abandon the hash in progress, and release its view."""
         if self._digest is not None:
             self._digest.close()
             self._digest, self.next_ns = None, _NEVER_NS

@@ -1,0 +1,9 @@
+"""The read path, which answers the api's requests.
+
+Its modules are:
+
+    dispatcher    decodes each request, and answers reads of keys; start here
+    wait_queue    holds requests until their index is applied
+    scans         pages and counts of key ranges
+    polls         long polls for changes, which feed watches
+"""

@@ -1,4 +1,4 @@
-"""Reads, scans, history, the past and state hashes, from their arrival to their answer."""
+"""Dispatches the api's requests: reads, scans, polls for changes, history queries and state hashes."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from vaultdb.wire import ipc
 _VALUES_BYTES_MAX = limits.MESSAGE_BYTES_MAX - limits.MIB
 
 SendReply = Callable[[bytes, list[Any]], None]
-"""Sends a message to a routing id; nobody there is no error."""
+"""Sends a message to a routing id. A disconnected receiver is not an error."""
 
 
 class ReadDispatcher:
-    """Answers from what the machine has applied and written; to be called only when nothing applied is unwritten."""
+    """Answers requests from the written state. Call it only when everything applied has been written."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class ReadDispatcher:
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
     ) -> None:
-        """`first_view`, `pinned_bytes_max`, `has_free_space`: see Scans."""
+        """See ScanScheduler for `first_view`, `pinned_bytes_max` and `has_free_space`."""
         self._machine = machine
         self._store = store
         self._history = engine.history
@@ -53,12 +53,12 @@ class ReadDispatcher:
 
     @property
     def busy(self) -> bool:
-        """There is work that waits for nothing."""
+        """Whether there is work that can be done right away."""
         return self._digests.busy or self._scans.busy or self._history_reader.busy
 
     @property
     def next_ns(self) -> int | None:
-        """When `advance` has something to do, whatever else happens."""
+        """The time by which `advance` must be called even if nothing else happens, or None."""
         return self._polls.next_ns
 
     @property
@@ -70,7 +70,9 @@ class ReadDispatcher:
         return self._counters.reads_expired_total + self._waiting.expired
 
     def handle(self, sender: bytes, message: Any, now_ns: int) -> bool:
-        """Answer the message, or keep it until it can be. False: it is nothing that is answered here."""
+        """Answer the message, or hold it until it can be answered. Return False if it is not a request of this
+        class.
+        """
         match message:
             case [ipc.READ, *_] if ipc.is_well_formed(message):
                 _, instance_id, batch, min_index, min_revision, deadline_ns, keys = message
@@ -97,15 +99,13 @@ class ReadDispatcher:
         return True
 
     def answer_ready(self, now_ns: int) -> None:
-        """Entries have been applied: answer those who waited for them."""
+        """Answer the requests that waited for the entries that were just written."""
         for request in self._waiting.pop_ready(self._machine.applied_index, self._machine.revision, now_ns):
             self._begin(request, now_ns)
         self._polls.advance(now_ns)
 
     def advance(self, now_ns: int) -> None:
-        """Do each turn's share: forget reads that nobody waits for, and go on with a scan, a question about the past
-        and a hash.
-        """
+        """Do one iteration's work: drop expired reads, and run a slice each of a scan, a history query and a hash."""
         self._waiting.sweep(now_ns)
         self._polls.advance(now_ns)
         self._scans.advance(now_ns)
@@ -119,7 +119,7 @@ class ReadDispatcher:
             self._reply(sender, [ipc.DIGEST_REPLY, instance_id, batch, *result])
 
     def close(self) -> None:
-        """Let go of the engine; what was not answered never will be."""
+        """Release all views. Pending requests are never answered."""
         self._digests.close()
         self._scans.close()
         self._history_reader.close()

@@ -1,4 +1,4 @@
-"""HISTORY: whoever follows the changes asks for what comes next, and is answered when it is there."""
+"""Serves POLL_CHANGES, the long poll by which the api follows the changes for its watches."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from vaultdb.storage.db.event_history import ROW_BYTES_MAX
 from vaultdb.wire import ipc
 
 POLLS_MAX = 8
-"""That wait; with one more the first is answered, with nothing: it may be one that nobody waits for any more."""
+"""The most polls that may wait. Another one makes the oldest return empty, since it may have been abandoned."""
 
 
 class HistoryPoll(NamedTuple):
-    """One HISTORY message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+    """A POLL_CHANGES message. `instance_id` and `batch` are echoed in the reply."""
 
     sender: bytes
     instance_id: int
@@ -26,7 +26,7 @@ class HistoryPoll(NamedTuple):
 
 
 class HistoryPolls:
-    """To be called only when nothing applied is unwritten."""
+    """Holds polls until they have events or time out. Call it only when everything applied has been written."""
 
     def __init__(self, engine: Engine, machine: StateMachine, reply: Callable[[bytes, list[Any]], None]) -> None:
         self._engine = engine
@@ -37,11 +37,11 @@ class HistoryPolls:
 
     @property
     def next_ns(self) -> int | None:
-        """When one of those that wait has to be answered at the latest."""
+        """The earliest deadline of a waiting poll, or None."""
         return min((poll.deadline_ns for poll in self._waiting), default=None)
 
     def submit(self, poll: HistoryPoll, now_ns: int) -> None:
-        """Answer at once if that is possible. What a predecessor of the sender asked for, nobody waits for any more."""
+        """Answer the poll now if possible, or else hold it. Polls of an earlier api instance are dropped."""
         self._waiting = [
             other for other in self._waiting if (other.sender, other.instance_id) == (poll.sender, poll.instance_id)
         ]
@@ -54,7 +54,7 @@ class HistoryPolls:
             self._answer(self._waiting.pop(0))
 
     def advance(self, now_ns: int) -> None:
-        """Call it when something has been applied, and each turn."""
+        """Answer the polls that have events or have timed out. Call this after each write, and in each iteration."""
         if not self._waiting:
             return
         revision = self._machine.revision

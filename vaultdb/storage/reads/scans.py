@@ -1,7 +1,7 @@
-"""Scans: pages of a range, and counts of one, over views that stay as they were when they were taken.
+"""Serves SCAN: it returns a page of a key range, or counts its keys, from a view of one instant.
 
-A slice of one scan is done per turn of the loop, one scan after the other, so that a range of any size holds up nobody
-and takes no more memory than a page. Nearly every page is one slice.
+Each loop iteration runs one slice of one scan, in rotation. A range of any size therefore delays no other request, and
+takes no more memory than a page. Nearly every page takes a single slice.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from vaultdb.wire import ipc
 
 VIEW_IDLE_NS = 30_000 * NS_PER_MS
 VIEW_AGE_NS = 3_600_000 * NS_PER_MS
-"""However much it is used: a view keeps on the disk what was deleted or written over since."""
+"""The maximum age of a view, even one in use, because it keeps deleted and overwritten data on the disk."""
 _VIEW_BUSY_NS = 5_000 * NS_PER_MS
-"""One that has been idle for less is not given up for another."""
+"""A view that has been idle for less than this is not evicted for a new one."""
 _SCANS_MAX = 256
-"""Under way, one view each; of those in `limits.VIEWS_MAX`, more than one may use the same."""
+"""The most scans that may run at once. Each has its own view, or shares one of the `limits.VIEWS_MAX` saved views."""
 PAGE_BYTES = 256 * limits.KIB
 _SLICE_KEYS_MAX = 4_000
 _FILTER_NS = 1_000 * NS_PER_MS
-"""So long one question may look for rows that are wanted; with a near deadline half of the time that is left."""
+"""The time that a filtered scan may search for one page. It never takes more than half the time to its deadline."""
 _SWEEP_INTERVAL_NS = 250 * NS_PER_MS
 _ROW_FRAMING_BYTES = 16
 _from_bytes = int.from_bytes
 
 PageRow = tuple[bytes, bytes | None, int]
-"""Key, value or None if only keys are wanted, revision."""
+"""(key, value, revision). The value is None if only keys were requested."""
 
 
 class ScanRequest(NamedTuple):
-    """One SCAN message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+    """A SCAN message. `instance_id` and `batch` are echoed in the reply."""
 
     min_index: int
     min_revision: int
@@ -57,7 +57,7 @@ class ScanRequest(NamedTuple):
 
 
 def parse_scan(sender: bytes, message: Any) -> ScanRequest | None:
-    """The SCAN in a decoded message. None: it is none."""
+    """Return the request in a decoded SCAN message, or None if it is malformed."""
     match message:
         case [
             ipc.SCAN, int(instance_id), int(batch), int(min_index), int(min_revision), int(deadline_ns),
@@ -72,18 +72,18 @@ def parse_scan(sender: bytes, message: Any) -> ScanRequest | None:
 
 @dataclass(slots=True)
 class _SavedView:
-    """A view that was, or may be, left for a next page."""
+    """A view that is kept open for further pages."""
 
     view: DatabaseView
     number: int
     created_ns: int
     used_ns: int
     scans: int = 0
-    """That use it now."""
+    """The number of running scans that use the view."""
 
 
 class _RunningScan:
-    """A scan under way."""
+    """The progress of one scan request."""
 
     def __init__(self, scan: ScanRequest, view: DatabaseView, saved: _SavedView | None) -> None:
         self.scan = scan
@@ -97,11 +97,11 @@ class _RunningScan:
         self.count = 0
         self.more = False
         self.next = b""
-        """If there is more: where to begin, or in reverse to end, for it."""
+        """If `more` is set, the start of the remaining range, or its end in a reverse scan."""
         self._filter_until_ns: int | None = None
 
     def advance(self, now_ns: int) -> bool:
-        """Do a slice. True: the scan is done."""
+        """Process one slice, and return whether the scan is finished."""
         if self.scan.flags & ipc.COUNT_ONLY:
             return self._count()
         if self.scan.flags & ipc.KEYS_ONLY or self.scan.revision_at_least:
@@ -109,11 +109,11 @@ class _RunningScan:
         return self._fill()
 
     def close(self) -> None:
-        """Let go of the view, which nobody else holds."""
+        """Release the view, which no other scan may be using."""
         self._view.close()
 
     def _take(self, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-        """The next rows of the range."""
+        """Return the next rows of the range, and whether the range is exhausted."""
         rows, ended = self._view.take(self._low, self._high, keys_max, bytes_max, reverse=self._is_reverse)
         if rows and self._is_reverse:
             self._high = rows[-1][0]
@@ -134,13 +134,13 @@ class _RunningScan:
         return ended
 
     def _fill(self) -> bool:
-        """Take all rows into the page. It is done when the range has ended, or when a row does not fit any more."""
+        """Add the next rows to the page, unfiltered. Return True when the range is exhausted or the page is full."""
         wanted = self.scan.keys_max - len(self.rows)
         rows, ended = self._take(min(wanted, _SLICE_KEYS_MAX), PAGE_BYTES - self._rows_bytes)
         is_full = len(rows) == wanted or len(rows) < _SLICE_KEYS_MAX
-        if self.rows or not (ended or is_full):  # otherwise nobody needs it
+        if self.rows or not (ended or is_full):  # the size only matters for a page of several slices
             self._rows_bytes += sum(len(key) + len(stored) for key, stored in rows)
-        if self.rows and self._rows_bytes > PAGE_BYTES:  # a row that is too large comes alone, and in a page of its own
+        if self.rows and self._rows_bytes > PAGE_BYTES:  # an oversized row gets a page of its own
             rows, ended, is_full = [], False, True
         self.rows += _page_rows(rows)
         self.more = not ended
@@ -150,8 +150,9 @@ class _RunningScan:
         return ended or is_full
 
     def _filter(self, now_ns: int) -> bool:
-        """Take those rows into the page that are wanted, or their keys. When that takes long, the page has few of them,
-        or none: `more` then says that not all of the range was looked at.
+        """Add the matching rows, or only their keys, to the page. Return whether the page is finished.
+
+        If the time limit passes, the page ends with few rows or none, and `more` is set.
         """
         if self._filter_until_ns is None:
             self._filter_until_ns = min(now_ns + _FILTER_NS, (now_ns + self.scan.deadline_ns) // 2)
@@ -176,7 +177,7 @@ class _RunningScan:
 
 
 class ScanScheduler:
-    """Owns the views. To be called only when nothing applied is unwritten."""
+    """Runs scans, and owns their views. Call it only when everything applied has been written."""
 
     def __init__(
         self,
@@ -187,9 +188,10 @@ class ScanScheduler:
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
     ) -> None:
-        """`first_view` should be random: a view of a predecessor is then not taken for one of ours. While there are
-        memtables of `pinned_bytes_max` in memory for views only, a new one is made in the place of an old one.
-        While no room is left on the disk none is kept: RocksDB could not delete what they show.
+        """`first_view` should be random, so that view numbers of an earlier process are not mistaken for current ones.
+
+        While views pin `pinned_bytes_max` of memtables, a new view must replace an old one. While the disk is full, no
+        views are kept, because they stop RocksDB from deleting files.
         """
         self._engine = engine
         self._counters = counters
@@ -204,11 +206,11 @@ class ScanScheduler:
 
     @property
     def busy(self) -> bool:
-        """There is work that waits for nothing."""
+        """Whether there is work that can be done right away."""
         return bool(self._running)
 
     def begin(self, scan: ScanRequest, now_ns: int) -> None:
-        """Take up a scan whose index and revision are applied."""
+        """Start a scan whose `min_index` and `min_revision` have been applied."""
         if len(self._running) >= _SCANS_MAX:
             self._refuse(scan, ipc.BUSY_VIEWS)
             return
@@ -229,13 +231,13 @@ class ScanScheduler:
         self._running.append(_RunningScan(scan, self._engine.view() if saved is None else saved.view, saved))
 
     def release(self, view: int) -> None:
-        """Scans that are using it go on to their end."""
+        """Release a saved view. Scans that are using it still run to their end."""
         saved = self._saved.pop(view, None)
         if saved is not None and not saved.scans:
             saved.view.close()
 
     def advance(self, now_ns: int) -> None:
-        """Do each turn's share: a slice of one scan, and drop views that nobody has used for long."""
+        """Run one slice of one scan, and drop views that have been idle for too long."""
         self._sweep(now_ns)
         if not self._running:
             return
@@ -257,7 +259,7 @@ class ScanScheduler:
         }
 
     def close(self) -> None:
-        """Let go of the engine; what was not answered never will be."""
+        """Release all views. Running scans are never answered."""
         for running in self._running:
             running.close()
         for saved in self._saved.values():
@@ -284,7 +286,7 @@ class ScanScheduler:
         self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
 
     def _end(self, running: _RunningScan, now_ns: int, keep_view: bool) -> int:
-        """The scan is over. Returns the number of its view, if that stays for another."""
+        """Finish a scan. Return the number of its view if that is kept for another page, or else 0."""
         saved = running.saved
         if saved is None:
             running.close()
@@ -306,7 +308,7 @@ class ScanScheduler:
         self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
 
     def _reserve_view(self, now_ns: int) -> bool:
-        """For one more view, if need be in the place of the one that has been idle longest."""
+        """Return whether another view may be saved, evicting the least recently used one if necessary."""
         if len(self._saved) < limits.VIEWS_MAX and (
             not self._saved or self._engine.pinned_bytes < self._pinned_bytes_max
         ):

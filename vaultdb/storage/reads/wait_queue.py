@@ -1,4 +1,4 @@
-"""Requests that wait until the state they ask for is applied."""
+"""Holds requests until the index and the revision that they ask for have been applied."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _SWEEP_INTERVAL_NS = 250 * NS_PER_MS
 
 
 class ReadRequest(NamedTuple):
-    """One READ message. `instance_id` and `batch` are its sender's, and are sent back as they came."""
+    """A READ message. `instance_id` and `batch` are echoed in the reply."""
 
     min_index: int
     min_revision: int
@@ -38,15 +38,13 @@ Request = TypeVar("Request", bound=Waitable)
 
 
 class ReadWaitQueue(Generic[Request]):
-    """Up to `capacity` requests, each until its index and its revision are applied, or its deadline is over: then it
-    is forgotten, because nobody waits for it any more.
-    """
+    """A queue of at most `capacity` requests. A request whose deadline passes is dropped without a reply."""
 
     def __init__(self, capacity: int = limits.READS_WAITING_MAX) -> None:
         self._capacity = capacity
         self._by_index: list[tuple[int, int, Request]] = []
         self._by_revision: list[tuple[int, int, Request]] = []
-        """Those whose index is applied."""
+        """The requests whose index has been applied, but not yet their revision."""
         self._arrivals = 0
         self._next_sweep_ns = 0
         self.expired = 0
@@ -55,7 +53,7 @@ class ReadWaitQueue(Generic[Request]):
         return len(self._by_index) + len(self._by_revision)
 
     def add(self, request: Request) -> bool:
-        """False, and it is not kept, when there is no room."""
+        """Add a request. Return False, and drop it, if the queue is full."""
         if len(self) >= self._capacity:
             return False
         self._arrivals += 1
@@ -63,7 +61,7 @@ class ReadWaitQueue(Generic[Request]):
         return True
 
     def pop_ready(self, applied_index: int, revision: int, now_ns: int) -> list[Request]:
-        """Take out those that may be answered now, in the order of index and arrival."""
+        """Remove and return the requests that can be answered now, in order of index and arrival."""
         ready = _pop_up_to(self._by_revision, revision)
         for arrival, request in _pop_up_to(self._by_index, applied_index):
             if request.min_revision <= revision:
@@ -75,7 +73,7 @@ class ReadWaitQueue(Generic[Request]):
         return alive
 
     def sweep(self, now_ns: int) -> None:
-        """Forget what has expired. Cheap to call each turn: it looks a few times a second."""
+        """Drop expired requests. This is cheap to call in each iteration, because it runs only a few times a second."""
         if now_ns < self._next_sweep_ns:
             return
         self._next_sweep_ns = now_ns + _SWEEP_INTERVAL_NS
@@ -91,7 +89,7 @@ class ReadWaitQueue(Generic[Request]):
 
 
 def _pop_up_to(heap: list[tuple[int, int, Request]], reached: int) -> list[tuple[int, Request]]:
-    """(arrival, request) of what waits for no more than `reached`."""
+    """Pop the heap entries that wait for at most `reached`, and return (arrival, request) for each."""
     popped = []
     while heap and heap[0][0] <= reached:
         popped.append(heappop(heap)[1:])

@@ -1,8 +1,8 @@
-"""Checkpoints of the database, from their order to their answer.
+"""Creates checkpoints of the database on request.
 
-A checkpoint has three steps: flush, in the flusher's thread, again and again until little is left to flush; then the
-checkpoint itself in the loop, which freezes the process for some milliseconds; then its files are hashed and described
-(`seal`) in a thread. It is made under another name and gets its own when it is complete.
+A checkpoint takes three steps. First, the flusher's thread flushes repeatedly until little is left unflushed. Then the
+main loop creates the checkpoint, which blocks the process for a few milliseconds. Finally, a thread hashes its files
+and writes the manifest (`seal`). The directory has a temporary name until it is complete.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from vaultdb.wire import ipc
 _REQUESTS_MAX = 8
 _FLUSHES_MAX = 4
 _UNFLUSHED_BYTES_MAX = 2 * limits.MIB
-"""A checkpoint itself flushes at most this, while all stands still. A memtable has 1 MiB from the beginning."""
+"""The most that a checkpoint itself may flush while it blocks the process. Even an empty memtable takes 1 MiB."""
 _UNFINISHED_PREFIX = "making."
-"""In front of the name, so that whoever clears away the checkpoints of its own prefix does not meet it."""
+"""The prefix of a temporary name. It hides the directory from requesters that clean up by their own prefix."""
 
 
 class CheckpointRequest(NamedTuple):
-    """`instance_id` and `batch` are the asker's own and are sent back as they came."""
+    """A CHECKPOINT message. `instance_id` and `batch` are echoed in the reply."""
 
     instance_id: int
     batch: int
@@ -52,13 +52,13 @@ class _PendingFlush(NamedTuple):
 
 
 def remove_unfinished(directory: Path) -> None:
-    """Delete what a predecessor was making when it ended."""
+    """Delete the unfinished checkpoints of an earlier process."""
     for path in directory.glob(f"{_UNFINISHED_PREFIX}*"):
         shutil.rmtree(path)
 
 
 class CheckpointMaker:
-    """One at a time, in `directory`; others wait. Failures are answered: they are no reason to end the process."""
+    """Creates checkpoints in `directory`, one at a time. A failure is reported in the reply, and is not fatal."""
 
     def __init__(
         self, directory: Path, cluster: str, node_id: int, engine: Engine, flusher: Flusher, disk_space: DiskSpace
@@ -82,7 +82,7 @@ class CheckpointMaker:
         return self._flushing is not None or self._sealing is not None or bool(self._waiting)
 
     def submit(self, request: CheckpointRequest) -> None:
-        """Take the order, or refuse it at once."""
+        """Queue the request, or refuse it immediately."""
         if len(self._waiting) >= _REQUESTS_MAX:
             self._refuse(request, f"{_REQUESTS_MAX} checkpoints are waiting to be made already")
         elif not is_plain_name(request.name) or "." in request.name:
@@ -91,7 +91,9 @@ class CheckpointMaker:
             self._waiting.append(request)
 
     def advance(self) -> None:
-        """Do what needs no waiting; call it once a turn, after what was applied has been written."""
+        """Take the next step that does not have to wait. Call this once in each iteration, after the batch is
+        written.
+        """
         if self._sealing is not None:
             if self._sealing[1].done():
                 self._answer(*self._sealing)
@@ -110,7 +112,7 @@ class CheckpointMaker:
         }
 
     def close(self) -> None:
-        """Nobody is answered any more. What is under way is given up, and removed at the next start."""
+        """Stop without replying. A checkpoint in progress is abandoned, and deleted at the next start."""
         self._closed.set()
         self._pool.shutdown(wait=True, cancel_futures=True)
 
@@ -157,7 +159,7 @@ class CheckpointMaker:
         self._sealing = request, self._pool.submit(self._finish, unfinished, self._directory / request.name, manifest)
 
     def _finish(self, unfinished: Path, path: Path, manifest: Manifest) -> Manifest:
-        """In the thread."""
+        """Seal the checkpoint and give it its final name. This runs in the worker thread."""
         sealed = seal(unfinished, manifest, on_bytes=self._abort_if_closed)
         unfinished.rename(path)
         sync_directory(path.parent)

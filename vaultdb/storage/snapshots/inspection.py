@@ -1,4 +1,4 @@
-"""A look into a database that lies still, such as a backup, without a change to any of its files."""
+"""Reads a database that is not in use, such as a backup, without changing any of its files."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ class DatabaseSummary(NamedTuple):
     position: AppliedPosition
     keys: int
     digest: str
-    """The state hash (storage/integrity/digest.py)."""
+    """The state hash (integrity/digest.py)."""
 
 
 @contextmanager
 def open_read_only(directory: Path) -> Iterator[Engine]:
-    """The database of `directory`, read-only. Raises CorruptData or IoFailed.
+    """Open the database in `directory` read-only. Raises CorruptData or IoFailed.
 
-    Whoever opens a database writes a small file or two. So it is opened in a temporary directory, which has links to
-    the tables and copies of the rest.
+    Opening a database always writes a few small files. It is therefore opened in a temporary directory, with links to
+    the tables and copies of the other files.
     """
     with tempfile.TemporaryDirectory(prefix="vaultdb-view-") as name:
         view = Path(name)
@@ -48,7 +48,9 @@ def open_read_only(directory: Path) -> Iterator[Engine]:
 
 
 def link_database(directory: Path, view: Path) -> None:
-    """Make the database of `directory` in the empty directory `view`, where it may be changed. Raises IoFailed."""
+    """Fill the empty directory `view` with a modifiable copy of the database, whose tables are links. Raises
+    IoFailed.
+    """
     try:
         for path in directory.resolve().iterdir():
             if path.suffix == _TABLE_SUFFIX:
@@ -60,8 +62,9 @@ def link_database(directory: Path, view: Path) -> None:
 
 
 def inspect(directory: Path, on_keys: Callable[[int], None]) -> DatabaseSummary:
-    """Read everything, history included. `on_keys` is told how many keys were read, piece by piece. Raises CorruptData
-    or IoFailed.
+    """Read the whole database, including the history, and summarise it. Raises CorruptData or IoFailed.
+
+    `on_keys` is called with the number of keys in each slice.
     """
     with open_read_only(directory) as engine:
         digest = StateDigest(engine)
@@ -79,7 +82,7 @@ def inspect(directory: Path, on_keys: Callable[[int], None]) -> DatabaseSummary:
 
 
 def _read(engine: Engine, low: bytes, high: bytes) -> None:
-    """Rows that the state hash leaves out."""
+    """Read a range that the state hash does not cover, so that its checksums are verified too."""
     is_all = False
     while not is_all:
         rows, is_all = engine.take(low, high, _SLICE_ROWS_MAX, limits.MIB)
@@ -87,6 +90,9 @@ def _read(engine: Engine, low: bytes, high: bytes) -> None:
 
 
 def keys_estimate(directory: Path) -> int:
-    """Without reading them: exact, as long as no key was written twice or deleted since its tables were compacted."""
+    """Estimate the number of keys without reading them.
+
+    The result is exact if no key was overwritten or deleted since the tables were compacted.
+    """
     with open_read_only(directory) as engine:
         return max(0, engine.keys_estimate() - _META_KEYS)

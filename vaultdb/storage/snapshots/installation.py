@@ -1,13 +1,14 @@
-"""Puts a state that came from a peer in the place of the database.
+"""Replaces the database with a snapshot that was received from a peer.
 
-    1. db → db.replaced             the old state is whole, under another name
-    2. received/NAME → db           the new state is whole
+    1. db → db.replaced             the old state is complete, under another name
+    2. received/NAME → db           the new state is complete
     3. db.replaced is deleted
 
-with both directories made durable after each renaming. A crash leaves one of three pictures, and `recover` turns each
-into a whole state: no `db`, the old one goes back; both, the new one stays; one, nothing to do. The manifest travels
-into `db` with the files: while it lies there, the database has not been opened since, and must stand at exactly the
-position that the manifest names.
+The directories are synced after each step. `recover` handles the three states that a crash can leave: without `db`, the
+old state is moved back; with both directories, the new one stays; with only `db`, there is nothing to do.
+
+The manifest moves into `db` with the files. As long as it is there, the database has not been written to, and must be
+at exactly the position that the manifest names.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from vaultdb.runtime.failpoints import reach
 
 
 def recover(node: NodeConfig, heartbeat: Callable[[], None]) -> None:
-    """Clean up after an installation that a crash interrupted. Raises IoFailed. `heartbeat` is called now and then."""
+    """Clean up after an installation that a crash interrupted, calling `heartbeat` regularly. Raises IoFailed."""
     replaced = _replaced_dir(node)
     try:
         if not replaced.exists():
@@ -38,8 +39,10 @@ def recover(node: NodeConfig, heartbeat: Callable[[], None]) -> None:
 
 
 def check(node: NodeConfig, name: str, index: int) -> bool:
-    """False: there is no received/`name`, perhaps not any more. Raises CorruptData when it is anything but a complete
-    state at `index`. Its contents were verified by whoever received it.
+    """Return whether the snapshot received/`name` exists.
+
+    Raise CorruptData if it exists but is not a complete state at `index`. Its checksums were verified when it was
+    received.
     """
     if not is_plain_name(name):
         raise CorruptData(f"{name[:100]!r} is no name of a received state")
@@ -55,7 +58,7 @@ def check(node: NodeConfig, name: str, index: int) -> bool:
             if size_bytes != file.bytes:
                 raise CorruptData(f"{directory / file.name} has {size_bytes} bytes; it should have {file.bytes}")
     except (CorruptData, OSError) as error:
-        if not directory.exists():  # it went away meanwhile, as it does: whole
+        if not directory.exists():  # it was removed meanwhile, which happens atomically
             return False
         if isinstance(error, FileNotFoundError):
             raise CorruptData(f"{error.filename} is missing in a received state") from error
@@ -66,7 +69,7 @@ def check(node: NodeConfig, name: str, index: int) -> bool:
 
 
 def swap_in(node: NodeConfig, name: str, heartbeat: Callable[[], None]) -> None:
-    """Make received/`name` the database, which must be closed. Raises IoFailed: then `recover` has to be called."""
+    """Replace the database, which must be closed, with received/`name`. After IoFailed, `recover` must be called."""
     replaced = _replaced_dir(node)
     try:
         reach("install.begun")
@@ -86,9 +89,9 @@ def swap_in(node: NodeConfig, name: str, heartbeat: Callable[[], None]) -> None:
 
 
 def confirm(database: Path, position: AppliedPosition) -> None:
-    """To be called with the position at which `database` was opened, before anything is written.
+    """Check a newly installed database against its manifest. Call this after opening it, before any write.
 
-    Raises CorruptData when it was just installed and is not at the position that its manifest names.
+    Raise CorruptData if `position` is not the one that the manifest names.
     """
     if not (database / MANIFEST_NAME).exists():
         return
@@ -109,7 +112,7 @@ def _replaced_dir(node: NodeConfig) -> Path:
 
 
 def _delete(directory: Path, heartbeat: Callable[[], None]) -> None:
-    """File by file: large ones take their time."""
+    """Delete a directory file by file, with heartbeats in between, because large files take a while."""
     for path in directory.iterdir():
         path.unlink()
         heartbeat()

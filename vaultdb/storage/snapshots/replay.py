@@ -1,4 +1,4 @@
-"""The state of a node that does not run, as far as its log goes: a checkpoint of it, made beside its database."""
+"""Replays the log of a stopped node onto a copy of its database, and saves the result as a checkpoint."""
 
 from __future__ import annotations
 
@@ -21,32 +21,32 @@ from vaultdb.storage.snapshots.inspection import link_database, open_read_only
 from vaultdb.storage.snapshots.installation import confirm
 
 _NO_NODE = -1
-"""Whose commands get their results. Nobody waits for any."""
+"""A node id that no proposal has, so that no results are collected."""
 
 
 class ReplayLog(NamedTuple):
-    """A log, committed or not: it holds (base_index, last_index]."""
+    """A log with the entries (base_index, last_index], which may include uncommitted ones."""
 
     base_index: int
     last_index: int
     payloads: Callable[[int], list[bytes]]
-    """Of some entries from this index on, at least of one."""
+    """Returns the payloads of one or more entries, starting at the given index."""
 
 
 class ReplayResult(NamedTuple):
     position: AppliedPosition
     stored_index: int
-    """Up to which the database had them already: they were committed."""
+    """The index that the database had applied before the replay. Entries up to it are known to be committed."""
 
 
 def replay(
     node_dir: Path, entries: ReplayLog, settings: StorageSettings, target: Path, on_entries: Callable[[int], None]
 ) -> ReplayResult:
-    """Make `target`, a checkpoint of what the database in the data directory `node_dir` becomes with all `entries`.
-    Tables of the original are links there. `on_entries` is told how many more it has.
+    """Apply `entries` to a copy of the database in the data directory `node_dir`, and checkpoint it at `target`.
 
-    The work is done beside `target`, and the original stays as it is. Raises CorruptData when the two do not meet, or
-    are damaged, and IoFailed.
+    The copy is made beside `target` and links to the original's tables, which stay unchanged. `on_entries` is called
+    with the number of entries of each step. Raise CorruptData if the database and the log are damaged or do not fit
+    together, or IoFailed.
     """
     with tempfile.TemporaryDirectory(prefix=".db-", dir=target.parent) as name:
         view = Path(name)
@@ -82,20 +82,21 @@ def _apply(engine: Engine, entries: ReplayLog, settings: StorageSettings, on_ent
         if engine.memtable_bytes >= settings.memtable_bytes:
             engine.flush()
         if engine.would_stall_writes:
-            engine.set_auto_compaction(True)  # the next write waits for it
+            engine.set_auto_compaction(True)  # the next write waits for the compaction
         on_entries(machine.applied_index - applied)
 
 
 def _find_database(node_dir: Path, entries: ReplayLog) -> Path | None:
-    """The one that the node would open: a received state, if the log begins after it and it was not installed yet. None
-    where there is none, as on a node that never came to it.
+    """Return the database that the node would open, or None if it never created one.
+
+    That is a received snapshot if the log starts after the installed database ends.
     """
     installed = next((path for path in (node_dir / "db", node_dir / "db.replaced") if path.exists()), None)
     if entries.base_index == 0 or (installed is not None and _index_of(installed) >= entries.base_index):
         return installed
     received = []
     for path in (node_dir / "received").glob("*"):
-        with contextlib.suppress(CorruptData, OSError):  # on its way, or being deleted
+        with contextlib.suppress(CorruptData, OSError):  # still being received, or being deleted
             if "." not in path.name and entries.base_index <= (index := load(path).index) <= entries.last_index:
                 received.append((index, path))
     return max(received)[1] if received else installed
