@@ -1,17 +1,17 @@
-"""The monitor: one process that watches every node over HTTP and serves the operators' page.
+"""The monitor: one process that polls every node over HTTP, serves the operators' web page, and sends alerts.
 
-::
-
-    server ─► app ─► report ─► collector ─► events, history
-       │       ├───► keys
-       │       └───► silence_requests ─► silences
-       ├────► alerts
-       ├────► memory ─► store
-       └────► own_token
-
-`reading` turns a node's /status into checked values, `events` puts differences into words, `collector` keeps the view
-of the cluster (pure: time is passed in), `history` has a week of it in coarser steps, `report` is what readers get,
-`memory` carries all this over a restart in the file that `store` keeps, `silences` are times without alerts, `keys`
-passes the visitors' requests for keys on to the nodes, `app` is the ASGI application, `server` is the process, which
-asks the nodes and shows them `own_token`.
+server          the process and its polling loop; start reading here
+collector       the current state of the cluster, updated by each poll
+events          the event log
+load            latency percentiles and error rates
+history         a week of chart data and availability
+report          the JSON that the page receives
+app             the ASGI application; page/ has its HTML, JavaScript and CSS
+logins          browser sessions, if the cluster requires tokens
+key_proxy       forwards the key browser's requests to a node
+silences        maintenance windows without alerts; silence_api is their HTTP API
+alerts/         webhooks, mail and the heartbeat
+persistence     saves and restores the monitor's state; store is its SQLite file
+token_source    the monitor's own token
+limits          all limits and timeouts
 """

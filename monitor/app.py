@@ -1,16 +1,16 @@
 """The monitor's ASGI application: the page, its state as JSON, and the same as a stream of Server-Sent Events.
 
-    GET /                      the page; with it /app.js, /style.css and their like
-    GET /api/state[?since=P]   the report (see monitor.report); P is "incarnation.version" of what the reader has
-    GET /api/stream[?since=P]  one message per version, id = P; a reader that comes back sends Last-Event-ID
-    GET /api/history?minutes=N the charts of the last N minutes, for as long as a week (see monitor.report.past)
-    GET /health/live           200 while the loop turns
-    POST /api/login            {"token": text}: a cookie with which the two above are answered, where tokens are wanted
-    POST /api/logout           ends that
+    GET /                      the page, which loads /app.js, /style.css and so on
+    GET /api/state[?since=P]   the report (see monitor.report); P is the "incarnation.version" that the client has
+    GET /api/stream[?since=P]  one message per version, with id P; a client that reconnects sends Last-Event-ID
+    GET /api/history?minutes=N the charts of the last N minutes, up to a week (see monitor.report.history_report)
+    GET /health/live           200 as long as the event loop runs
+    POST /api/login            takes {"token": text} and sets the cookie that /api/ needs if tokens are required
+    POST /api/logout           ends the session
     /api/silences              see monitor.silence_api
-    /api/key, /api/keys, …     the keys (see monitor.key_proxy)
+    /api/key, /api/keys, …     see monitor.key_proxy
 
-A position that this life of the monitor did not give out is answered with the full report.
+A position P that does not come from this run of the monitor is answered with the full report.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Asset:
 
 
 def load_page(directory: Path) -> dict[str, Asset]:
-    """Every file of the page by its URL path."""
+    """Read all files of the page, and return them by URL path."""
     assets = {}
     for path in sorted(directory.iterdir()):
         if path.suffix in CONTENT_TYPES:
@@ -94,7 +94,10 @@ def load_page(directory: Path) -> dict[str, Asset]:
 
 
 class MonitorApp:
-    """Lives in the collector's event loop and only reads from it. Holds at most limits.STREAMS_MAX streams."""
+    """The ASGI application. It runs in the collector's event loop and never modifies the collector.
+
+    At most `limits.STREAMS_MAX` event streams are open at a time.
+    """
 
     def __init__(
         self,
@@ -103,7 +106,7 @@ class MonitorApp:
         logins: LoginSessions | None = None,
         silences: SilenceApi | None = None,
     ) -> None:
-        """`logins`: None where everybody may see the figures."""
+        """`logins` is None if the cluster requires no tokens, so that the page is open to everyone."""
         self._silences = silences
         self._logins = logins
         self._collector = collector
@@ -116,7 +119,7 @@ class MonitorApp:
         self._latest: tuple[int, int, bytes] = (-1, -1, b"")
 
     def publish(self) -> None:
-        """The collector has a new version: every stream sends it."""
+        """Wake all streams, so that they send the collector's new version."""
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -204,7 +207,10 @@ class MonitorApp:
         await _respond(send, 204, [(b"set-cookie", cookie), (b"cache-control", b"no-store")], b"")
 
     async def _stream(self, receive: Receive, send: Send, since: int, cookies: bytes) -> None:
-        """Each reader has its own position, so a slow one gets fewer and larger messages and no queue grows."""
+        """Send reports as Server-Sent Events until the client disconnects.
+
+        Each client has its own position, so a slow one gets fewer and larger messages, and no queue builds up.
+        """
         if self._streams >= limits.STREAMS_MAX:
             raise Unavailable(f"the limit of {limits.STREAMS_MAX} open streams is reached; poll /api/state instead")
         self._streams += 1
@@ -232,7 +238,9 @@ class MonitorApp:
                 await gone
 
     def _message(self, since: int) -> bytes:
-        """One event of the stream. Readers in step with each other share it."""
+        """Return the event with everything after version `since`. It is cached for other clients at the same
+        position.
+        """
         version = self._collector.version
         if self._latest[:2] != (version, since):
             head = f"id: {self._incarnation}.{version}\ndata: ".encode()
@@ -248,6 +256,7 @@ class MonitorApp:
         return json.dumps(now, separators=(",", ":"), allow_nan=False).encode()
 
     def _since(self, scope: Scope, last_event_id: bytes | None = None) -> int:
+        """Return the version that the client already has, or 0 if it needs the full report."""
         query = parse_qs(scope["query_string"].decode("latin-1"), max_num_fields=8)
         position = last_event_id.decode("latin-1") if last_event_id else query.get("since", [""])[0]
         incarnation, _, digits = position.partition(".")
@@ -258,7 +267,7 @@ class MonitorApp:
 
 
 def _minutes(scope: Scope) -> int:
-    """Raises BadRequest."""
+    """Return the query parameter `minutes`. Raises BadRequest."""
     text = parse_qs(scope["query_string"].decode("latin-1"), max_num_fields=8).get("minutes", [""])[0]
     if not text.isascii() or not text.isdecimal() or len(text) > 6:
         raise BadRequest("minutes must be a number")
@@ -266,7 +275,7 @@ def _minutes(scope: Scope) -> int:
 
 
 async def _body(receive: Receive, bytes_max: int) -> bytes:
-    """Raises BadRequest."""
+    """Read the request body. Raises BadRequest if it is incomplete or longer than `bytes_max`."""
     body = bytearray()
     while (message := await receive())["type"] == "http.request":
         body += message.get("body", b"")
@@ -278,7 +287,7 @@ async def _body(receive: Receive, bytes_max: int) -> bytes:
 
 
 def _token_of(body: bytes) -> str:
-    """Raises BadRequest."""
+    """Return the token in the body of a login request. Raises BadRequest."""
     try:
         token = json.loads(body)["token"]
     except (ValueError, TypeError, KeyError) as error:

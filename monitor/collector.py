@@ -1,11 +1,11 @@
-"""The monitor's view of the cluster: what each node last said, rates, a bounded history, findings, events.
+"""The monitor's current state: each node's latest status, rates, recent chart samples, findings and events.
 
-Pure: `now_ns` is monotonic and measures ages and rates; `wall_ms` stamps what people read. Every call of `finish_round`
-makes one new *version*; samples and events carry the version in which they appeared, so a reader that has version v
-asks for what is newer.
+This module does no I/O. The caller passes in `now_ns`, a monotonic time for ages and rates, and `wall_ms` for
+timestamps that people read. Each call of `finish_round` creates a new *version*. Samples and events carry the version
+in which they appeared, so a client can ask for everything after the version that it has.
 
-The nodes are those of the configuration until one of them tells the membership in its log; the newest that is told
-counts. Those who joined are asked from then on, and those who were removed are not.
+The nodes are taken from the configuration until one of them reports a membership. From then on, the newest reported
+membership decides which nodes are polled.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 
 class Contact(StrEnum):
-    """How the monitor stands with one node."""
+    """The state of the monitor's connection to one node."""
 
     UNKNOWN = "unknown"
-    """Has not answered yet; it may be starting."""
+    """The node has not answered yet, and may be starting."""
     UP = "up"
     LATE = "late"
-    """The last poll got no answer; one is not enough to call the node down."""
+    """The latest poll got no answer, but a single failure is not enough to call the node down."""
     DOWN = "down"
 
 
@@ -48,7 +48,11 @@ class LeaderInfo:
 
 @dataclass(slots=True)
 class TrackedNode:
-    """Invariant: `contact` is UP only if the latest poll was answered; `status` outlives the contact."""
+    """The polling state of one node: its latest observation, and what the monitor derives from consecutive polls.
+
+    `contact` is UP only if the latest poll was answered. `status` is the last one received, and is kept while the node
+    is down.
+    """
 
     address: NodeAddress
     contact: Contact = Contact.UNKNOWN
@@ -57,14 +61,14 @@ class TrackedNode:
     contact_since_ns: int = 0
     status: NodeStatus | None = None
     first_failure_ns: int | None = None
-    """When it first gave no answer, if that was before its first answer."""
+    """The time of the first failed poll, if that came before the node's first answer."""
     answered_ns: int | None = None
     failures: int = 0
     writes_per_s: float | None = None
     reads_per_s: float | None = None
     known_processes: dict[str, ProcessInfo] = field(default_factory=dict)
     member_role: str | None = None
-    """As the newest membership has it; None before one is known."""
+    """The node's role in the newest membership, or None until a membership is known."""
 
     @property
     def votes(self) -> bool:
@@ -72,7 +76,7 @@ class TrackedNode:
 
     @property
     def role(self) -> str | None:
-        """A follower without a vote is called a learner."""
+        """The node's Raft role, with "learner" for a follower that has no vote."""
         reported = self.status.role if self.status is not None else None
         return LEARNER if reported == FOLLOWER and not self.votes else reported
 
@@ -82,22 +86,24 @@ class TrackedNode:
 
     @property
     def is_up(self) -> bool:
-        """It answers and serves: the node's own notion, which /health/ready and `status` share."""
+        """Whether the node answers and reports that it is ready, by the same criterion as /health/ready and `vaultdb
+        status`.
+        """
         return self.contact is Contact.UP and self.status is not None and self.status.not_ready_reason is None
 
     @property
     def is_unready(self) -> bool:
-        """It answers and does not serve."""
+        """Whether the node answers but reports that it is not ready."""
         return self.contact is Contact.UP and not self.is_up
 
     @property
     def reason(self) -> str | None:
-        """Why the latest poll was not answered."""
+        """The reason why the latest poll failed, or None."""
         return None if self.latest is None else self.latest.error or None
 
     @property
     def observation(self) -> NodeObservation:
-        """For the judge: one late answer changes nothing."""
+        """The observation for the health rules. While the node is only LATE, it still has the last status."""
         if self.contact is Contact.DOWN and self.latest is not None:
             return replace(self.latest, service=None if self.status is None else self.status.service)
         if self.contact is Contact.UNKNOWN:
@@ -110,13 +116,15 @@ class TrackedNode:
             self.contact, self.contact_since_ns = contact, now_ns
 
     def remember_processes(self, status: NodeStatus) -> None:
-        """Of each process the description with a pid: the new one, else the old one. Only names of the status."""
+        """Update `known_processes` from `status`. A process that is down and has no pid keeps its previous entry."""
         if status.processes:
             latest = {p.name: p if p.pid is not None else self.known_processes.get(p.name) for p in status.processes}
             self.known_processes = {name: process for name, process in latest.items() if process is not None}
 
     def update_rates(self, status: NodeStatus, now_ns: int) -> None:
-        """Rates from the counters of two answers; None across a restart of the api, whose counters begin anew."""
+        """Compute the rates since the previous status. They are None after a restart of the api, which resets its
+        counters.
+        """
         before, answered_ns = self.status, self.answered_ns
         if (
             before is None
@@ -132,7 +140,10 @@ class TrackedNode:
 
 
 class Collector:
-    """Owned by one event loop; nothing in it blocks. Sizes are bounded by the configuration and monitor.limits."""
+    """Accumulates the results of polls. Only the event loop may use it, and no method blocks.
+
+    Its memory is bounded by the configuration and `monitor.limits`.
+    """
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -141,12 +152,14 @@ class Collector:
         self.nodes = [TrackedNode(address) for address in config.nodes]
         self.version = 0
         self.nodes_version = 0
-        """In which the list of nodes last changed: what readers have from before has other columns."""
+        """The version in which the list of nodes last changed. A client with an older one needs a full report, because
+        the chart columns differ.
+        """
         self.leader: LeaderInfo | None = None
         self.leaderless_since_ns: int | None = None
         self.tracker = FindingTracker()
         self.cluster = ClusterObservation((), 0)
-        """As the judge last saw it."""
+        """The input of the latest health evaluation."""
         self.events = EventLog()
         self.history = ChartHistory(self.poll_ms)
         self._meter = LoadMeter()
@@ -154,21 +167,21 @@ class Collector:
         self.last_leader: LeaderInfo | None = None
         self._pending_events: list[EventDetails] = []
         self._membership_position = (0, 0)
-        """Term and log index of what was last taken over."""
+        """The (term, log index) of the newest membership that has been applied."""
         self._members: tuple[MemberInfo, ...] = ()
         self._index_nodes()
 
     def restore(self, samples: Iterable[ChartSample], leader: LeaderInfo | None) -> None:
-        """Go on from what an earlier monitor saw."""
+        """Load the chart samples and the last known leader from the previous run."""
         self._samples.extend(replace(sample, version=FIRST_VERSION) for sample in samples)
         self.last_leader = leader
 
     def add_event(self, event: EventDetails) -> None:
-        """Let the next version have this event too."""
+        """Queue an event for the next version."""
         self._pending_events.append(event)
 
     def record_poll(self, observation: NodeObservation, now_ns: int) -> None:
-        """A poll of this node ended at `now_ns`."""
+        """Record the result of one node's poll, which ended at `now_ns`."""
         node = self._by_id.get(observation.address.id)
         if node is None:  # it was removed meanwhile
             return
@@ -187,7 +200,9 @@ class Collector:
         node.set_contact(Contact.UP, now_ns)
 
     def _record_failure(self, node: TrackedNode, observation: NodeObservation, now_ns: int) -> None:
-        """A refused connection counts at once: nobody listens there."""
+        """Count a failed poll. A refused connection or token marks the node as down at once; other failures must
+        repeat.
+        """
         node.failures += 1
         node.writes_per_s = node.reads_per_s = None
         is_certain = observation.is_down or observation.rejects_token
@@ -202,7 +217,10 @@ class Collector:
         return now_ns - node.first_failure_ns < limits.STARTING_GRACE_MS * NS_PER_MS
 
     def finish_round(self, now_ns: int, wall_ms: int, *, sample: bool) -> None:
-        """A round of polls is over, or late answers came: make a version, and a sample if it is time for one."""
+        """Evaluate the cluster's health and create a new version, with a chart sample if `sample` is true.
+
+        Call it after each round of polls, and again after late answers.
+        """
         self.version += 1
         self._update_membership()
         self.cluster = ClusterObservation(tuple(node.observation for node in self.nodes), wall_ms, self._observer)
@@ -233,7 +251,9 @@ class Collector:
             self.history.add_sample(self._samples[-1])
 
     def lag(self, node: TrackedNode) -> int | None:
-        """Entries that the leader has committed and this node has not applied."""
+        """Return the number of entries that the leader has committed and this node has not applied, or None if that is
+        unknown.
+        """
         leader = None if self.leader is None else self._by_id.get(self.leader.node_id)
         if leader is None or leader.contact is not Contact.UP or node.contact is not Contact.UP:
             return None
@@ -244,7 +264,7 @@ class Collector:
         return max(0, leader.status.commit_index - node.status.applied_index)
 
     def samples_since(self, version: int) -> list[ChartSample]:
-        """Samples newer than `version`, oldest first."""
+        """Return the samples that are newer than `version`, the oldest first."""
         newer: list[ChartSample] = []
         for sample in reversed(self._samples):
             if sample.version <= version:
@@ -257,7 +277,9 @@ class Collector:
         self.node_ids = tuple(self._by_id)
 
     def _update_membership(self) -> None:
-        """Take over what the leader, or without one whoever is furthest, says of the members; never what is older."""
+        """Apply the membership reported by the leader or, without one, the newest reported. An older one is never
+        applied.
+        """
         reported = [
             (status.leads, (status.term or 0, status.membership.index), status.membership)
             for node in self.nodes
@@ -275,7 +297,10 @@ class Collector:
             self._apply_membership(membership.members, silently=is_first)
 
     def _apply_membership(self, members: Sequence[MemberInfo], *, silently: bool) -> None:
-        """Views of members that stay stay as they are. `silently`: it is how things were when the monitor began."""
+        """Replace the list of nodes, keeping the state of those that remain.
+
+        `silently` suppresses the events. It is set for the first membership, which is not a change.
+        """
         before, texts = dict(self._by_id), []
         self.nodes = []
         for member in sorted(members, key=lambda member: member.address.id):
@@ -325,13 +350,13 @@ def _describe_leader_change(leader: LeaderInfo, last: LeaderInfo | None) -> str:
 
 
 def _rate(before: int | None, after: int | None, seconds: float) -> float | None:
-    """Per second; None when a counter is missing or fell."""
+    """Return a counter's increase per second, or None if a value is missing or the counter has decreased."""
     if before is None or after is None or after < before:
         return None
     return (after - before) / seconds
 
 
 def total(values: Sequence[float | None]) -> float | None:
-    """The sum of what is known; None when nothing is."""
+    """Return the sum of the values that are not None, or None if there are none."""
     known = [value for value in values if value is not None]
     return sum(known) if known else None

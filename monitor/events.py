@@ -1,4 +1,4 @@
-"""Events in words: the bounded list of them, and the differences between two statuses of one node."""
+"""The monitor's bounded event log, and the events that follow from comparing two statuses of a node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb.health.node_status import NodeStatus, ProcessInfo
 
 SUPERVISOR = "supervisor"
 FIRST_VERSION = 1
-"""Of the collector; in it appears what an earlier monitor saw."""
+"""The collector's first version, which is assigned to samples and events restored from the previous run."""
 
 
 class EventLevel(StrEnum):
@@ -24,20 +24,20 @@ class EventLevel(StrEnum):
 
 class EventKind(StrEnum):
     FINDING = "finding"
-    """The judge of health has found something."""
+    """A health finding has started."""
     RESOLVED = "resolved"
-    """It is over."""
+    """A health finding has been resolved."""
     LEADER = "leader"
     RESTART = "restart"
     ROLE = "role"
     MEMBERS = "members"
     MONITOR = "monitor"
-    """It concerns the monitor itself."""
+    """An event about the monitor itself, such as its restart or a silence."""
 
 
 @dataclass(frozen=True, slots=True)
 class EventDetails:
-    """An event that has not been given its place in the list."""
+    """The content of an event, before the log gives it a number and a time."""
 
     kind: EventKind
     level: EventLevel
@@ -48,23 +48,25 @@ class EventDetails:
 
 @dataclass(frozen=True, slots=True)
 class MonitorEvent:
+    """An entry of the event log. It is stored as JSON, so the field names are part of the monitor's file format."""
+
     version: int
     """The collector's version in which it first appeared."""
     number: int
     at_ms: int
-    """Wall clock of the monitor when it was noticed."""
+    """The monitor's wall clock when the event was noticed."""
     news: EventDetails
 
 
 class EventLog:
-    """The latest `limits.EVENTS_MAX` events; the oldest go first."""
+    """Keeps the latest `limits.EVENTS_MAX` events, and discards older ones."""
 
     def __init__(self) -> None:
         self._events: deque[MonitorEvent] = deque(maxlen=limits.EVENTS_MAX)
         self._count = 0
 
     def restore(self, events: Iterable[MonitorEvent], *, after: int = 0) -> None:
-        """Go on from those of an earlier monitor. New ones get numbers above theirs and above `after`."""
+        """Load the events of the previous run. New events are numbered above these and above `after`."""
         for event in events:
             self._count = event.number
             self._events.append(replace(event, version=FIRST_VERSION))
@@ -75,16 +77,17 @@ class EventLog:
         self._events.append(MonitorEvent(version, self._count, at_ms, news))
 
     def since(self, version: int) -> list[MonitorEvent]:
-        """Events that appeared after `version`, oldest first."""
+        """Return the events that appeared after `version`, the oldest first."""
         return [event for event in self._events if event.version > version]
 
 
 def changes_between(
     name: str, before: NodeStatus, after: NodeStatus, previous: Mapping[str, ProcessInfo]
 ) -> Iterator[EventDetails]:
-    """Changes on node `name` between two of its answers, leadership of the cluster aside.
+    """Yield the events for restarts and role changes of the node `name` between two of its statuses.
 
-    `previous`: of each process the last description that had a pid; a process that is down just now has none.
+    `previous` has the last description with a pid of each process, since a process that is down has no pid. The
+    collector reports new leaders itself.
     """
     yield from _restarts(name, previous, after)
     if before.leads and not after.leads and after.consensus_serves:
@@ -98,13 +101,16 @@ def changes_between(
 
 
 def _restarts(name: str, previous: Mapping[str, ProcessInfo], after: NodeStatus) -> Iterator[EventDetails]:
-    """Processes are told apart by pid and creation time. A whole node started anew is one event."""
+    """Yield an event for each process whose pid or creation time has changed, or a single event if the whole node
+    restarted.
+    """
     running = [process for process in after.processes if process.pid is not None and process.name in previous]
     restarted = [(previous[new.name], new) for new in running if previous[new.name].identity != new.identity]
     supervisor_too = any(new.name == SUPERVISOR for _, new in restarted)
     counts_kept_low = all((new.restarts or 0) <= (old.restarts or 0) for old, new in restarted)
     if supervisor_too or (len(restarted) == len(running) > 1 and counts_kept_low):
-        # The restart counters live in the supervisor: they grow when it restarts a process, and fall when it is new.
+        # The supervisor keeps the restart counters, so they grow when it restarts a process, and reset when it restarts
+        # itself.
         yield EventDetails(EventKind.RESTART, EventLevel.WARNING, f"{name} was restarted, with all its processes", name)
         return
     for old, new in restarted:

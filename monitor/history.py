@@ -1,5 +1,7 @@
-"""A week of the cluster in steps that get coarser with age: the mean rates of each node, how long the monitor watched,
-and how long writes were accepted. Pure: wall clocks are passed in.
+"""Keeps a week of chart data in time buckets, with larger buckets for older data.
+
+Each bucket has the mean rates of each node, how long the monitor was watching, and how long writes were accepted. This
+module does no I/O; the caller passes in the wall clock.
 """
 
 from __future__ import annotations
@@ -19,7 +21,9 @@ DAY_MS = 24 * HOUR_MS
 
 @dataclass(frozen=True, slots=True)
 class ChartSample:
-    """One column of the charts: a value per node in the order of `node_ids`, None where unknown."""
+    """The chart values at one moment. Each per-node tuple is in the order of `node_ids`, with None for unknown
+    values.
+    """
 
     version: int
     at_ms: int
@@ -31,6 +35,8 @@ class ChartSample:
 
 
 class Mean(NamedTuple):
+    """A running mean, kept as the sum and the number of its values."""
+
     total: float = 0
     values: int = 0
 
@@ -44,14 +50,16 @@ class Mean(NamedTuple):
 
 @dataclass(slots=True)
 class HistoryBucket:
+    """The aggregated samples of one time interval. The field names are part of the monitor's file format."""
+
     at_ms: int
-    """Its beginning."""
+    """The start of the interval."""
     step_ms: int
     watched_ms: int = 0
     accepted_ms: int = 0
-    """How much of `watched_ms` the cluster accepted writes."""
+    """The part of `watched_ms` during which the cluster accepted writes."""
     means: dict[str, Mean] = field(default_factory=dict)
-    """Of the values of the samples: "writes 3" is that of the node with the id 3."""
+    """The mean of each chart value. For example, the key "writes_per_s 3" is the write rate of the node with id 3."""
 
     def add(self, sample: ChartSample) -> None:
         for name, value in _values(sample):
@@ -59,7 +67,7 @@ class HistoryBucket:
                 self.means[name] = self.means.get(name, Mean()).add(value)
 
     def sample(self, node_ids: tuple[int, ...]) -> ChartSample:
-        """As one column of the charts."""
+        """Return the bucket's means as one chart sample."""
 
         def row(name: str, places: Iterable[int]) -> tuple[float | None, ...]:
             return tuple(
@@ -84,7 +92,7 @@ def _values(sample: ChartSample) -> Iterator[tuple[str, float | None]]:
 
 
 class BucketSeries:
-    """The steps of one length, oldest first."""
+    """The buckets of one size, the oldest first."""
 
     def __init__(self, step_ms: int, kept_ms: int) -> None:
         self.step_ms = step_ms
@@ -92,7 +100,9 @@ class BucketSeries:
         self.steps: deque[HistoryBucket] = deque(maxlen=kept_ms // step_ms + 1)
 
     def at(self, now_ms: int) -> HistoryBucket:
-        """The step of this time. Those after it come from a clock that was ahead, and are forgotten."""
+        """Return the bucket for `now_ms`, creating it if necessary. Later buckets are dropped, because the clock was
+        set back.
+        """
         begin_ms = now_ms - now_ms % self.step_ms
         while self.steps and self.steps[-1].at_ms > begin_ms:
             self.steps.pop()
@@ -102,7 +112,7 @@ class BucketSeries:
 
 
 class AvailabilityWindow(NamedTuple):
-    """Availability in a time that ends now."""
+    """How long the monitor was watching, and how long writes were accepted, in the last `window_ms`."""
 
     window_ms: int
     watched_ms: int
@@ -110,27 +120,31 @@ class AvailabilityWindow(NamedTuple):
 
     @property
     def accepted(self) -> float | None:
-        """None: nobody watched."""
+        """The fraction of the watched time in which writes were accepted, or None if the monitor was not watching."""
         return self.accepted_ms / self.watched_ms if self.watched_ms else None
 
 
 class ChartHistory:
     def __init__(self, poll_ms: int) -> None:
-        """`poll_ms`: between two looks at the cluster. After a pause of more than two, nobody watched."""
+        """`poll_ms` is the polling interval. A gap of more than two intervals plus WATCH_GAP_MS counts as not
+        watched.
+        """
         self.series = tuple(BucketSeries(step_ms, kept_ms) for step_ms, kept_ms in limits.STEPS_MS)
         self._gap_ms = 2 * poll_ms + limits.WATCH_GAP_MS
         self._observed_ms: int | None = None
         self._accepts: bool | None = None
 
     def restore(self, steps: Iterable[HistoryBucket]) -> None:
-        """Go on from those of an earlier monitor."""
+        """Load the buckets of the previous run."""
         by_length = {series.step_ms: series for series in self.series}
         for step in sorted(steps, key=lambda step: step.at_ms):
             if step.step_ms in by_length:
                 by_length[step.step_ms].steps.append(step)
 
     def record_availability(self, now_ms: int, *, accepts: bool | None) -> None:
-        """Whether the cluster accepts writes now; None: the monitor cannot tell. It counts until the next look."""
+        """Record whether the cluster accepts writes now, or None if that is unknown. The value counts until the next
+        call.
+        """
         begin_ms, accepted = self._observed_ms, self._accepts
         self._observed_ms, self._accepts = now_ms, accepts
         if begin_ms is None or accepted is None or not 0 < now_ms - begin_ms <= self._gap_ms:
@@ -149,17 +163,17 @@ class ChartHistory:
             series.at(sample.at_ms).add(sample)
 
     def newest(self) -> list[HistoryBucket]:
-        """The steps that the last two polls may have changed."""
+        """Return the last two buckets of each series, which are the only ones that recent polls can have changed."""
         return [step for series in self.series for step in (*series.steps,)[-2:]]
 
     def since(self, begin_ms: int) -> BucketSeries:
-        """The finest series that goes back so far."""
+        """Return the series with the smallest buckets that reaches back to `begin_ms`."""
         newest_ms = max((series.steps[-1].at_ms for series in self.series if series.steps), default=0)
         fitting = [series for series in self.series if newest_ms - begin_ms <= series.kept_ms]
         return (fitting or self.series[-1:])[0]
 
     def availability(self, now_ms: int) -> list[AvailabilityWindow]:
-        """Of the last hour, day and week."""
+        """Return the availability in the last hour, day and week."""
         return [self._window(now_ms, window_ms) for window_ms in (HOUR_MS, DAY_MS, 7 * DAY_MS)]
 
     def _window(self, now_ms: int, window_ms: int) -> AvailabilityWindow:
@@ -171,7 +185,9 @@ class ChartHistory:
 
 
 def describe_availability(windows: Sequence[AvailabilityWindow]) -> str:
-    """One line for people, without periods that only repeat what a shorter one says."""
+    """Format the availability as one line. A window is left out if it covers no more watched time than a shorter
+    one.
+    """
     shorter = [0, *(window.watched_ms for window in windows)]
     informative = [window for window, before in zip(windows, shorter, strict=False) if window.watched_ms > before]
     return "Writes accepted: " + ", ".join(map(_describe_window, informative or windows[:1]))

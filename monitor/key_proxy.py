@@ -1,12 +1,12 @@
-"""The cluster's keys, for the page that browses them.
+"""Forwards the requests of the page's key browser to a node.
 
-    GET /api/keys                  as GET /keys of a node
-    GET /api/key/history           as GET /history
-    GET /api/key/token             as GET /auth/self
-    GET /api/key?key=K             the bytes of a value; Vaultdb-Ttl-Ms is how long the key still has
-    PUT, DELETE /api/key?key=K     with If-Match, and only with `monitor.writes`
+    GET /api/keys                  like GET /keys of a node
+    GET /api/key/history           like GET /history
+    GET /api/key/token             like GET /auth/self
+    GET /api/key?key=K             the bytes of a value, with the key's remaining TTL in Vaultdb-Ttl-Ms
+    PUT, DELETE /api/key?key=K     requires If-Match, and the setting `monitor.writes`
 
-A node answers each request, and gets the visitor's token with it. The monitor's own token is never used here.
+Each request carries the token of the logged-in user. The monitor's own token is never used here.
 """
 
 from __future__ import annotations
@@ -32,16 +32,18 @@ _ROUTES = {"/api/keys": "/keys", "/api/key/history": "/history", "/api/key/token
 PATHS = frozenset((VALUE, *_ROUTES))
 
 _NO_TOKEN = "none"
-"""Sent if the cluster requires no tokens. A request without any could get the rights of the monitor's certificate."""
+"""A placeholder token for clusters that require none. A request without a token could get the rights of the monitor's
+certificate.
+"""
 _FORWARDED_HEADERS = (b"content-type", b"etag", b"retry-after", b"vaultdb-revision", b"vaultdb-lease")
 _PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip", b"via")
-"""Headers that tell that the client is elsewhere."""
+"""Headers which show that a request came through a proxy, so that the client may not be local."""
 _SAME_SITE_VALUES = (b"same-origin", b"none")
 """The values of Sec-Fetch-Site for the monitor's page, or for no page at all."""
 
 
 class KeyProxy:
-    """Passes on at most limits.KEY_REQUESTS_MAX requests at a time."""
+    """Checks and forwards requests for keys, at most `limits.KEY_REQUESTS_MAX` at a time."""
 
     def __init__(self, collector: Collector, logins: LoginSessions | None) -> None:
         self._collector = collector
@@ -61,7 +63,9 @@ class KeyProxy:
         client_host: str,
         body: Callable[[], Awaitable[bytes]],
     ) -> Response:
-        """`method` is one of `methods(path)`, `client_host` the address of the client. Raises Rejected or Unknown."""
+        """Forward one request, and return the node's response. `method` must be one of `methods(path)`. Raises Rejected
+        or Unknown.
+        """
         self._check_site(headers)
         if self._logins is None and not (hosts.is_loopback(client_host) and headers.keys().isdisjoint(_PROXY_HEADERS)):
             raise Forbidden(
@@ -89,10 +93,11 @@ class KeyProxy:
             self._in_flight -= 1
 
     def _check_site(self, headers: Mapping[bytes, bytes]) -> None:
-        """Refuse what pages of other sites send. Raises Forbidden.
+        """Raise Forbidden for requests from pages of other sites.
 
-        A site can also let its own name lead to this machine (DNS rebinding). A login does not help it, because the
-        browser sends the cookie only to the name that it came from. Without logins, the name must be a known one.
+        A site can also point its own name at this machine (DNS rebinding). That gains nothing if logins are required,
+        because the browser sends the cookie only to the name that set it. Without logins, the Host header must be a
+        trusted name.
         """
         host, origin = headers.get(b"host", b""), headers.get(b"origin")
         is_foreign = origin is not None and not hosts.is_origin_of(origin, host)
@@ -125,8 +130,10 @@ class KeyProxy:
     async def _forward(
         self, token: str, method: str, target: str, headers: list[tuple[str, str]] | None = None, body: bytes = b""
     ) -> Answer:
-        """The answer of the first node that gives one; those that serve are asked first, so that a cursor mostly finds
-        its node again. A write is sent to a single node. Raises Unavailable or Unknown.
+        """Return the response of the first node that answers. Raises Unavailable or Unknown.
+
+        Ready nodes are tried first, in a fixed order, so that a scan cursor usually returns to its node. A write is
+        never retried on another node.
         """
         trust = trust_of(self._collector.config.security)
         last_error = ""
@@ -146,7 +153,7 @@ class KeyProxy:
 
 
 def _target_of(query: bytes) -> str:
-    """The path of the key at a node, with the other parameters. Raises BadRequest."""
+    """Convert the query `key=K&...` into the node's URL `/key/K?...`. Raises BadRequest."""
     try:
         pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=8, errors="strict")
     except ValueError as error:
@@ -163,7 +170,10 @@ def _response(answer: Answer) -> Response:
 
 
 def _log_time_ms(answer: Answer) -> int:
-    """The clock by which keys expire. Raises Unavailable, because a ttl that is not known would be lost by a change."""
+    """Return the log time, by which keys expire, from a /status response.
+
+    Raises Unavailable if it is missing, because editing the key would otherwise drop its TTL.
+    """
     try:
         return int(json.loads(answer.body)["consensus"]["log_time_ms"])
     except (ValueError, KeyError, TypeError) as error:

@@ -3,73 +3,80 @@
 from __future__ import annotations
 
 HISTORY_MS = 15 * 60 * 1000
-"""Samples older than this are forgotten."""
+"""How long chart samples are kept at full resolution."""
 LOAD_MS = 10_000
-"""Latencies and failures are those of so long."""
+"""The window over which latencies and error rates are computed."""
 POLL_MS_MIN = 250
-"""A smaller monitor.poll_ms is taken as this: it bounds the history at 3,600 samples."""
+"""The lower bound for `monitor.poll_ms`, which limits the recent history to 3,600 samples."""
 POLL_TIMEOUT_MS_MAX = 900
 SETTLE_MS = 250
-"""A round is reported once every node answered, or after this; what comes later is reported when it comes."""
+"""The longest wait for all nodes before a round of polls is published. Later answers are published afterwards."""
 EVENTS_MAX = 500
 HOUR_MS = 60 * 60 * 1000
 WEEK_MS = 7 * 24 * HOUR_MS
-"""Events and charts that are older are forgotten."""
+"""How long events and chart data are kept."""
 STEPS_MS = ((15_000, 6 * HOUR_MS), (5 * 60_000, WEEK_MS))
-"""The steps of the charts beyond HISTORY_MS, and how long each kind is kept; the finest first."""
+"""The (bucket size, retention time) of each series of chart data beyond HISTORY_MS, the finest first."""
 WATCH_GAP_MS = 5_000
-"""If it takes the monitor this much longer than two polls to look again, it did not watch in between."""
+"""A gap between polls counts as not watched if it exceeds two polling intervals by more than this."""
 WATCHED_ENOUGH = 0.99
-"""With a smaller share of its time watched, a figure says so."""
+"""If a smaller fraction of an availability window was watched, the page shows the watched time too."""
 STORE_BYTES_MAX = 64 * 1024 * 1024
-"""Of the file on disk; five nodes need some 3 MB."""
+"""The maximum size of the monitor's SQLite file. Five nodes need about 3 MB."""
 STORE_WAIT_MS = 2_000
-"""For a monitor that is just ending, and still has the file."""
+"""How long to wait for the file's lock, which a monitor that is shutting down may still hold."""
 SAVE_MS = 10_000
-"""Between two writes of what the charts show: so much may be missing after a crash."""
+"""The interval at which chart data is saved, and so the most that a crash can lose."""
 STREAMS_MAX = 32
 CONNECTIONS_MAX = 128
 LOGINS_MAX = 1_000
 LOGIN_BYTES_MAX = 4 * 1024
 LOGIN_TRUSTED_MS = 10_000
-"""Then the nodes are asked again whether its token is valid."""
+"""How long a session is trusted before its token is checked with the nodes again."""
 KEY_REQUESTS_MAX = 16
 KEY_TIMEOUT_MS = 10_000
 KEY_ANSWER_BYTES_MAX = 8 * 1024 * 1024
-"""A node sends about 1 MiB of keys and values, and JSON can need six characters for one."""
+"""The largest response that the key proxy accepts. A node sends about 1 MiB of keys and values, and JSON escapes can
+make that six times larger.
+"""
 KEY_VALUE_BYTES_MAX = 1024 * 1024
 SEND_TIMEOUT_MS = 10_000
-"""A reader of the stream that takes nothing for this long is dropped."""
+"""A client of the event stream is disconnected if a send blocks for this long."""
 TIMEOUTS_UNTIL_DOWN = 2
-"""Unanswered polls in sequence; a refused connection counts at once."""
+"""The number of consecutive failed polls after which a node is down. A refused connection counts at once."""
 UNREADY_MS_MIN = 2000
-"""A node that does not serve for less is no event: each election would bring one for every node."""
+"""The shortest time without readiness that is worth an event. Otherwise, each election would cause one for every
+node.
+"""
 STARTING_GRACE_MS = 3000
-"""A node that has never answered may still be starting: it is called down only after this."""
+"""How long a node that has never answered is assumed to be starting, before it counts as down."""
 SILENCE_MS_MIN = 60_000
 SILENCE_MS_MAX = WEEK_MS
 REASON_CHARACTERS_MAX = 200
 ALERTS_GATHER_MS = 1_000
-"""Findings that are reported within this time are one message. A frozen node takes the judge 8 s, and its alert is to
-be there within 10 s.
+"""Findings that start within this time are sent as one message.
+
+A frozen node takes 8 s to become a finding, and its alert should arrive within 10 s.
 """
 ALERTS_GATHER_ENDS_MS = 2_000
-"""The same for ends, which are in no hurry."""
+"""The batching delay for resolutions, which are less urgent."""
 ALERTS_TOGETHER_MS = 6_000
-"""After a fault, the judge has reported all that comes of it: it waits longer with some findings than with others."""
+"""The time after a failure by which all resulting findings have been reported, given their different delays. An alert
+waits this long, so that they share one message.
+"""
 ALERTS_QUEUED_MAX = 100
-"""Messages that wait for one receiver; the oldest goes first."""
+"""The most messages that are queued for one receiver. When the queue is full, the oldest is dropped."""
 ALERT_AGE_MS_MAX = 24 * 60 * 60 * 1000
-"""An older message is not tried again."""
+"""The age after which an undelivered message is no longer retried."""
 ALERT_TIMEOUT_MS = 10_000
 MAIL_TIMEOUT_MS = 5 * 60_000
-"""The time for one reply of a mail server, and half of that for its reply to the content (RFC 5321, 4.5.3.2)."""
+"""The timeout for one reply of a mail server. Its reply to the content may take twice as long (RFC 5321, 4.5.3.2)."""
 MAIL_TEST_TIMEOUT_MS = 30_000
-"""The same for a test message, for which someone is waiting."""
+"""The shorter reply timeout for a test message, for which a user is waiting."""
 ALERT_RETRY_AFTER_MS_MAX = HOUR_MS
-"""A longer Retry-After is shortened to this."""
+"""The upper bound for a receiver's Retry-After."""
 ALERT_PAUSE_MS_MIN = 1_000
 ALERT_PAUSE_MS_MAX = 60_000
-"""Between two attempts; it doubles up to this."""
+"""The longest pause between two delivery attempts. The pause starts at ALERT_PAUSE_MS_MIN and doubles."""
 
 assert POLL_TIMEOUT_MS_MAX > SETTLE_MS

@@ -1,4 +1,4 @@
-"""How long the clients of the cluster wait, and how many are refused, from the counters that the nodes tell."""
+"""Computes the cluster's recent latency percentiles and error rates from the nodes' cumulative counters."""
 
 from __future__ import annotations
 
@@ -12,21 +12,23 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.runtime.histograms import BOUNDS_US
 
 STAGES = ("write_queued", "write_synced", "write_replicated", "write_applied")
-"""Where a write spends its time."""
+"""The names of the latency histograms for the stages of a write."""
 _WRITE = "write_answered"
 _READ = "read_"
-"""The names of the histograms of reads begin so; one for each level of consistency."""
+"""The name prefix of the read latency histograms. There is one for each consistency level."""
 
 
 class ClusterLoad(NamedTuple):
-    """Of all nodes together, in the last limits.LOAD_MS. None: nothing is known, or there was nothing to measure."""
+    """The latencies and error rates of all nodes together over the last `limits.LOAD_MS`. A value is None if there is
+    no data.
+    """
 
     write_ms: tuple[float | None, ...] = (None,) * (2 + len(STAGES))
-    """Half of the writes took at most as long, 99 % did, and 99 % for each of STAGES."""
+    """The median write latency, its 99th percentile, and the 99th percentile of each of STAGES."""
     read_ms: tuple[float | None, ...] = (None, None)
-    """The same of reads, without stages."""
+    """The median read latency and its 99th percentile."""
     failures_per_s: tuple[float | None, ...] = (None, None)
-    """HTTP requests that ended with an error, and those that were refused because the node could not serve."""
+    """The rate of HTTP requests that failed, and of those that were refused because the node could not serve."""
 
 
 NO_LOAD = ClusterLoad()
@@ -38,11 +40,11 @@ class _TimedStatus(NamedTuple):
 
 
 _Span = tuple[_TimedStatus, _TimedStatus]
-"""The oldest and the newest answer of one node that still count."""
+"""The oldest and the newest status of one node within the window."""
 
 
 class LoadMeter:
-    """Remembers the latest answers of each node."""
+    """Keeps each node's statuses of the last `limits.LOAD_MS`, and computes the load from their differences."""
 
     def __init__(self) -> None:
         self._statuses: dict[int, deque[_TimedStatus]] = {}
@@ -70,7 +72,9 @@ class LoadMeter:
 
 
 def quantile_ms(counts: Sequence[int], share: float) -> float | None:
-    """This share of the durations in a histogram was at most so long, if they are spread evenly in each bucket."""
+    """Estimate the quantile `share` of a histogram by linear interpolation within its bucket. Return None if it is
+    empty.
+    """
     rank, below = share * sum(counts), 0
     for bucket, count in enumerate(counts):
         if count and below + count >= rank:
@@ -81,14 +85,14 @@ def quantile_ms(counts: Sequence[int], share: float) -> float | None:
 
 
 def _histogram_deltas(spans: Sequence[_Span]) -> Mapping[str, Sequence[int]]:
-    """The growth of the histograms. All kinds of reads count together."""
+    """Return how much each histogram has grown, summed over all nodes. The read histograms are merged into one."""
     found: dict[str, list[int]] = {}
     for before, after in spans:
         for name, counts in after.status.histograms.items():
             old = before.status.histograms.get(name)
-            if old is None:  # its process did not answer then
+            if old is None:  # its process did not answer in the older status
                 continue
-            if any(now < then for now, then in zip(counts, old, strict=True)):  # its process is new
+            if any(now < then for now, then in zip(counts, old, strict=True)):  # its process has restarted
                 old = (0,) * len(counts)
             total = found.setdefault(_READ if name.startswith(_READ) else name, [0] * len(counts))
             total[:] = [sum(three) for three in zip(total, counts, (-count for count in old), strict=True)]

@@ -1,7 +1,8 @@
-"""Logins at the page, where the cluster wants tokens: a visitor shows one that may see its figures.
+"""Login sessions for the page, if the cluster requires tokens. A user logs in with a token that has the right
+`metrics`.
 
-The browser gets a cookie that stands for the token in this process alone. The nodes judge tokens, and are asked again
-while the page is open, so that a revoked one sees no more.
+The browser gets a session cookie, which is only valid in this process. The nodes check the token, and check it again
+regularly while the page is open, so that a revoked token loses access.
 """
 
 from __future__ import annotations
@@ -27,16 +28,16 @@ class _Login:
 
 
 class LoginSessions:
-    """Those of one process, at most limits.LOGINS_MAX: the one that was used the longest time ago makes room."""
+    """The open sessions. Beyond `limits.LOGINS_MAX`, the least recently used one is evicted."""
 
     def __init__(self, check_token: Callable[[str], Awaitable[bool | None]], *, has_tls: bool) -> None:
-        """`check_token` asks the nodes whether a token may see their figures; None: nobody answered."""
+        """`check_token` asks the nodes whether a token may read their status. It returns None if no node answers."""
         self._check_token = check_token
         self._cookie_attributes = _COOKIE_ATTRIBUTES + ("; Secure" if has_tls else "")
         self._sessions: OrderedDict[str, _Login] = OrderedDict()
 
     async def log_in(self, token: str) -> bytes:
-        """The value of Set-Cookie. Raises Forbidden, or Unavailable."""
+        """Start a session, and return the value of its Set-Cookie header. Raises Forbidden or Unavailable."""
         is_accepted = await self._check_token(token)
         if is_accepted is None:
             raise Unavailable(
@@ -51,12 +52,14 @@ class LoginSessions:
         return f"{_COOKIE_NAME}={name}{self._cookie_attributes}".encode()
 
     def log_out(self, cookies: bytes) -> bytes:
-        """The value of Set-Cookie that takes the cookie away."""
+        """End the session, and return the value of a Set-Cookie header that deletes its cookie."""
         self._sessions.pop(_session_id(cookies), None)
         return f"{_COOKIE_NAME}={self._cookie_attributes}; Max-Age=0".encode()
 
     async def check(self, cookies: bytes) -> str:
-        """The visitor's token. Raises Unauthorized. While no node answers, who was let in stays."""
+        """Return the token of the session in `cookies`. Raises Unauthorized. Sessions stay valid while no node
+        answers.
+        """
         name = _session_id(cookies)
         login = self._sessions.get(name)
         if login is None:

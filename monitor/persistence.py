@@ -1,6 +1,6 @@
-"""The memory of a monitor from before its start: charts, events, and findings that are still open.
+"""Saves the monitor's charts, events and open findings, and restores them after a restart.
 
-Never part of it are tokens and logins.
+Tokens and login sessions are never saved.
 """
 
 from __future__ import annotations
@@ -24,31 +24,32 @@ KEPT_MS = {
     FINDINGS: _FOREVER_MS,
     LAST: _FOREVER_MS,
     notifications.KIND: _FOREVER_MS,
-    silences.KIND: limits.HOUR_MS,  # after its end
+    silences.KIND: limits.HOUR_MS,  # counted from the end of the silence
     **{f"step {step_ms}": kept_ms for step_ms, kept_ms in limits.STEPS_MS},
 }
-"""The kinds of entries, and how long each is of use."""
+"""The retention time of each kind of entry in the store."""
 
 
 @dataclass(frozen=True, slots=True)
 class LastObservation:
-    """The latest look at the cluster."""
+    """The time of the last saved poll, and the last known leader."""
 
     at_ms: int
     leader: LeaderInfo | None
 
 
 class StatePersister:
-    """Fills a new collector, and notes what it finds from then on."""
+    """Restores a new collector from the store, and then saves the collector's changes."""
 
     def __init__(self, store: MonitorStore, collector: Collector, now_ms: int) -> None:
         self._store = store
         self._collector = collector
         self._version = 0
-        """Of the collector, up to which all is noted."""
+        """The collector's version up to which everything has been handed to the store."""
         last = next(iter(store.load(LAST, LastObservation)), None)
         collector.restore(store.load(SAMPLES, ChartSample), None if last is None else last.leader)
-        # The file may still open later. Its events are not known then, and new ones must not get their numbers.
+        # If the file cannot be opened now, it may be later. Numbering from `now_ms` keeps new events from overwriting
+        # those in it.
         collector.events.restore(store.load(EVENTS, MonitorEvent), after=now_ms if store.fault else 0)
         collector.tracker.restore(store.load(FINDINGS, Finding), now_ms if last is None else last.at_ms)
         for step_ms, _ in limits.STEPS_MS:
@@ -66,7 +67,7 @@ class StatePersister:
             collector.add_event(EventDetails(EventKind.MONITOR, EventLevel.WARNING, text))
 
     def update(self, now_ms: int) -> None:
-        """Note what is new; to be called after each judgment."""
+        """Hand the collector's changes to the store. Call it after every evaluation."""
         collector, store = self._collector, self._store
         for event in collector.events.since(self._version):
             store.put(EVENTS, _event_key(event.number), event.at_ms, event)

@@ -1,13 +1,15 @@
-"""Answers for readers: the cluster in one sentence, and the JSON of /api/state and of the stream.
+"""Builds the JSON that /api/state, /api/stream and /api/history return. A report has these fields:
 
     {incarnation, version, full, at_ms, poll_ms, history_ms, cluster, availability, findings, nodes, samples, events,
-     has_login, exposure, silences}
+    has_login, exposure, silences}
 
-`incarnation` names one life of the monitor; versions of different lives have nothing to do with each other. With `full`
-the reader replaces what it has, else it adds `samples` and `events` to it; a report is full also when nodes joined or
-were removed since. A sample is [at_ms, writes/s, reads/s, lag, write_ms, read_ms, failures/s]: three lists in the order
-of `nodes`, and three of monitor.load.Load. Ages (`age_ms`, `contact_ms`, `leaderless_ms`) count back from
-the moment of the report, so that no clocks need to agree.
+`incarnation` identifies one run of the monitor; versions of different runs are unrelated. If `full` is true, the client
+replaces its state, and otherwise it appends `samples` and `events`. A report is also full if nodes have joined or been
+removed since the client's version.
+
+A sample is [at_ms, writes/s, reads/s, lag, write_ms, read_ms, failures/s]: three lists in the order of `nodes`, and the
+three of `ClusterLoad`. Ages (`age_ms`, `contact_ms`, `leaderless_ms`) are relative to the time of the report, so the
+client's clock does not matter.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 
 
 def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, wall_ms: int) -> dict[str, Any]:
-    """Everything that is newer than version `since` (0: everything), ready for JSON."""
+    """Return the current state, with the samples and events after version `since`. Pass 0 for a full report."""
     if since < collector.nodes_version:
         since = 0
     return {
@@ -45,7 +47,7 @@ def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, w
 
 
 def history_report(collector: Collector, minutes: int, wall_ms: int) -> dict[str, Any]:
-    """The charts of the last `minutes`: {step_ms, samples}, where each sample has the means of a step."""
+    """Return the chart data of the last `minutes` as {step_ms, samples}, with one sample for each history bucket."""
     begin_ms = wall_ms - minutes * 60_000
     series = collector.history.since(begin_ms)
     node_ids = collector.node_ids
@@ -56,7 +58,7 @@ def history_report(collector: Collector, minutes: int, wall_ms: int) -> dict[str
 
 
 def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
-    """How long writes were accepted, of the time in which the monitor watched."""
+    """Return for how much of the watched time writes were accepted, in the last hour, day and week."""
     windows = collector.history.availability(wall_ms)
     return {
         "sentence": describe_availability(windows),
@@ -65,8 +67,10 @@ def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
 
 
 def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
-    """`condition`: starting, serving, impaired (serving, but something needs attention), no_leader, no_quorum, split
-    (there is more than one cluster of this name) or unknown (no node tells the monitor).
+    """Return the report's `cluster` object.
+
+    Its `condition` is one of: starting, serving, impaired (serving, but something needs attention), no_leader,
+    no_quorum, split (several clusters have this name) and unknown (the nodes reject the monitor's token).
     """
     condition, headline = _condition(collector)
     leader = collector.leader
@@ -104,6 +108,7 @@ _CONDITIONS[availability.NO_TOKEN] = "unknown"
 
 
 def _condition(collector: Collector) -> tuple[str, str]:
+    """Return the cluster's condition and the page's headline."""
     if collector.version == 0 or collector.cluster.is_starting:
         return "starting", "Waiting for the first answers"
     findings = [finding for finding in collector.tracker.current if finding.severity is not Severity.INFO]
@@ -175,13 +180,13 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
 
 
 def _finding(finding: Finding, wall_ms: int) -> dict[str, Any]:
-    """With the parts of its sentence."""
+    """Return the finding as JSON, plus the parts of its message, which the page formats separately."""
     parts = {"what": finding.what, "why": finding.why, "effect": finding.effect, "has_duration": finding.has_duration}
     return finding.to_json(wall_ms) | parts
 
 
 def _link(collector: Collector, peer: PeerLink) -> dict[str, Any]:
-    """From a node to another one. Round trip and loss are null without a connection."""
+    """Return a node's link to `peer` as JSON. The round-trip time and the loss are null while it is disconnected."""
     return {
         "to": collector.cluster.name_of(peer.id),
         "connected": peer.connected,
@@ -213,7 +218,7 @@ def _sample(sample: ChartSample, node_ids: tuple[int, ...]) -> list[Any]:
 
 
 def _short(rates: tuple[float | None, ...]) -> list[float | None]:
-    """One decimal is what a chart can show; the history is sent to every new reader."""
+    """Round rates to one decimal. A chart shows no more, and every new client receives the whole history."""
     return [None if rate is None else round(rate, 1) for rate in rates]
 
 

@@ -1,4 +1,4 @@
-"""The monitor's process: polls every node, and serves the page, in one event loop."""
+"""The monitor's process, which polls every node and serves the page in one event loop."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ from vaultdb.runtime.supervisor_link import SupervisorLink
 
 PAGE_DIRECTORY = Path(__file__).parent / "page"
 LEADERLESS_SPEED_UP = 4
-"""While there is no leader the nodes are asked this much more often, so that the next one is seen soon."""
+"""While there is no leader, the nodes are polled this many times as often, so that the next leader is noticed
+quickly.
+"""
 
 
 def run(config: Config, supervision: SupervisorLink) -> int:
@@ -55,7 +57,9 @@ def _listen(settings: MonitorSettings) -> list[socket.socket]:
 
 
 class _Server(WebServer):
-    """Its ten ticks a second also carry the supervision, the alerts and the history."""
+    """The monitor's web server. Its tick, ten times a second, also sends supervisor heartbeats and alerts, and saves
+    the history.
+    """
 
     def __init__(
         self,
@@ -68,7 +72,7 @@ class _Server(WebServer):
         super().__init__(
             uvicorn.Config(
                 app,
-                http="h11",  # it bounds the size of a request's head
+                http="h11",  # h11 limits the size of request headers
                 lifespan="off",
                 ws="none",
                 access_log=False,
@@ -122,7 +126,7 @@ async def _serve(config: Config, supervision: SupervisorLink, listeners: list[so
         _Server(app, supervision, certificates, components.alerts, store).serve(sockets=listeners)
     )
     try:
-        # Whichever ends first: the polling only by a bug, which must end the process and not only the figures.
+        # The polling task only ends through a bug. The process must exit then, rather than keep serving stale data.
         await asyncio.wait({polling, serving}, return_when=asyncio.FIRST_COMPLETED)
         if polling.done():
             polling.result()
@@ -136,8 +140,9 @@ async def _serve(config: Config, supervision: SupervisorLink, listeners: list[so
 
 
 async def _check_token(collector: Collector, token: str) -> bool | None:
-    """Whether the nodes show their figures to this token; None: no node said so or otherwise. The first token opens the
-    page also when the cluster is down.
+    """Return whether the nodes let this token read their status, or None if no node decided.
+
+    The root token is also accepted while the cluster is down.
     """
     for node in collector.nodes:
         client = StatusClient(
@@ -155,7 +160,7 @@ async def _check_token(collector: Collector, token: str) -> bool | None:
 
 
 class _Components(NamedTuple):
-    """Those that are told of each look at the cluster, in this order."""
+    """The objects that are updated after each round of polls."""
 
     collector: Collector
     persister: StatePersister
@@ -189,7 +194,7 @@ async def _poll_forever(components: _Components) -> None:
 def _update_clients(
     clients: dict[NodeAddress, StatusClient], collector: Collector, timeout_ms: int, token: str
 ) -> None:
-    """One client for each node that there is now, and all with `token`."""
+    """Create and close clients so that there is one for each current node, and give them all `token`."""
     wanted = {node.address for node in collector.nodes}
     for address in [address for address in clients if address not in wanted]:
         clients.pop(address).close()
@@ -200,7 +205,9 @@ def _update_clients(
 
 
 async def _poll_round(components: _Components, clients: dict[NodeAddress, StatusClient], *, sample: bool) -> None:
-    """Ask every node at once. Report when all answered or SETTLE_MS is over, and again when the late ones are in."""
+    """Poll all nodes in parallel. Publish when all have answered or SETTLE_MS has passed, and again after any late
+    polls.
+    """
     polls = {asyncio.create_task(_poll(components.collector, client)) for client in clients.values()}
     _, late = await asyncio.wait(polls, timeout=limits.SETTLE_MS / 1000)
     _publish(components, sample=sample)
@@ -216,7 +223,9 @@ async def _poll(collector: Collector, client: StatusClient) -> None:
 
 
 def _publish(components: _Components, *, sample: bool) -> None:
-    """Judge, log what has begun or ended, remember it, and tell the receivers of alerts and the readers."""
+    """Evaluate the cluster's health, log and save the changes, and notify the alert receivers and the page's
+    clients.
+    """
     collector, silences, now_ms = components.collector, components.silences, wall_ms()
     silences.expire(now_ms)
     while silences.pending_events:

@@ -1,11 +1,11 @@
-"""/api/silences of the monitor, which `vaultdb silence` uses:
+"""The monitor's /api/silences endpoint, which `vaultdb silence` uses:
 
-    GET                                         {cluster, silences, unsaved}
-    POST {"node", "duration_ms", "reason"}      begins one; `node` is null for all alerts
+    GET                                         lists the silences
+    POST {"node", "duration_ms", "reason"}      starts one; `node` is null to silence all alerts
     DELETE {"node"}                             ends one
 
-All answer alike. `unsaved` says why a silence would not outlive the monitor, or is null. Where the cluster wants
-tokens, a request has to show one: with the right "members", or "metrics" to read.
+All three return {cluster, silences, unsaved}. `unsaved` is the reason why silences would not survive a restart of the
+monitor, or null. If the cluster requires tokens, changes need the right "members", and GET needs "metrics".
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class SilenceApi:
     async def handle(
         self, method: str, headers: Mapping[bytes, bytes], body: Callable[[], Awaitable[bytes]]
     ) -> dict[str, Any]:
-        """Raises Rejected."""
+        """Authenticate and execute one request, and return the response body. Raises Rejected."""
         is_change = method != "GET"
         token_name = await self._authenticate(headers, "members" if is_change else "metrics")
         if is_change:
@@ -61,7 +61,7 @@ class SilenceApi:
         if "node" not in wanted:
             raise BadRequest('name the "node", or null for all alerts')
         if method == "DELETE":
-            silenced = [silence.node for silence in self._silences.current]  # it may be no member any more
+            silenced = [silence.node for silence in self._silences.current]  # the node may have been removed since
             node = str(wanted["node"]) if wanted["node"] in silenced else self._node_name(wanted["node"])
             if not self._silences.end(node):
                 raise NotFound(f"alerts {f'about {node}' if node else 'of any kind'} are not silenced")
@@ -76,7 +76,7 @@ class SilenceApi:
         self._silences.begin(Silence(node, now_ms + duration_ms, reason, token_name), now_ms)
 
     def _node_name(self, wanted: object) -> str:
-        """Its name, also for its id. Empty: all."""
+        """Resolve a node's name or id to its name, or None to "" for all nodes. Raises NotFound."""
         if wanted is None:
             return ""
         names = [view.address.name for view in self._collector.nodes]
@@ -86,8 +86,10 @@ class SilenceApi:
         raise NotFound(f"there is no node {str(wanted)[:40]!r}; the cluster has {', '.join(names)}")
 
     async def _authenticate(self, headers: Mapping[bytes, bytes], right: str) -> str:
-        """The name of the token that the request shows; empty where none is wanted. The first token works also when the
-        cluster is down.
+        """Check that the request's token has `right`, and return the token's name, or "" if the cluster requires no
+        tokens.
+
+        The root token also works while the cluster is down.
         """
         security = self._collector.config.security
         if not security.tokens:

@@ -1,4 +1,4 @@
-"""Times of maintenance, in which nobody is told of findings about one node, or of any."""
+"""Silences: maintenance windows in which no alerts are sent about one node, or about anything."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ KIND = "silence"
 @dataclass(frozen=True, slots=True)
 class Silence:
     node: str
-    """Empty: it is about everything."""
+    """The name of the silenced node, or empty if all alerts are silenced."""
     until_ms: int
     reason: str = ""
     by: str = ""
-    """The name of the token; empty where none is needed."""
+    """The name of the token that created the silence, or empty if the cluster requires no tokens."""
 
     @property
     def subject(self) -> str:
@@ -45,27 +45,30 @@ class Silence:
 
 
 class Silences:
-    """At most one for each node, and one for everything. They outlive the monitor. Owned by its event loop."""
+    """The active silences: at most one for each node, and one for all alerts.
+
+    They survive a restart of the monitor. Only the event loop may use this object.
+    """
 
     def __init__(self, store: MonitorStore) -> None:
         self._store = store
         self._log = logger("alerts")
         self._by_node = {silence.node: silence for silence in store.load(KIND, Silence)}
         self.pending_events: list[EventDetails] = []
-        """Events that nobody has taken yet."""
+        """Events for the event log, which the polling loop removes from this list."""
 
     @property
     def current(self) -> list[Silence]:
         return sorted(self._by_node.values(), key=lambda silence: silence.node)
 
     def begin(self, silence: Silence, now_ms: int) -> None:
-        """In place of any other about the same."""
+        """Start a silence, replacing any other for the same node."""
         self._by_node[silence.node] = silence
         self._store.put(KIND, silence.node, silence.until_ms, silence)
         self._announce(silence.message(now_ms), silence)
 
     def end(self, node: str) -> bool:
-        """False: there is none."""
+        """End the silence for `node`, and return whether there was one."""
         silence = self._by_node.pop(node, None)
         if silence is None:
             return False
@@ -74,13 +77,13 @@ class Silences:
         return True
 
     def expire(self, now_ms: int) -> None:
-        """End those whose time is over."""
+        """End the silences whose time has passed."""
         for silence in self.current:
             if silence.until_ms <= now_ms:
                 self.end(silence.node)
 
     def covers(self, finding: Finding, cluster: ClusterObservation) -> bool:
-        """Whether nobody is told of it now."""
+        """Return whether alerts about the finding are currently silenced."""
         return "" in self._by_node or any(names <= self._by_node.keys() for names in _affected_nodes(finding, cluster))
 
     def _announce(self, text: str, silence: Silence) -> None:
@@ -89,7 +92,7 @@ class Silences:
 
 
 def _affected_nodes(finding: Finding, cluster: ClusterObservation) -> list[set[str]]:
-    """Sets of nodes. If all of one set are in maintenance, the finding is to be expected."""
+    """Return sets of node names. The finding is silenced if all nodes of any one set are."""
     if finding.code == availability.QUORUM_AT_RISK:
         missing = {cluster.name_of(node_id) for node_id in cluster.voters - cluster.reachable_voters}
         return [missing] if missing else []

@@ -1,8 +1,9 @@
-"""The file in which the monitor keeps what its next life needs: rows of JSON, each with a kind, a key and a time.
+"""The SQLite file in which the monitor keeps its state across restarts: rows of JSON, each with a kind, a key and a
+time.
 
-The monitor's loop only notes changes in memory (`put`, `drop`). `save` writes them in one transaction, and may block.
-What could not be written, as on a full disk, stays noted and is written later. A damaged file is moved aside, and
-everything in it that can be read goes into a new one.
+The event loop only buffers changes in memory (`put`, `drop`). `save` writes them in one transaction, and may block.
+Changes that cannot be written, for example on a full disk, stay buffered and are written later. A damaged file is moved
+aside, and all readable rows are copied into a new one.
 """
 
 from __future__ import annotations
@@ -38,24 +39,26 @@ class _Row(NamedTuple):
 
 
 class MonitorStore:
-    """`put`, `drop` and `load` belong to the monitor's loop and never wait for the disk. `save` may be called by any
-    thread.
+    """A key-value store with buffered writes.
+
+    `put`, `drop` and `load` are for the event loop, and never wait for the disk. Any thread may call `save`.
     """
 
     def __init__(self, directory: Path, kept_ms: dict[str, int]) -> None:
-        """Reads the file, or makes it. Never raises: `fault` says why there is none. `kept_ms`: the kinds of
-        entries, and after what time each is forgotten.
+        """Read or create the file. Errors are not raised, but recorded in `fault`.
+
+        `kept_ms` maps each kind of entry to its retention time.
         """
         self.fault = ""
-        """Why nothing is kept now; empty: it is."""
+        """The reason why the file cannot be written, or empty if it can."""
         self.damage = ""
-        """The damage in the file that was found; empty if there was none."""
+        """A description of the damage found when the file was opened, or empty."""
         self._kept_ms = kept_ms
         self._path = directory / "history.sqlite"
         self._connection: sqlite3.Connection | None = None
         self._loaded: dict[str, dict[str, _Row]] = {}
         self._changes: dict[tuple[str, str], _Row | None] = {}
-        """None: the entry is to be deleted."""
+        """The unsaved changes by (kind, key). None marks a deletion."""
         self._is_urgent = False
         self._due_ns = 0
         self._saver: threading.Thread | None = None
@@ -65,7 +68,7 @@ class MonitorStore:
         self._open()
 
     def load(self, kind: str, shape: type[T]) -> list[T]:
-        """The stored entries of this kind, in the order of their keys, without those that are no `shape`."""
+        """Return the stored entries of one kind as `shape`, sorted by key. Expired and invalid entries are dropped."""
         adapter, loaded, lost = TypeAdapter(shape), [], 0
         now_ms = wall_ms()
         for key, row in self._loaded.pop(kind, {}).items():
@@ -82,10 +85,10 @@ class MonitorStore:
         return loaded
 
     def put(self, kind: str, key: str, at_ms: int, value: Any, *, soon: bool = True) -> None:
-        """Add an entry, or replace the one with this key. `soon`: write it at once, and not with the next ones."""
+        """Add or replace an entry. With `soon`, it is saved at the next tick rather than at the next periodic save."""
         try:
             row = _Row(at_ms, to_json(value).decode())
-        except ValueError as error:  # half a surrogate pair
+        except ValueError as error:  # a lone surrogate in a string
             self._log.warning("an entry of the history cannot be written, and is left out", kind=kind, why=str(error))
             return
         with self._changes_lock:
@@ -98,14 +101,16 @@ class MonitorStore:
         self._is_urgent = True
 
     def tick(self, now_ns: int) -> None:
-        """Save in a thread when it is time; to be called several times a second."""
+        """Start a save in a thread if one is due. Call it several times a second."""
         if (now_ns < self._due_ns and not self._is_urgent) or (self._saver is not None and self._saver.is_alive()):
             return
         self._due_ns, self._is_urgent = now_ns + limits.SAVE_MS * NS_PER_MS, False
         self._saver = start_thread("history", self.save)
 
     def save(self) -> bool:
-        """Write all changes. False: they are only in memory, for the reason in `fault`."""
+        """Write all buffered changes, and return whether that succeeded. If not, they stay buffered and `fault` has the
+        reason.
+        """
         with self._save_lock:
             with self._changes_lock:
                 changes, self._changes = self._changes, {}
@@ -121,7 +126,7 @@ class MonitorStore:
             return True
 
     def close(self) -> None:
-        """Save for the last time."""
+        """Save the remaining changes, and close the file."""
         self.save()
         with self._save_lock:
             if self._connection is not None:
@@ -169,7 +174,9 @@ class MonitorStore:
         self.save()
 
     def _read(self, connection: sqlite3.Connection) -> bool:
-        """Find all entries, or those before and after the damage. Returns whether there is none."""
+        """Read all entries, and return whether the file is intact. A damaged table is read from both ends, up to the
+        damage.
+        """
         is_intact = True
         for kind in self._kept_ms:
             rows: dict[str, _Row] = {}
@@ -200,7 +207,7 @@ class MonitorStore:
             transaction.executemany("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?)", rows)
 
     def _requeue(self, changes: dict[tuple[str, str], _Row | None]) -> None:
-        """Those that are not replaced by newer ones, and would still be kept."""
+        """Put unwritten changes back into the buffer, except those that have expired or been replaced by newer ones."""
         now_ms = wall_ms()
         with self._changes_lock:
             newer, self._changes = self._changes, {}
@@ -218,7 +225,7 @@ class MonitorStore:
 
 
 def _connect(path: Path) -> sqlite3.Connection:
-    """One process at a time has the file. Raises OSError, sqlite3.Error."""
+    """Open the database with an exclusive lock. Raises OSError or sqlite3.Error."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.touch(mode=0o600)  # SQLite gives the files beside it the same mode
     connection = sqlite3.connect(path, timeout=limits.STORE_WAIT_MS / 1000, check_same_thread=False)

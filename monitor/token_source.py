@@ -1,4 +1,4 @@
-"""The token with which the monitor asks the nodes. A file with another one is taken without a restart."""
+"""Provides the token with which the monitor polls the nodes. A changed token file takes effect without a restart."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ from vaultdb.runtime.logs import logger
 
 
 class TokenSource:
-    """Holds the token that `tokens.find` finds, and takes a newer one."""
+    """Holds the token from `tokens.find`, and reloads it on each use."""
 
     def __init__(self, configured_file: str) -> None:
-        """Raises ConfigInvalid."""
+        """Read the token for the first time. Raises ConfigInvalid."""
         self._configured_file = configured_file
         self._token = tokens.find(configured_file)
         self._fault = ""
 
     def current(self) -> str:
-        """Empty: there is none. The last one stays while its file is not there or cannot be used."""
+        """Reload and return the token, or "" if there is none. If the file is missing or invalid, the previous token is
+        kept.
+        """
         try:
             found = tokens.find(self._configured_file)
         except ConfigInvalid as error:  # perhaps it is still being written

@@ -1,12 +1,13 @@
-"""Tells people what the monitor finds, by webhooks and mail.
+"""Sends the monitor's findings to people, by webhook and mail.
 
-::
-
-    alerts ─► digest ─► message
-      ├─────► courier
-      ├─────► heartbeat ─► calling ─► proxies
-      └─────► receivers ─► webhooks, mail
-
-`digest` decides what a receiver is told and when, and makes a `message` of it. A `courier` delivers it in a thread of
-its own until the receiver has it. `webhooks` and `mail` are the kinds of receivers. `trial` sends all of them a test.
+manager          connects the parts for each receiver; start reading here
+batcher          decides which findings a receiver gets, and groups them into messages
+notifications    remembers what each receiver was notified of, across restarts
+message          the content of an alert
+delivery         sends messages from one thread for each receiver, with retries
+webhooks, mail   the kinds of receivers
+heartbeat        calls a URL regularly, as a dead man's switch
+selftest         sends a test alert to every receiver
+http_request, proxies, threads
+                 helpers
 """

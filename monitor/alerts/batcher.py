@@ -1,4 +1,4 @@
-"""Decides what one receiver is told, and when. Pure: times are passed in."""
+"""Decides which findings one receiver is notified of, and batches them into messages. The caller passes in the time."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from vaultdb.health.tracker import FindingTracker
 from vaultdb.runtime.clock import NS_PER_MS
 
 _PRIVATE_REASONS = (members.PROCESS,)
-"""The last words of a process may quote a key, which must not leave the cluster."""
+"""The codes of findings whose `why` is removed from alerts. A process's exit message may quote a key, which must not
+leave the cluster.
+"""
 
 
 class AlertBatcher:
-    """Tells of each finding once when it begins, or becomes severe enough, and once when it ends."""
+    """Reports each finding to a receiver once when it starts or becomes severe enough, and once when it is resolved."""
 
     def __init__(self, cluster: str, severity: Severity, log: NotificationLog) -> None:
-        """`severity`: of the least severe findings that are told."""
+        """`severity` is the lowest severity that the receiver is notified of."""
         self._cluster = cluster
         self._severities = SEVERITIES[: SEVERITIES.index(severity) + 1]
         self._log = log
@@ -30,7 +32,7 @@ class AlertBatcher:
             AlertEvent.ENDED: [AlertItem(ended.finding, ended) for ended in log.unsent_resolutions],
         }
         self._due_ns: int | None = None
-        """When the items are sent; None while there are none."""
+        """When the pending items are to be sent, or None if there are none."""
 
     def update(
         self,
@@ -39,7 +41,9 @@ class AlertBatcher:
         now_ms: int,
         is_silenced: Callable[[Finding], bool] = lambda _: False,
     ) -> None:
-        """Take a new judgment. What is silenced is told later, if it still holds then."""
+        """Queue the findings that have started or been resolved. A silenced one is queued after the silence, if it
+        still applies.
+        """
         for finding in tracker.current:
             if finding.severity not in self._severities or self._log.is_notified(finding):
                 continue
@@ -64,17 +68,19 @@ class AlertBatcher:
             self._due_ns = now_ns + max(least_ms, more_to_come_ms) * NS_PER_MS
 
     def _cancel_resolution(self, finding: Finding) -> bool:
-        """Whether its end was still to be sent. For the receiver, the finding has never ended."""
+        """Remove the finding's unsent resolution, and return whether there was one. The receiver then sees no
+        interruption.
+        """
         ends = self._items[AlertEvent.ENDED]
         self._items[AlertEvent.ENDED] = [item for item in ends if item.finding.subject != finding.subject]
         return len(self._items[AlertEvent.ENDED]) < len(ends)
 
     def due(self, now_ns: int, now_ms: int) -> list[AlertMessage]:
-        """The messages to send now."""
+        """Return the pending messages if their batching delay has passed, and otherwise an empty list."""
         return [] if self._due_ns is None or now_ns < self._due_ns else self.flush(now_ms)
 
     def flush(self, now_ms: int) -> list[AlertMessage]:
-        """The same without waiting for more findings."""
+        """Return the pending messages now, without waiting for more findings."""
         messages = []
         for event, items in self._items.items():
             if items:

@@ -1,4 +1,4 @@
-"""Brings messages to one receiver, for as long as it takes."""
+"""Delivers alert messages to one receiver, and retries with exponential backoff."""
 
 from __future__ import annotations
 
@@ -17,20 +17,23 @@ from vaultdb.runtime.logs import logger
 
 
 class AlertReceiver(Protocol):
+    """A destination for alerts: a webhook or a mail recipient."""
+
     name: str
     severity: Severity
     needs_order: bool
     """True if a message that has overtaken an older one has to be sent again after it."""
 
     def send(self, message: AlertMessage) -> None:
-        """Takes a bounded time. Raises Undelivered."""
+        """Make one attempt to send the message, within a bounded time. Raises DeliveryFailed."""
 
 
 class AlertSender:
-    """Messages arrive in the order in which they were taken. The log has every one that arrived or was given up.
+    """Delivers the queued messages to one receiver in order, and logs each one that is delivered or dropped.
 
-    A receiver may be away for long, or refuse one message only. So after some tries a newer message goes first. If that
-    arrives, and then the older one does not, the older one is given up.
+    A failure can mean that the receiver is down, or that it rejects this one message. To find out, a newer message is
+    tried once the backoff has reached its maximum. If that is delivered and the older one fails again, the older one is
+    dropped.
     """
 
     def __init__(
@@ -48,27 +51,27 @@ class AlertSender:
         """The time until which the receiver has asked for no requests."""
         self._current: AlertMessage | None = None
         self._next: AlertMessage | None = None
-        """It went first, and must follow again in its place."""
+        """A newer message that was taken from the queue to be tried early. It is the next one to deliver."""
         self.outcomes: queue.SimpleQueue[tuple[AlertMessage, bool]] = queue.SimpleQueue()
-        """Messages that are done with, and whether they have arrived."""
+        """The finished messages, each with whether it was delivered. The event loop reads this queue."""
         self._log = logger("alerts").bind(receiver=receiver.name)
 
     def start(self) -> None:
-        """Deliver in a thread that doesn't keep the process from ending."""
+        """Start the daemon thread that delivers the messages."""
         start_thread(self.receiver.name, self._work)
 
     def enqueue(self, message: AlertMessage) -> None:
-        """Never blocks."""
+        """Queue a message without blocking. If the queue is full, the oldest message is dropped."""
         while True:
             try:
                 self._waiting.put_nowait(message)
                 return
             except queue.Full:
-                with contextlib.suppress(queue.Empty):  # the thread was quicker
+                with contextlib.suppress(queue.Empty):  # the sender thread has emptied it meanwhile
                     self._give_up(self._waiting.get_nowait(), f"{limits.ALERTS_QUEUED_MAX} newer ones are waiting")
 
     def deliver_next(self) -> None:
-        """Wait for a message, and bring it to the receiver or give it up."""
+        """Wait for the next message, and retry it until it is delivered or dropped."""
         self._current = message = self._next or self._waiting.get()
         self._next = None
         pause_ms = limits.ALERT_PAUSE_MS_MIN
@@ -79,7 +82,7 @@ class AlertSender:
                 if error.is_final or self._wall_ms() + pause_ms - message.at_ms > limits.ALERT_AGE_MS_MAX:
                     self._give_up(message, str(error))
                     break
-                # A receiver that limits the rate has nothing against this message in particular.
+                # Retry-After indicates a rate limit, not a problem with this message.
                 if pause_ms == limits.ALERT_PAUSE_MS_MAX and not error.retry_after_ms and self._try_newer():
                     self._send_or_give_up(message)
                     break
@@ -105,6 +108,7 @@ class AlertSender:
             raise
 
     def _try_newer(self) -> bool:
+        """Try to send the next queued message ahead of the current one, and return whether it was delivered."""
         try:
             self._next = self._next or self._waiting.get_nowait()
             self._send(self._next)
@@ -118,8 +122,10 @@ class AlertSender:
         return True
 
     def _send_or_give_up(self, message: AlertMessage) -> None:
-        """After a newer one has arrived. If both do, the receiver was away, and the newer one follows again: the end of
-        a finding must not come before its beginning.
+        """Try `message` one last time, after a newer message was delivered.
+
+        If it succeeds too, the receiver was merely down. A receiver that needs order then gets the newer message again,
+        because a finding's resolution must not come before its start.
         """
         try:
             self._send(message)
@@ -134,7 +140,7 @@ class AlertSender:
         self._next = None
 
     def close(self) -> None:
-        """Log what does not arrive before the process ends. The next monitor goes on with it."""
+        """Log the messages that are still undelivered at shutdown. The next run of the monitor sends them."""
         for message in (self._current, self._next):
             if message is not None:
                 self._log_lost(message, "the monitor stops")

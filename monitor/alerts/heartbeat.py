@@ -1,4 +1,4 @@
-"""Calls a URL regularly, so that a service elsewhere notices a monitor that has died."""
+"""Calls a URL regularly, so that an external service notices when the monitor has died."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb.runtime.logs import logger
 
 
 class HeartbeatSender:
-    """Beats only while the monitor's loop calls `tick`."""
+    """Sends heartbeats only while the event loop keeps calling `tick`, so a hung monitor stops sending them."""
 
     name = "heartbeat"
 
@@ -23,18 +23,18 @@ class HeartbeatSender:
         self._fault = ""
 
     def tick(self, now_ns: int) -> None:
-        """Never blocks: each call has a thread of its own, and there is one at a time."""
+        """Send a heartbeat from a new thread, if one is due and the previous one has finished. Never blocks."""
         if now_ns < self._due_ns or (self._thread is not None and self._thread.is_alive()):
             return
         self._due_ns = now_ns + self._settings.interval_ms * NS_PER_MS
         self._thread = start_thread(self.name, self._send_and_log)
 
     def send(self) -> None:
-        """Raises Undelivered."""
+        """Send one heartbeat. Raises DeliveryFailed."""
         send_request(url_of(self._settings.url, self._settings.url_file))
 
     def _send_and_log(self) -> None:
-        """Logs when calls begin to fail, and when they succeed again."""
+        """Send one heartbeat, and log only the first failure and the first success after it."""
         log = logger("alerts")
         try:
             self.send()

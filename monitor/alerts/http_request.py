@@ -1,4 +1,4 @@
-"""Calls a URL once. The only module here that speaks HTTP."""
+"""Sends a single HTTP request to a webhook or heartbeat URL. Retries are up to the caller."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from vaultdb.runtime.clock import wall_ms
 
 _TIMEOUT_S = limits.ALERT_TIMEOUT_MS / 1000
 _RETRYABLE_STATUSES = (408, 425, 429)
-"""Refusals that another attempt may not meet."""
+"""The 4xx statuses that indicate a temporary failure, so that a retry may succeed."""
 
 
 class DeliveryFailed(Unavailable):
-    """A failed attempt. The message never contains the URL, which may be a secret.
+    """An attempt to deliver an alert has failed. The message never contains the URL, which may be a secret.
 
-    `is_final` means that the alert must not be sent again. `retry_after_ms` is how long the receiver wants no request.
+    `is_final` means that the alert must not be retried. `retry_after_ms` is the pause that the receiver has asked for.
     """
 
     def __init__(self, reason: str, *, is_final: bool = False, retry_after_ms: int = 0) -> None:
@@ -38,7 +38,9 @@ class DeliveryFailed(Unavailable):
 
 
 def read_secret(file: str, kind: str) -> str:
-    """Read anew for each message, so that a file can be mended or replaced. Raises Undelivered."""
+    """Read a secret from `file`. It is read again for each message, so it can be replaced without a restart. Raises
+    DeliveryFailed.
+    """
     try:
         found = tokens.read_secret(Path(file), kind)
     except OSError as error:
@@ -51,7 +53,7 @@ def read_secret(file: str, kind: str) -> str:
 
 
 def url_of(url: str | None, url_file: str) -> str:
-    """The configured URL, or that of the file. Raises Undelivered."""
+    """Return `url` or, if that is None, the URL in `url_file`. Raises DeliveryFailed."""
     if url is not None:
         return url
     try:
@@ -90,7 +92,7 @@ def send_request(url: str, content: dict[str, Any] | None = None) -> None:
             response.close()
     except TimeoutError as error:
         raise DeliveryFailed(f"no answer within {_TIMEOUT_S:.0f} s{via}") from error
-    except (OSError, UnicodeError) as error:  # the latter for a host that is no name
+    except (OSError, UnicodeError) as error:  # UnicodeError means an invalid host name
         reason = tls.reason(error) if isinstance(error, OSError) else "its host is not a name"
         raise DeliveryFailed(reason[:1].lower() + reason[1:] + via) from error
     except http.client.HTTPException as error:
@@ -128,7 +130,9 @@ def _date_ms(text: str) -> float | None:
 
 @contextlib.contextmanager
 def deadline(connection: Callable[[], socket.socket | None], seconds: float) -> Iterator[None]:
-    """End a connection that takes too long altogether: its own timeout begins anew with every byte."""
+    """Shut the socket down if the block takes longer than `seconds`. A socket's own timeout restarts with every
+    byte.
+    """
 
     def end() -> None:
         with contextlib.suppress(OSError):  # it has ended already

@@ -1,4 +1,4 @@
-"""Mail as a receiver, by SMTP (RFC 5321)."""
+"""Sends alerts by mail, over SMTP (RFC 5321)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vaultdb.health.findings import Severity
 from vaultdb.net import tls
 
 _POLICY = email.policy.SMTP.clone(cte_type="7bit")
-"""Not every server supports 8BITMIME."""
+"""Mails use a 7-bit transfer encoding, because not every server supports 8BITMIME."""
 _TOO_MANY_RECIPIENTS = 552
 """As a reply to RCPT, this code is a temporary failure (RFC 5321, 4.5.3.1.10)."""
 
@@ -27,7 +27,7 @@ class MailReceiver:
     """One recipient. Each has its own transactions and retries, so a full mailbox does not affect the others."""
 
     needs_order = False
-    """Mail programs sort by the Date header."""
+    """The order of delivery does not matter, because mail programs sort by the Date header."""
 
     def __init__(self, settings: MailSettings, recipient: str) -> None:
         self._settings = settings
@@ -36,7 +36,7 @@ class MailReceiver:
         self.severity = Severity(settings.severity)
 
     def send(self, message: AlertMessage) -> None:
-        """Raises Undelivered."""
+        """Submit the message to the mail server. Raises DeliveryFailed."""
         is_test = message.event is AlertEvent.TEST
         timeout_s = (limits.MAIL_TEST_TIMEOUT_MS if is_test else limits.MAIL_TIMEOUT_MS) / 1000
         try:
@@ -105,7 +105,9 @@ def build_mail(message: AlertMessage, settings: MailSettings) -> EmailMessage:
 
 
 def _confirm(server: smtplib.SMTP, timeout_s: float) -> None:
-    """Wait for the reply to the content. A server that is merely slow has the mail, so it is not sent again then."""
+    """Wait for the server to accept the content. A timeout is final, because a slow server probably has the mail
+    already.
+    """
     assert server.sock is not None
     server.sock.settimeout(timeout_s)
     try:
@@ -129,7 +131,7 @@ def _quit(server: smtplib.SMTP) -> None:
 
 
 def _is_timeout(error: OSError) -> bool:
-    """smtplib reports a timeout as a closed connection."""
+    """Return whether the error is or was caused by a timeout, which smtplib reports as a closed connection."""
     return isinstance(error, TimeoutError) or isinstance(error.__context__, TimeoutError)
 
 

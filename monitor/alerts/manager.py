@@ -1,4 +1,4 @@
-"""All receivers of the configuration, as the monitor's loop uses them."""
+"""Routes findings to all configured alert receivers. The monitor's event loop calls this module."""
 
 from __future__ import annotations
 
@@ -30,18 +30,20 @@ def receivers_of(settings: MonitorSettings) -> list[WebhookReceiver | MailReceiv
 
 
 def heartbeat_of(settings: MonitorSettings) -> HeartbeatSender | None:
-    """None: it is off."""
+    """Return the configured heartbeat, or None if it is disabled."""
     return HeartbeatSender(settings.heartbeat) if settings.heartbeat.url or settings.heartbeat.url_file else None
 
 
 class AlertManager:
-    """Owned by the monitor's event loop. Nothing here blocks it: couriers and heartbeat have their own threads."""
+    """Sends alerts to all receivers. No method blocks the event loop, because deliveries and heartbeats run in
+    threads.
+    """
 
     def __init__(self, config: Config, store: MonitorStore, tracker: FindingTracker) -> None:
-        """`tracker` remembers what an earlier monitor has found."""
+        """`tracker` must already hold the findings restored from the previous run."""
         self._heartbeat = heartbeat_of(config.monitor)
         self._routes: list[_AlertRoute] = []
-        # Release 0.2.0 has one ledger for all recipients of mail.
+        # Release 0.2.0 kept one notification log for all mail recipients, so each of them inherits it.
         to = config.monitor.mail.to
         successors = (
             {_receiver_id(identity_of(*to)): [_receiver_id(identity_of(one)) for one in to]} if len(to) > 1 else {}
@@ -55,12 +57,14 @@ class AlertManager:
             self._routes[-1].sender.start()
 
     def update(self, tracker: FindingTracker, now_ns: int, now_ms: int, is_silenced: Callable[[Finding], bool]) -> None:
-        """To be called after each judgment, because `tracker` tells only once that a finding has ended."""
+        """Queue the changes in `tracker`. Call it after every evaluation, because the tracker lists a resolved finding
+        only once.
+        """
         for route in self._routes:
             route.batcher.update(tracker, now_ns, now_ms, is_silenced)
 
     def tick(self, now_ns: int) -> None:
-        """Send what is due; to be called several times a second."""
+        """Hand the messages that are due to their senders. Call it several times a second."""
         if self._heartbeat is not None:
             self._heartbeat.tick(now_ns)
         now_ms = wall_ms()  # All recipients of a mail get the same date and Message-ID.
@@ -70,7 +74,7 @@ class AlertManager:
                 route.sender.enqueue(message)
 
     def close(self) -> None:
-        """Log what has not arrived."""
+        """Flush all pending messages, and log those that have not been delivered."""
         for route in self._routes:
             for message in route.batcher.flush(wall_ms()):
                 route.sender.enqueue(message)
@@ -79,7 +83,7 @@ class AlertManager:
 
 
 class _AlertRoute(NamedTuple):
-    """To one receiver."""
+    """The objects that batch, record and send the alerts for one receiver."""
 
     batcher: AlertBatcher
     log: NotificationLog
@@ -93,5 +97,5 @@ class _AlertRoute(NamedTuple):
 
 
 def _receiver_id(place: str) -> str:
-    """The same for the same receiver, without its secrets."""
+    """Return a stable id for a receiver: a hash of its identity, which may contain secrets."""
     return hashlib.blake2b(place.encode(), digest_size=8).hexdigest()

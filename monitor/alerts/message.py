@@ -1,4 +1,4 @@
-"""A message to a receiver: one or more findings that began or ended."""
+"""The content of an alert: one or more findings that have started or been resolved."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ class AlertItem:
 
     finding: Finding
     ended: ResolvedFinding | None = None
-    """None: it holds."""
+    """The finding's resolution, or None if it still applies."""
 
     def line(self, now_ms: int) -> str:
         text = f"{self.finding.severity}: {self.finding.text(now_ms)}" if self.ended is None else self.ended.message
         return " ".join(text.split())
 
     def to_json(self, now_ms: int) -> dict[str, Any]:
-        """As in GET /cluster/health, and how long it lasted."""
+        """Return the finding in the format of GET /cluster/health, plus `lasted_ms`."""
         if self.ended is None:
             return self.finding.to_json(now_ms) | {"lasted_ms": None}
         over = {"sentence": self.ended.message, "command": None, "host": None, "lasted_ms": self.ended.lasted_ms}
@@ -39,7 +39,7 @@ class AlertItem:
 
 @dataclass(frozen=True, slots=True)
 class AlertMessage:
-    """Findings that began together, or that ended together; the worst first."""
+    """An alert about findings that started together or were resolved together, the most severe first."""
 
     event: AlertEvent
     cluster: str
@@ -62,6 +62,6 @@ class AlertMessage:
 
 
 def sample_message(cluster: str, now_ms: int) -> AlertMessage:
-    """For people who want to know whether messages arrive."""
+    """Return the message that `vaultdb monitor --test-alert` sends."""
     finding = Finding(code="test", severity=Severity.INFO, what="This is a test of the alerts; nothing is wrong")
     return AlertMessage(AlertEvent.TEST, cluster, now_ms, (AlertItem(finding),))

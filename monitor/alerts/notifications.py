@@ -1,5 +1,6 @@
-"""The findings that one receiver was told. The record outlives the monitor, so that the next one
-closes what this one opened, and announces nothing twice.
+"""Records which findings each receiver has been notified of.
+
+The records survive a restart, so that the next run resolves the alerts of this one and sends none twice.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ KIND = "told"
 
 @dataclass(frozen=True, slots=True)
 class NotificationRecord:
-    """A finding that was told, or will be at once. It goes when the receiver knows of the end."""
+    """A finding that a receiver was, or is about to be, notified of. It is deleted once the resolution has been sent.
+
+    The field names are part of the monitor's file format.
+    """
 
     receiver: str
     finding: Finding
@@ -30,9 +34,10 @@ class NotificationRecord:
 def load(
     store: MonitorStore, tracker: FindingTracker, successors: Mapping[str, Sequence[str]] | None = None
 ) -> list[NotificationRecord]:
-    """Those of all receivers, as an earlier monitor left them. What `tracker` does not remember has ended, perhaps
-    while the receiver was not in the configuration. `successors` maps a former receiver to those that take over its
-    entries.
+    """Load the records of all receivers from the previous run.
+
+    A finding that `tracker` does not know is marked as resolved; it may have ended while the receiver was not
+    configured. `successors` maps a former receiver to the receivers that take over its records.
     """
     entries = []
     for entry in store.load(KIND, NotificationRecord):
@@ -52,17 +57,17 @@ def load(
 
 
 class NotificationLog:
-    """Owned by the monitor's event loop."""
+    """The notification records of one receiver. Only the monitor's event loop may use it."""
 
     def __init__(self, receiver: str, store: MonitorStore, entries: Iterable[NotificationRecord] = ()) -> None:
-        """`receiver` stays the same when others are added to the configuration. `entries`: from `load`."""
+        """`receiver` is an id that does not depend on the other receivers. `entries` is the result of `load`."""
         self._receiver = receiver
         self._store = store
         self._entries = {entry.finding.subject: entry for entry in entries if entry.receiver == receiver}
 
     @property
     def unsent_resolutions(self) -> list[ResolvedFinding]:
-        """Ends of which the receiver has not heard."""
+        """The resolved findings whose resolution has not been sent to the receiver yet."""
         return [entry.ended for entry in self._entries.values() if entry.ended is not None]
 
     def is_notified(self, finding: Finding) -> bool:
@@ -70,8 +75,8 @@ class NotificationLog:
         return entry is not None and entry.ended is None
 
     def mark_notified(self, finding: Finding) -> None:
-        """A message about it will be sent."""
-        previous = self._entries.get(finding.subject)  # whose end has not arrived yet
+        """Record that a message about the finding has been queued."""
+        previous = self._entries.get(finding.subject)  # exists if its resolution is still undelivered
         self._save(
             NotificationRecord(self._receiver, finding, has_arrived=previous is not None and previous.has_arrived)
         )
@@ -80,7 +85,7 @@ class NotificationLog:
         self._save(replace(self._entries[ended.finding.subject], ended=ended))
 
     def record_outcome(self, message: AlertMessage, *, has_arrived: bool) -> None:
-        """The message has arrived, or never will."""
+        """Record that the message was delivered, or was dropped for good."""
         for item in message.items:
             entry = self._entries.get(item.finding.subject)
             if entry is None:
@@ -92,7 +97,7 @@ class NotificationLog:
                 self._store.drop(KIND, _key(self._receiver, item.finding))
 
     def _save(self, entry: NotificationRecord) -> None:
-        """On disk only if the receiver has heard of it."""
+        """Keep the record in memory, and also on disk if the alert has reached the receiver."""
         self._entries[entry.finding.subject] = entry
         if entry.has_arrived:
             self._store.put(KIND, _key(self._receiver, entry.finding), wall_ms(), entry)

@@ -16,11 +16,14 @@ class HttpProxy(NamedTuple):
     host: str
     port: int
     headers: dict[str, str]
-    """The credentials, if its URL has any."""
+    """The Proxy-Authorization header, if the proxy's URL contains credentials."""
 
 
 def proxy_for(scheme: str, host: str, port: int) -> HttpProxy | None:
-    """Return None for a direct connection. Raises ValueError, whose message never contains the proxy's password."""
+    """Return the proxy to use, or None for a direct connection.
+
+    Raises ValueError for an invalid proxy URL. The message never contains the proxy's password.
+    """
     name = f"{scheme}_proxy"
     url = _variable(name)
     if not url or any(_matches(entry, host, port) for entry in _variable("no_proxy").replace(",", " ").lower().split()):
@@ -35,7 +38,9 @@ def proxy_for(scheme: str, host: str, port: int) -> HttpProxy | None:
 
 
 def _variable(name: str) -> str:
-    """The lower-case spelling takes precedence, even if it is empty."""
+    """Read an environment variable. The lower-case spelling takes precedence over the upper-case one, even if it is
+    empty.
+    """
     return os.environ.get(name, os.environ.get(name.upper(), "")).strip()
 
 

@@ -1,4 +1,4 @@
-"""`vaultdb monitor --test-alert`: one attempt for each receiver, at the same time."""
+"""Implements `vaultdb monitor --test-alert`, which makes one attempt for every receiver, in parallel."""
 
 from __future__ import annotations
 
@@ -17,11 +17,13 @@ from vaultdb.runtime.clock import wall_ms
 class SelfTestResult(NamedTuple):
     receiver: str
     fault: str
-    """Why the message did not arrive; empty: it did."""
+    """The reason why the test message was not delivered, or empty if it was."""
 
 
 def try_all(config: Config) -> Iterator[SelfTestResult]:
-    """In the order of the configuration; nothing if it has no receivers."""
+    """Send a test message to every receiver and one heartbeat, and yield the results in the order of the
+    configuration.
+    """
     test = message.sample_message(config.cluster.name, wall_ms())
     attempts: list[tuple[str, Callable[[], None]]] = [
         (receiver.name, partial(receiver.send, test)) for receiver in receivers_of(config.monitor)

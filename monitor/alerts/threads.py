@@ -1,4 +1,4 @@
-"""Threads for what would block the monitor's loop."""
+"""Starts threads for work that would block the monitor's event loop."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 
 def start_thread(name: str, work: Callable[[], object]) -> threading.Thread:
-    """It doesn't keep the process from ending, and its log lines carry what those of the caller do."""
+    """Run `work` in a daemon thread that inherits the caller's logging context."""
     thread = threading.Thread(target=contextvars.copy_context().run, args=(work,), name=name, daemon=True)
     thread.start()
     return thread

@@ -1,4 +1,4 @@
-"""Receivers over HTTP: our own JSON, Slack's incoming webhooks, and PagerDuty's Events API v2."""
+"""Sends alerts to webhooks, in VaultDB's own JSON format, as Slack messages, or as PagerDuty events (Events API v2)."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from vaultdb.config import PAGERDUTY_URL, WebhookSettings
 from vaultdb.health.findings import Severity
 
 _SUMMARY_CHARACTERS_MAX = 1024
-"""PagerDuty refuses longer ones."""
+"""The longest summary that PagerDuty accepts."""
 
 
 class WebhookReceiver:
     needs_order = True
 
     def __init__(self, number: int, settings: WebhookSettings) -> None:
-        """`number`: its place among the webhooks of the configuration, from 1."""
+        """`number` is the webhook's position in the configuration, counted from 1."""
         self._settings = settings
         self.name = f"webhook {number} ({settings.format})"
         self.severity = Severity(settings.severity)
         self.identity = json.dumps([settings.format, settings.url, settings.url_file, settings.key_file])
-        """Tells receivers apart, in whatever order they are configured. It may have a secret."""
+        """Identifies the receiver regardless of its position in the configuration. It may contain a secret."""
 
     def send(self, message: AlertMessage) -> None:
-        """Raises Undelivered."""
+        """Post the message to the webhook. Raises DeliveryFailed."""
         settings = self._settings
         if settings.format == "pagerduty":
             url = url_of(settings.url, settings.url_file) if settings.url or settings.url_file else PAGERDUTY_URL
@@ -57,8 +57,10 @@ def for_slack(message: AlertMessage) -> dict[str, Any]:
 
 
 def for_pagerduty(message: AlertMessage, item: AlertItem, routing_key: str) -> dict[str, Any]:
-    """An event for one finding: PagerDuty resolves them one by one. It recognises those that it has been told before,
-    also by a monitor that was restarted since.
+    """Return the PagerDuty event for one finding, since PagerDuty resolves each separately.
+
+    The `dedup_key` depends only on the cluster and the finding's subject, so it is the same after a restart of the
+    monitor.
     """
     finding = item.finding
     subject = json.dumps([message.cluster, *finding.subject])

@@ -1,6 +1,6 @@
-// The page: keeps what the monitor reported, and shows the cluster, one node where the address ends with #/node/NAME, or
-// the keys at #/keys.
-// Every text goes in as text (dom.js), never as markup.
+// The page's entry point. It keeps the monitor's reports, and shows the cluster, one node (at #/node/NAME), or
+// the keys (at #/keys).
+// All data is inserted as text (see dom.js), never as markup.
 
 import { Charts, sum } from "./charts.js";
 import { byId, set, text } from "./dom.js";
@@ -75,7 +75,7 @@ function showCharts() {
   charts.update({ samples, names, windowMs, marks, nowMs: report.at_ms, pollMs });
 }
 
-/** What grows by itself between two reports: ages, durations, the clock, the state of the link. */
+/** Update what changes with time between two reports: ages, durations, the clock and the connection state. */
 function showAges() {
   const { report } = store;
   const nowMs = Date.now();
@@ -104,7 +104,7 @@ function showLink() {
     text(lost, store.report ? `The connection to the monitor is lost; this data is ${age} old.` : `The monitor has not answered for ${age}.`);
   }
   lost.hidden = state !== "lost";
-  text(byId("alarm"), state === "lost" ? "The connection to the monitor is lost." : ""); // once, not at each second
+  text(byId("alarm"), state === "lost" ? "The connection to the monitor is lost." : ""); // announced once, not every second
 }
 
 function showHeadline(cluster, sinceMs) {
@@ -121,13 +121,13 @@ function showHeadline(cluster, sinceMs) {
   document.title = `${verdict} – ${shownNode() ?? "VaultDB"} ${cluster.name}`;
 }
 
-/** The node that the address names, or null: the whole cluster is shown. */
+/** Return the name of the node in the URL, or null if the whole cluster is shown. */
 function shownNode() {
   const [, name] = location.hash.match(/^#\/node\/(.+)$/) ?? [];
   try {
     return name === undefined ? null : decodeURIComponent(name);
   } catch {
-    return name; // not encoded as an address should be, so no node is called that
+    return name; // the percent-encoding is invalid, so it matches no node
   }
 }
 
@@ -146,7 +146,7 @@ function chooseWindow(minutes) {
   showCharts();
 }
 
-/** On the page of the cluster, which is where they lead. */
+/** Wrap a shortcut's action so that it switches to the cluster page first. */
 const onCluster = (action) => () => {
   if (byId("cluster-view").hidden) location.hash = "#/";
   turnPage();
@@ -160,7 +160,7 @@ addEventListener("hashchange", () => {
   if (!byId("main").contains(focused) || !focused.checkVisibility()) byId("main").focus({ preventScroll: true });
 });
 byId("skip").addEventListener("click", (event) => {
-  event.preventDefault(); // the address says which page is shown
+  event.preventDefault(); // keep the URL's fragment, which selects the page
   byId("main").focus();
 });
 byId("window").addEventListener("change", (event) => chooseWindow(event.target.value));

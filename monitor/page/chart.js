@@ -1,4 +1,4 @@
-// A line chart: one main line over an area, thin lines for its parts, and values that are read by pointer or keyboard.
+// A line chart with one filled main line and thin lines for its parts. A cursor, moved by pointer or keyboard, shows values.
 
 import { h, s, set, text } from "./dom.js";
 import { clockTime, day, minuteTime, utc } from "./format.js";
@@ -8,12 +8,12 @@ const LEFT = 46;
 const RIGHT = 10;
 const TOP = 10;
 const BOTTOM = 22;
-const DASHES = ["", "7 3", "2 3", "8 3 2 3", "4 4"]; // with the hue, so that colour is never the only sign
+const DASHES = ["", "7 3", "2 3", "8 3 2 3", "4 4"]; // lines differ in dashes too, so that colour is never the only cue
 
 export class LineChart {
   #main; // { name, of: (sample) → its value or null }
   #parts; // (sample) → a value or null for each thin line
-  #names; // of the thin lines; null: they are the nodes
+  #names; // the names of the thin lines, or null if there is one for each node
   #format; // (value) → text
   #title;
   #onCursor;
@@ -59,7 +59,7 @@ export class LineChart {
     this.#draw();
   }
 
-  /** Show the values at this instant, or the latest ones with null. */
+  /** Show the values at the time `ms`, or the latest values if it is null. */
   showCursor(ms) {
     this.#cursorMs = ms;
     this.#draw();
@@ -244,7 +244,7 @@ export class LineChart {
   }
 }
 
-/** The smallest of 1, 2, 2.5, 5 × 10ⁿ that is not below `raw`. */
+/** Round `raw` up to 1, 2, 2.5 or 5 times a power of ten. */
 function niceStep(raw) {
   const power = 10 ** Math.floor(Math.log10(raw));
   return [1, 2, 2.5, 5, 10].find((factor) => factor * power >= raw * 0.999) * power;

@@ -1,11 +1,11 @@
-// The charts of the load. They share one cursor, so that a moment can be followed from one to the next.
+// The load charts. They share one cursor, so that the same moment can be compared across them.
 
 import { LineChart } from "./chart.js";
 import { byId } from "./dom.js";
 import { compact, milliseconds } from "./format.js";
 
-const [WRITES, READS, LAG, WRITE_MS, READ_MS, FAILURES] = [1, 2, 3, 4, 5, 6]; // in a sample, see monitor/report.py
-const STAGES = ["p99 queued", "p99 leader’s disk", "p99 majority", "p99 applied"]; // monitor/load.py
+const [WRITES, READS, LAG, WRITE_MS, READ_MS, FAILURES] = [1, 2, 3, 4, 5, 6]; // positions in a sample, see monitor/report.py
+const STAGES = ["p99 queued", "p99 leader’s disk", "p99 majority", "p99 applied"]; // in the order of STAGES in monitor/load.py
 
 const byNode = (place, name, of) => ({ main: { name, of: (sample) => of(sample[place]) }, parts: (sample) => sample[place], format: compact });
 const latency = (place, names) => ({
@@ -41,7 +41,7 @@ export class Charts {
   }
 }
 
-/** Of what is known; null when nothing is. */
+/** Return the sum of the values that are not null, or null if there are none. */
 export function sum(values) {
   const known = values.filter((value) => value !== null);
   return known.length ? known.reduce((a, b) => a + b, 0) : null;

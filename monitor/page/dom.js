@@ -1,10 +1,10 @@
-// The only ways in which this page writes to the document: text and attributes, never markup.
+// Helpers for all changes to the document. They set text and attributes, never markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 
 export const byId = (id) => document.getElementById(id);
 
-/** An element with attributes and children; strings become text nodes. */
+/** Create an element with attributes and children. Strings become text nodes. */
 export function h(tag, attributes = {}, ...children) {
   return fill(document.createElement(tag), attributes, children);
 }
@@ -19,7 +19,7 @@ function fill(element, attributes, children) {
   return element;
 }
 
-/** Attributes; null and false take one away. Untouched where nothing changed. */
+/** Set the attributes that have changed. A value of null or false removes the attribute. */
 export function set(element, attributes) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value === null || value === false) element.removeAttribute(name);

@@ -1,4 +1,4 @@
-// A list of events, the newest first: of the whole cluster, or of one node.
+// Shows the events of the whole cluster or of one node, the newest first.
 
 import { h, set, text } from "./dom.js";
 import { eventTime, unbroken, utc } from "./format.js";
@@ -11,14 +11,14 @@ export class EventList {
   #empty;
   #count;
 
-  /** `count` is where the number of events is shown, if it is. */
+  /** `count` is an optional element that shows the number of events. */
   constructor(list, empty, count = null) {
     this.#list = list;
     this.#empty = empty;
     this.#count = count;
   }
 
-  /** `fresh`: these are all, else they follow those that are shown. */
+  /** Add `events` to the list, or replace the list with them if `fresh` is true. */
   update(events, fresh) {
     if (fresh) this.#list.replaceChildren();
     const nowMs = Date.now();

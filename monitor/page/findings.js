@@ -1,5 +1,5 @@
-// The findings: what is wrong, since when, what clients notice, and the command to type. A row stays the same element
-// while its finding lasts, so that a command can be selected while its duration goes on.
+// Shows the findings: the problem, its duration, its effect on clients, and the recommended command. A finding keeps its
+// row element across updates, so that a selected command stays selected while the duration changes.
 
 import { h, set, text } from "./dom.js";
 import { SIGNS } from "./events.js";
@@ -17,7 +17,7 @@ export class FindingList {
     this.#list = list;
   }
 
-  /** `nowMs`: the clock of the monitor. */
+  /** Show the current findings. `nowMs` is the monitor's wall clock. */
   update(findings, nowMs) {
     const keys = findings.map((finding) => JSON.stringify([finding.code, finding.node, finding.part]));
     for (const [key, row] of this.#rows) {
@@ -70,7 +70,7 @@ function sinceWhen(finding, nowMs) {
 
 const sentence = (words) => `${words[0].toUpperCase()}${words.slice(1)}${/[.!?]$/.test(words) ? "" : "."}`;
 
-/** Browsers lend their clipboard only over TLS and on this machine. Elsewhere the selection is copied, as by Ctrl-C. */
+/** Copy a command. The clipboard API needs HTTPS or localhost, so elsewhere the text is selected and copied, like Ctrl-C. */
 async function copy(command, label) {
   let copied = true;
   try {

@@ -1,4 +1,4 @@
-// Numbers, durations and times as people read them. Pure functions; null and undefined become a dash.
+// Formats numbers, durations and times for display. null and undefined become a dash.
 
 const THIN = "\u202f"; // narrow no-break space, between thousands
 const NBSP = "\u00a0"; // between a number and its unit
@@ -11,13 +11,13 @@ export function integer(value) {
   return known(value) ? String(Math.round(value)).replace(/\B(?=(\d{3})+$)/g, THIN) : NONE;
 }
 
-/** A rate or a share: one decimal below ten, none above. */
+/** Format a rate or percentage, with one decimal below ten and none above. */
 export function decimal(value) {
   if (!known(value)) return NONE;
   return value > 0 && value < 9.95 ? value.toFixed(1) : integer(value);
 }
 
-/** The number of keys, which the nodes may only estimate. */
+/** Format the number of keys, with "about" if it is an estimate. */
 export const keys = ({ keys_estimate: value, keys_exact: exact }) => (known(value) && !exact ? `about${NBSP}${integer(value)}` : integer(value));
 
 export const perSecond = (value) => (known(value) ? `${decimal(value)}${NBSP}/s` : NONE);
@@ -31,7 +31,7 @@ export function milliseconds(value) {
   return `${value < 9.95 ? Number(value.toPrecision(2)) : Math.round(value)}${NBSP}ms`;
 }
 
-/** Short enough for an axis and a legend: 1500 → "1.5 k" */
+/** Format a number briefly, for axes and legends: 1500 → "1.5 k" */
 export function compact(value) {
   if (!known(value)) return NONE;
   for (const [size, unit] of [[1e9, "G"], [1e6, "M"], [1e3, "k"]]) {
@@ -48,7 +48,7 @@ export function bytes(value) {
   return `${value}${NBSP}B`;
 }
 
-/** The two largest units: "12 s", "3 min 20 s", "2 h 5 min", "3 d 4 h" */
+/** Format a duration in its two largest units: "12 s", "3 min 20 s", "2 h 5 min", "3 d 4 h" */
 export function duration(ms) {
   if (!known(ms)) return NONE;
   const s = Math.max(0, Math.floor(ms / 1000));
@@ -67,7 +67,7 @@ export const clockTime = (ms) => clockFormat.format(ms);
 export const day = (ms) => dayFormat.format(ms);
 export const minuteTime = (ms) => minuteFormat.format(ms);
 
-/** With the day in front when it is not today's. */
+/** Format an event's time, with the date unless it is today. */
 export function eventTime(ms, nowMs) {
   const sameDay = new Date(ms).toDateString() === new Date(nowMs).toDateString();
   return sameDay ? clockTime(ms) : `${dayFormat.format(ms)} ${clockTime(ms)}`;
@@ -77,5 +77,5 @@ export const dayAndTime = (ms) => `${dayFormat.format(ms)} ${minuteTime(ms)}`;
 
 export const utc = (ms) => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 
-/** Keeps numbers and their units on one line. */
+/** Insert no-break spaces between numbers and their units. */
 export const unbroken = (words) => words.replace(/(\d) (?=(?:ms|s)\b)/g, `$1${NBSP}`);

@@ -1,5 +1,5 @@
-// One key: its value as text, JSON or hex, its revision and its end, a download, its history, and changes where the monitor
-// allows them. A change is made only to the revision that is shown.
+// The panel for one key: its value as text, JSON or hex, its revision, expiry and history, a download, and editing if the
+// monitor allows it. A change only succeeds if the key still has the revision that is shown.
 
 import { h, text } from "./dom.js";
 import { bytes as size, duration, integer, utc } from "./format.js";
@@ -12,17 +12,17 @@ export class KeyPanel {
   #root;
   #onChange;
   #key = "";
-  #now = null; // {bytes, revision, endsMs, lease, mayWrite}: what is shown
+  #now = null; // the value being shown: {bytes, revision, endsMs, lease, mayWrite}
   #asked = 0;
 
-  /** `onChange` is called when the visitor has changed the key, with true if it was deleted. */
+  /** `onChange` is called after the user has changed the key, with true if it was deleted. */
   constructor(root, onChange) {
     this.#root = root;
     this.#onChange = onChange;
     setInterval(() => this.#showEnd(), 1000);
   }
 
-  /** `row`: the key as the list has it, if it is not UTF-8. `title`: null if no key is chosen. */
+  /** Show a key. `row` is its row in the list, needed if the key is not UTF-8. `title` is null if no key is selected. */
   async show({ key, row, title, isChosen }) {
     const asked = (this.#asked += 1);
     this.#key = key;
@@ -48,7 +48,7 @@ export class KeyPanel {
     past.append(history);
   }
 
-  /** Whether there is a value. Else `note` says why not. */
+  /** Fetch the value, and return whether there is one. If not, the reason is written to `note`. */
   async #fetch(note) {
     const asked = this.#asked;
     try {
@@ -92,7 +92,7 @@ export class KeyPanel {
     else text(place, endsMs === null ? "no ttl" : `in ${duration(Math.max(0, endsMs - Date.now()))}`);
   }
 
-  /** Adds the buttons to `tools`, and returns the form for a new value. */
+  /** Add the edit and delete buttons to `tools`, and return the form for a new value. */
   #makeChanges(tools) {
     const remove = h("button", { type: "button", class: "tool key-delete" }, "Delete …");
     remove.addEventListener("click", () => this.#confirm());
@@ -102,7 +102,7 @@ export class KeyPanel {
     const form = h("form", { class: "key-form", hidden: true }, h("label", { for: "key-value" }, "New value"), field, h("div", { class: "key-tools" }, store, cancel));
     field.value = value ?? "";
     const edit = h("button", { type: "button", class: "tool" }, "Change …");
-    if (field.value !== value) { // a browser would change its line ends
+    if (field.value !== value) { // the text field has changed the line endings
       edit.disabled = true;
       edit.title = "A text field cannot hold this value as it is.";
     }
@@ -135,7 +135,7 @@ export class KeyPanel {
     dialog.showModal(); // the focus is on Cancel
   }
 
-  /** `value`: the new one, of a PUT. */
+  /** Send a PUT with the new `value`, or a DELETE. */
   async #change(method, value) {
     const { revision, endsMs, lease, bytes } = this.#now;
     const binding = method === "PUT" && (lease ? { lease } : endsMs && { ttl_ms: Math.max(1, endsMs - Date.now()) });
@@ -150,7 +150,7 @@ export class KeyPanel {
     }
   }
 
-  /** The key was changed by somebody else: what it was, and what it is now. The text of the visitor stays in its field. */
+  /** Show the old and the current value after a conflicting change. The user's text stays in its field. */
   async #showMeanwhile(note, before, typed) {
     const old = this.#now.revision;
     note.append(h("p", { "data-fault": true }, `Nothing was done, because the key has changed since revision ${integer(old)}.`));
@@ -165,7 +165,7 @@ export class KeyPanel {
   }
 }
 
-/** The choice of a representation, if there are several, and the value. A note that it is cut goes into `tools`. */
+/** Build the view of a value, with a format selector if several formats fit. A truncation note is added to `tools`. */
 function makeValue(bytes, tools) {
   const choices = representations(bytes);
   const shown = h("pre", { class: "key-value", tabindex: "0", role: "group", "aria-label": "Value" });

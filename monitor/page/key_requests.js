@@ -1,4 +1,4 @@
-// Requests for keys. The monitor passes them to a node with the visitor's token.
+// Sends requests for keys. The monitor forwards them to a node with the user's token.
 
 export class Refusal extends Error {
   constructor(status, sentence) {
@@ -7,7 +7,7 @@ export class Refusal extends Error {
   }
 }
 
-/** The answer; throws a Refusal in the words of the node or the monitor. */
+/** Send a request and return the response. Throws a Refusal with the node's or the monitor's error message. */
 export async function ask(path, parameters, options = {}) {
   let answer;
   try {
@@ -22,14 +22,14 @@ export async function ask(path, parameters, options = {}) {
 
 export const askJson = async (path, parameters) => (await ask(path, parameters)).json();
 
-/** The parameters of the range that begins at `start`, or before `end`, among the keys with this prefix. */
+/** Return the scan parameters for the keys with `prefix`, starting at `start` or ending before `end`. */
 export function rangeOf(prefix, { start = "", end = "" } = {}) {
   if (!start && !end) return { prefix };
   const bounds = { start: start || prefix, end: end || behind(prefix) };
   return Object.fromEntries(Object.entries(bounds).filter(([, bound]) => bound));
 }
 
-/** The first text behind all that begin with `prefix`, in the order of UTF-8. Empty: there is none. */
+/** Return the first string, in UTF-8 order, after all that begin with `prefix`, or "" if there is none. */
 function behind(prefix) {
   const points = Array.from(prefix, (character) => character.codePointAt(0));
   while (points.length) {

@@ -1,4 +1,4 @@
-// Shortcuts of one key, the help that lists them, and the theme button. They can be switched off in the help.
+// Single-key shortcuts, the help dialog in which they are listed and can be disabled, and the theme button.
 
 import { byId, set, text } from "./dom.js";
 import { remembered } from "./remembered.js";

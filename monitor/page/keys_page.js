@@ -1,5 +1,5 @@
-// The page of the keys: a search by prefix, one page of keys at a time, and the key that was chosen. The address has all
-// of it: #/keys?prefix=P&from=FIRST&key=K. A key that is not UTF-8 has no place in an address, so it is named by `bytes`.
+// The key browser: a prefix search, one page of keys at a time, and the selected key. Its whole state is in the URL:
+// #/keys?prefix=P&from=FIRST&key=K. A key that is not UTF-8 cannot be put there as text, so `bytes` identifies it.
 
 import { h, set, text } from "./dom.js";
 import { integer } from "./format.js";
@@ -13,7 +13,7 @@ export class KeysPage {
   #root;
   #parts = null;
   #panel = null;
-  #place = null; // {prefix, from, key, bytes}: what the address names
+  #place = null; // the parsed URL: {prefix, from, key, bytes}
   #page = { keys: [], more: false, cursor: null };
   #asked = 0;
 
@@ -21,7 +21,7 @@ export class KeysPage {
     this.#root = root;
   }
 
-  /** Shows what the address names. False: that is another page. */
+  /** Show the state in the URL fragment `hash`. Return false if it belongs to another page. */
   turn(hash) {
     const [, query = ""] = hash.match(/^#\/keys(?:\?(.*))?$/) ?? [null, null];
     if (query === null) return false;
@@ -35,7 +35,7 @@ export class KeysPage {
     return true;
   }
 
-  /** Everything anew, for example after a login. */
+  /** Load everything again, for example after a login. */
   reload() {
     if (this.#place) this.#load();
   }
@@ -74,7 +74,7 @@ export class KeysPage {
     this.#load(isDeleted ? "The key was deleted. " : "The key was changed. ");
   }
 
-  /** `done`: what the visitor has just done. */
+  /** Load the list of keys. `done` is a message that confirms the user's last action. */
   #load(done = "") {
     const { prefix, from } = this.#place;
     this.#parts.field.value = prefix;
@@ -84,7 +84,7 @@ export class KeysPage {
     });
   }
 
-  /** Runs `action`, and shows why it failed. */
+  /** Run `action`, and show the error if it fails. */
   async #try(action) {
     const { state, rights } = this.#parts;
     rights.replaceChildren();
@@ -104,8 +104,8 @@ export class KeysPage {
     const asked = (this.#asked += 1);
     text(this.#parts.state, "Searching …");
     const page = await askJson("/api/keys", parameters);
-    if (asked !== this.#asked) return; // another search was begun
-    // The next page begins behind a key, which must be UTF-8 for that. Keys behind the last such one are left to it.
+    if (asked !== this.#asked) return; // a newer search has started
+    // The next page starts after a key, which must be UTF-8. Keys after the last UTF-8 key are left to that page.
     const last = page.keys.findLastIndex((row) => row.key !== undefined);
     if (page.more && last >= 0) page.keys.length = last + 1;
     this.#fill(page);
@@ -140,7 +140,7 @@ export class KeysPage {
     location.hash = addressOf({ prefix, from: before.more && first ? first.key : "" });
   }
 
-  /** The prefixes that the visitor's token may read, where it may not read all keys. */
+  /** List the prefixes that the user's token may read, unless it may read all keys. */
   async #showRights() {
     const { read = [] } = await askJson("/api/key/token", {}).catch(() => ({}));
     const links = read.map((prefix) => h("li", {}, h("a", { href: addressOf({ prefix }) }, plain(prefix))));

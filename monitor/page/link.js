@@ -1,6 +1,6 @@
-// The tie to the monitor: its stream where possible, polling where the stream breaks, and the knowledge of being cut off.
+// The connection to the monitor. It uses the event stream, falls back to polling, and detects when the monitor is unreachable.
 
-const STREAM_GRACE_MS = 3000; // a stream that is silent for longer (or for three polls) is given up
+const STREAM_GRACE_MS = 3000; // a stream is abandoned if it is silent for this long, or for three polls if that is longer
 const STREAM_RETRY_MS = 10000;
 const LOST_AFTER_MS = 3000;
 const FETCH_TIMEOUT_MS = 2000;
@@ -8,7 +8,7 @@ const FETCH_TIMEOUT_MS = 2000;
 export class MonitorLink {
   #onReport;
   #onLocked;
-  #position = ""; // what the page has: "incarnation.version"
+  #position = ""; // the latest report received, as "incarnation.version"
   #pollMs = 1000;
   #stream = null;
   #streamOpenedAt = 0;
@@ -17,7 +17,7 @@ export class MonitorLink {
   #fetching = false;
   #mode = "connecting";
 
-  /** `onLocked` is called whenever the monitor wants a login first. */
+  /** `onLocked` is called whenever the monitor requires a login. */
   constructor(onReport, onLocked) {
     this.#onReport = onReport;
     this.#onLocked = onLocked;
@@ -28,17 +28,17 @@ export class MonitorLink {
     setInterval(() => this.#watch(), 250);
   }
 
-  /** Somebody has logged in. */
+  /** Reconnect after a login. */
   reopen() {
     this.#open();
   }
 
-  /** Milliseconds since the monitor was last heard. */
+  /** The milliseconds since the last report from the monitor. */
   get silentMs() {
     return performance.now() - this.#heardAt;
   }
 
-  /** connecting, live, polling or lost */
+  /** The connection state: connecting, live, polling or lost. */
   get state() {
     return this.silentMs > Math.max(LOST_AFTER_MS, 3 * this.#pollMs) ? "lost" : this.#mode;
   }
@@ -79,7 +79,7 @@ export class MonitorLink {
       this.#deliver(await answer.json(), "polling");
       if (performance.now() - this.#streamOpenedAt > STREAM_RETRY_MS) this.#open();
     } catch {
-      // Not reachable: `state` says so, and the next watch tries again.
+      // The monitor is unreachable. `state` shows that, and the next check retries.
     } finally {
       this.#fetching = false;
     }

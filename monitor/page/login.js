@@ -1,8 +1,8 @@
-// Logging in where the cluster wants tokens. The token goes to the monitor and nowhere else; the page keeps nothing of it.
+// The login dialog, for clusters that require tokens. The token is only sent to the monitor; the page does not store it.
 
 import { byId, text } from "./dom.js";
 
-/** `onLogin` is called when the monitor shows the figures. */
+/** Set up the login dialog and the logout button. `onLogin` is called after a successful login. */
 export function startLogin(onLogin) {
   byId("login-form").addEventListener("submit", async (event) => {
     event.preventDefault();
@@ -19,7 +19,7 @@ export function startLogin(onLogin) {
       text(byId("login-fault"), "The monitor does not answer.");
     }
   });
-  byId("login").addEventListener("cancel", (event) => event.preventDefault()); // there is nothing behind it
+  byId("login").addEventListener("cancel", (event) => event.preventDefault()); // the page is empty without a login
   byId("logout-button").addEventListener("click", async () => {
     await post("/api/logout", {});
     location.reload();

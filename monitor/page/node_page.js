@@ -8,7 +8,7 @@ import { badgeOf, conditionOf } from "./state.js";
 
 const DAY_MS = 86400000;
 
-/** [name, (node, cluster, nowMs) → text, (node) → whether it is a reason to worry] */
+/** The rows about a node: [label, (node, cluster, nowMs) → text, (node) → whether to highlight it as a problem] */
 const FACTS = {
   Machine: [
     ["Disk sync", ({ disk }) => milliseconds(disk.sync_ms), ({ disk }) => disk.is_slow],
@@ -56,7 +56,7 @@ export class NodePage {
     this.#root = root;
   }
 
-  /** `report`: the latest one, `events`: all that are known, `sinceMs`: how long ago it arrived. */
+  /** Show the node `name` from the latest `report`, which arrived `sinceMs` ago. `events` are all known events. */
   update(name, report, events, sinceMs) {
     if (name !== this.#name) {
       this.#name = name;
@@ -123,7 +123,7 @@ function panel(title, kind, ...content) {
   return h("section", { class: `panel ${kind}`, "aria-label": title }, h("div", { class: "panel-head" }, h("h2", {}, title)), ...content);
 }
 
-/** A panel with a table, and the function that fills it. */
+/** Create a panel with a table, and return it with the function that fills it. */
 function makeTable(title, columns) {
   const body = h("tbody");
   const table = h("table", { class: "plain-table", "aria-label": title }, h("thead", {}, h("tr", {}, ...columns.map(([name]) => h("th", { scope: "col" }, name)))), body);

@@ -1,4 +1,4 @@
-// The table of nodes. Rows are made once and then only changed.
+// The table of nodes. Rows are created once and then updated in place.
 
 import { h, set, text } from "./dom.js";
 import { bytes, decimal, integer, keys, milliseconds, percent } from "./format.js";
@@ -27,7 +27,7 @@ export class NodeTable {
     table.append(h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, ...names, ...heads)), this.#body);
   }
 
-  /** `sinceMs`: how long ago the report arrived; ages grow by it. */
+  /** Update the rows. `sinceMs` is the age of the report, which is added to the ages in it. */
   update(nodes, sinceMs, pollMs) {
     for (const [name, row] of this.#rows) {
       if (!nodes.some((node) => node.name === name)) {
@@ -40,7 +40,7 @@ export class NodeTable {
       this.#rows.set(node.name, row);
       const place = this.#body.children[index] ?? null;
       if (place !== row.item) this.#body.insertBefore(row.item, place);
-      set(row.head, { class: `node-name hue-${index % 7}` }); // as in the charts
+      set(row.head, { class: `node-name hue-${index % 7}` }); // the same colour as in the charts
       fillRow(row, node, sinceMs, pollMs);
     });
   }

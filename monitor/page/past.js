@@ -1,4 +1,4 @@
-// Charts that go further back than the reports of the monitor: asked for when they are shown, and again from time to time.
+// Fetches chart data that is older than the monitor's reports, when it is first shown and then periodically.
 
 const RENEW_MS = 15000;
 const NOTHING = { samples: [], step_ms: 1000 };
@@ -13,7 +13,7 @@ export class Past {
     this.#onAnswer = onAnswer;
   }
 
-  /** {samples, step_ms} of the last `minutes`; nothing until the monitor has answered. A sample has a value for each of `names`. */
+  /** Return {samples, step_ms} for the last `minutes`, empty until the monitor has answered. Samples have a value for each of `names`. */
   last(minutes, names) {
     const key = `${minutes} ${names.join()}`;
     const now = performance.now();
@@ -35,7 +35,7 @@ export class Past {
       this.#found = found;
       this.#onAnswer();
     } catch {
-      // Not reachable: the page says so, and asks again.
+      // The monitor is unreachable. The page shows that, and the request is repeated later.
     }
   }
 }

@@ -1,4 +1,4 @@
-// The cluster as a picture: the leader on the left, and a line to each of the others with what is measured on it.
+// The cluster diagram: the leader on the left, and a line to each other node, labelled with the link's measurements.
 
 import { h, s, set, text } from "./dom.js";
 import { decimal, integer, milliseconds } from "./format.js";
@@ -6,14 +6,14 @@ import { badgeOf, pageOf } from "./state.js";
 
 const ROW = 56;
 const BOX = { height: 42, widthMax: 168, share: 0.3 };
-const BOW = 44; // of the lines beside the boxes
+const BOW = 44; // how far the arcs between followers bulge out
 
 export class Picture {
   #frame = h("div", { class: "picture-frame" });
   #wires = s("g");
   #noLeader = s("text", { class: "no-leader", x: 2 }, "no leader");
   #root = s("svg", { role: "group" }, this.#wires, this.#noLeader);
-  #members = new Map(); // kept while they last, so that a click on one is not lost
+  #members = new Map(); // node elements are reused across updates, so that no click is lost
   #nodes = [];
   #width = 0;
 
@@ -72,13 +72,13 @@ export class Picture {
   }
 }
 
-/** A curve away from the leader, and then a straight part that has the figures above and below it. */
+/** Draw the link from the leader to a node: a curve, then a straight part with labels above and below it. */
 function drawLink(leader, node, from, to) {
   const link = linkOf(leader, node);
   const bend = from.x + 0.25 * (to.x - from.x);
   const half = (from.x + bend) / 2;
   const words = wordsOf(link, node);
-  if (to.x - bend < 220) words.splice(link?.is_bad ? 2 : 1, 1); // there is room for two: without the loss, or the lag
+  if (to.x - bend < 220) words.splice(link?.is_bad ? 2 : 1, 1); // only two labels fit, so drop the loss or the lag
   const label = (y, ...parts) => s("text", { x: (bend + to.x) / 2, y, "text-anchor": "middle" }, parts.filter(Boolean).join(" · "));
   return s("g", { class: "wire", "data-state": stateOf(link) },
     s("path", { d: `M${from.x} ${from.y}C${half} ${from.y} ${half} ${to.y} ${bend} ${to.y}H${to.x}` }),
@@ -86,7 +86,7 @@ function drawLink(leader, node, from, to) {
     label(to.y + 15, ...words.slice(1)));
 }
 
-/** Round trip, loss and lag; empty where nothing is known. */
+/** Return the labels for round-trip time, loss and lag. A label is empty if its value is unknown. */
 function wordsOf(link, node) {
   const lag = node.lag === null ? "" : `${integer(node.lag)} behind`;
   if (stateOf(link) === "cut") return ["not connected", "", lag];
@@ -94,7 +94,7 @@ function wordsOf(link, node) {
   return [milliseconds(link.round_trip_ms), `${decimal(link.lost_percent)} % lost`, lag];
 }
 
-/** Between two others, which is drawn only when something is wrong with it. */
+/** Draw the arc between two followers. It is only shown when their link has a problem. */
 function drawBow(one, other, x, from, to) {
   const link = linkOf(one, other);
   return s("g", { class: "wire", "data-state": stateOf(link) },
@@ -102,7 +102,7 @@ function drawBow(one, other, x, from, to) {
     s("path", { d: `M${x} ${from}C${x + BOW} ${from} ${x + BOW} ${to} ${x} ${to}` }));
 }
 
-/** As one of the two has it; the worse word counts. A node that does not answer has none. */
+/** Return the link between two nodes, using the worse of their two reports. A node that does not answer reports nothing. */
 function linkOf(one, other) {
   const told = [[one, other], [other, one]]
     .filter(([teller]) => teller.contact !== "down")
@@ -117,7 +117,7 @@ function stateOf(link) {
   return link.is_bad ? "bad" : "good";
 }
 
-/** Those of nodes that answer: that a dead one has no connections goes without saying. */
+/** Return all pairs of nodes that answer. The links of a node that is down are not worth drawing. */
 function pairs(nodes) {
   const alive = nodes.filter((node) => node.contact === "up" && node.status?.links.length);
   return alive.flatMap((one, index) => alive.slice(index + 1).map((other) => [one, other]));

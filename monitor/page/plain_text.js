@@ -1,16 +1,16 @@
-// Keys and values of any content as text that shows all of it: characters without a shape, and those that turn the
-// direction of writing, become visible escapes.
+// Displays arbitrary keys and values so that nothing is hidden: invisible characters, and those that change the
+// writing direction, become visible escapes.
 
 import { h } from "./dom.js";
 
-export const SHOWN_MAX = 65536; // characters of a value, and a quarter as many bytes in hex
+export const SHOWN_MAX = 65536; // the most characters of a value that are shown; in hex, a quarter as many bytes
 const HEX_BYTES_MAX = SHOWN_MAX / 4;
 const INVISIBLE = /[\p{Cc}\p{Cf}\p{Cs}\p{Z}]/u;
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 
-/** null: the bytes are not UTF-8. */
+/** Decode `bytes` as UTF-8, or return null if they are invalid. */
 export function textOf(bytes) {
   try {
     return strict.decode(bytes);
@@ -19,7 +19,7 @@ export function textOf(bytes) {
   }
 }
 
-/** Isolated from the text around it. `kept`: characters that stay as they are beside the visible ones. */
+/** Return an element with the escaped text, isolated from the surrounding text direction. Characters in `kept` are not escaped. */
 export function plain(text, kept = " ") {
   const parts = [""];
   for (const character of text) {
@@ -30,13 +30,13 @@ export function plain(text, kept = " ") {
   return h("bdi", {}, ...parts.map((part, index) => (index % 2 ? h("span", { class: "escape" }, part) : part)));
 }
 
-/** One line of a value for a list. */
+/** Return a one-line preview of a value for the key list. */
 export function preview({ value, value_base64: base64 }) {
   if (value !== undefined) return plain(value.slice(0, 200));
   return h("bdi", { class: "escape" }, hexDigits(bytesOf(base64.slice(0, 80))));
 }
 
-/** The representations of a value that fit it, as functions that return [text, whether it is cut]; the best is first. */
+/** Return the formats that fit a value, the best first, as functions that return [text, whether it is truncated]. */
 export function representations(bytes) {
   const text = textOf(bytes);
   const hex = { name: "Hex", read: () => [hexDump(bytes.subarray(0, HEX_BYTES_MAX)), bytes.length > HEX_BYTES_MAX] };
@@ -58,7 +58,7 @@ function isDocument(text) {
   }
 }
 
-/** The tokens stay as they were written, so that no number loses digits. Ends after about `length` characters. */
+/** Indent JSON without parsing it, so that no number loses digits. Stops after about `length` characters. */
 export function indented(json, length = Infinity) {
   let depth = 0;
   let before = "";

@@ -1,4 +1,4 @@
-// A choice that outlives the page, where the browser allows it.
+// A setting that is kept in local storage, if the browser allows that.
 
 export function remembered(key, choices) {
   let current = choices[0];
@@ -6,7 +6,7 @@ export function remembered(key, choices) {
     const stored = localStorage.getItem(key);
     if (choices.includes(stored)) current = stored;
   } catch {
-    // Storage is blocked: the choice lives as long as the page.
+    // Storage is blocked, so the setting only lasts until the page is closed.
   }
   return {
     get value() {
@@ -17,7 +17,7 @@ export function remembered(key, choices) {
       try {
         localStorage.setItem(key, choice);
       } catch {
-        // As above.
+        // Storage is blocked.
       }
     },
     next() {

@@ -1,10 +1,10 @@
-// How a node is, in the words that the table, the picture and the node's own page share.
+// Describes a node's state. The table, the diagram and the node page all use these texts.
 
 import { duration } from "./format.js";
 
 export const pageOf = (name) => `#/node/${encodeURIComponent(name)}`;
 
-/** [text, kind]; the kind chooses the colour. */
+/** Return [text, kind] for the node's badge. The kind selects the colour. */
 export function badgeOf(node) {
   if (node.contact === "down") return node.refuses ? ["▲ no report", "warn"] : ["✕ down", "bad"];
   if (node.contact === "unknown") return ["… asking", "plain"];
@@ -14,7 +14,7 @@ export function badgeOf(node) {
   return role ? [role, role === "follower" || role === "learner" ? "plain" : "warn"] : ["no role", "warn"];
 }
 
-/** `sinceMs`: how long ago the report arrived; ages grow by it. */
+/** Describe the node's condition. `sinceMs` is the age of the report, which is added to the ages in it. */
 export function conditionOf(node, sinceMs, pollMs) {
   const ageMs = node.age_ms === null ? null : node.age_ms + sinceMs;
   const parts = [];

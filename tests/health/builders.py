@@ -34,12 +34,12 @@ def answer(node_id: int, **changes: Any) -> dict[str, Any]:
     return made
 
 
-def observed(node_id: int, told: dict[str, Any] | str, *, host: str = "127.0.0.1", **changes: Any) -> NodeObservation:
-    """`told`: what it answers, or the reason why it does not."""
+def observed(node_id: int, reply: dict[str, Any] | str, *, host: str = "127.0.0.1", **changes: Any) -> NodeObservation:
+    """`reply`: what it answers, or the reason why it does not."""
     where = address(node_id, host)
-    if isinstance(told, str):
-        return NodeObservation(address=where, error=told, **({"is_down": told == REFUSED} | changes))
-    return NodeObservation(address=where, status=parse_status(told), **changes)
+    if isinstance(reply, str):
+        return NodeObservation(address=where, error=reply, **({"is_down": reply == REFUSED} | changes))
+    return NodeObservation(address=where, status=parse_status(reply), **changes)
 
 
 def cluster(*nodes: NodeObservation, observer: Observer | None = None) -> ClusterObservation:

@@ -115,7 +115,7 @@ def test_a_wiped_node_is_advised_rebuild_where_that_works() -> None:
         findings_by_code(reporting(2, PLAIN, consensus=lost))["not_admitted"].order.command
         == f"vaultdb rebuild node2 {OPTIONS}"
     )
-    refusing = observed(2, "it cannot check tokens", is_refusing=True, has_lost_data=True)
+    refusing = observed(2, "it cannot check tokens", refuses_status=True, has_lost_data=True)
     assert findings_by_code(refusing)["not_admitted"].order.command == "vaultdb rebuild node2"
     without_quorum = observed(0, answer(0, consensus={"peers": disconnected_peers(0, 3, 4)}))
     assert findings_by_code(without_quorum, refusing)["not_admitted"].order.command == "vaultdb logs node2"
@@ -125,7 +125,7 @@ def test_a_wiped_node_is_advised_rebuild_where_that_works() -> None:
 
 
 def test_a_node_that_waits_for_a_secure_cluster_is_advised_add() -> None:
-    waiting = observed(2, "it cannot check tokens", is_refusing=True, awaits_cluster=True)
+    waiting = observed(2, "it cannot check tokens", refuses_status=True, awaits_cluster=True)
     assert findings_by_code(waiting)["not_a_member"].order.command == "vaultdb add node2"
 
 

@@ -36,7 +36,7 @@ def leaderless(*gone: int) -> State:
 
 
 OF_CLUSTER = [
-    ("no_token", [observed(i, "no token", is_refusing=True, wants_token=True) for i in range(5)]),
+    ("no_token", [observed(i, "no token", refuses_status=True, rejects_token=True) for i in range(5)]),
     ("no_quorum", without(0, 1, 2, 3, 4)),
     ("no_quorum", leaderless(2, 3, 4)),
     ("no_leader", leaderless(3, 4)),
@@ -45,7 +45,7 @@ OF_CLUSTER = [
 BEHIND = [observed(i, answer(i, commit_index=9_000, applied_index=10 if i == 2 else 9_000)) for i in range(5)]
 OF_MEMBER = [
     ("node_down", without(2)),
-    ("no_report", [observed(2, "it cannot check tokens", is_refusing=True)]),
+    ("no_report", [observed(2, "it cannot check tokens", refuses_status=True)]),
     ("rebuild", node2(processes=[process("rebuild", 8)], **UNREADY)),
     ("not_admitted", node2(consensus={"admitted": False}, **UNREADY)),
     ("receiving_snapshot", node2(consensus={"transfers": [{"role": "receiving"}]}, **UNREADY)),
@@ -136,5 +136,5 @@ def test_a_rebuild_that_ends_without_data_is_announced() -> None:
     """A secure node without data refuses to report its state."""
     observer = Observer()
     assert observer.watch(dict(OF_MEMBER)["rebuild"])[0] == ["rebuild"]
-    refusing = [observed(2, "it cannot check tokens", is_refusing=True, has_lost_data=True)]
+    refusing = [observed(2, "it cannot check tokens", refuses_status=True, has_lost_data=True)]
     assert observer.watch(refusing)[0] == ["not_admitted"]

@@ -19,9 +19,9 @@ KEPT_MS = {"event": 1_000_000, "step": 1_000_000}
 WRITER = """
 import sys
 from pathlib import Path
-from monitor.store import Store
+from monitor.store import MonitorStore
 from vaultdb.runtime.clock import wall_ms
-store = Store(Path(sys.argv[1]), {"event": 1_000_000, "step": 1_000_000})
+store = MonitorStore(Path(sys.argv[1]), {"event": 1_000_000, "step": 1_000_000})
 for number in range(1_000_000):
     store.put("event", f"{number:09}", wall_ms(), number)
     assert store.save()

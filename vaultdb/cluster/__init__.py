@@ -1,7 +1,16 @@
-"""A cluster on one machine: the launcher that runs it, and what other shells need to look at it and to command it.
+"""Runs, inspects and extends a cluster. The commands in `vaultdb.cli` call these modules.
 
-::
-
-    runner ─► preflight, control, record, logfiles ─► supervisor
-    view, tables                                      for the commands that look
+launcher/        runs all nodes of one machine and the monitor as child processes
+provisioning/    writes configuration files, certificates and keys
+defaults         the configuration that is shipped with the package
+preflight        checks data directories, ports and keys before a start
+foreground       runs a process without a VaultDB supervisor
+record           finds the launcher that runs on a data directory
+view             probes nodes over HTTP and through their supervisors' files
+discovery        finds all members, starting from the configured nodes
+health, doctor   the checks behind `vaultdb health` and `vaultdb doctor`
+joining          adds a new node with `node --join`
+expansion        adds configured nodes that have no data yet
+processes, systemd_units, logfiles, tables
+                 find the nodes' processes, units and logs, and print tables
 """

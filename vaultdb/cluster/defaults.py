@@ -1,4 +1,4 @@
-"""The configuration that comes with the package, for commands that are given none and find none."""
+"""The configuration files shipped with the package. Commands use them when no other configuration is given or found."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ from vaultdb.errors import ConfigInvalid
 
 _INSTALLED = Path(__file__).parents[1] / "configurations"
 DIRECTORY = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2] / "config"
-"""config/ of the source, wherever this runs from: an installation has it inside the package (setup.py)."""
+"""The directory with the shipped files: config/ in a source checkout, or its copy inside an installed package."""
 LOCAL = DIRECTORY / "local.toml"
 PRODUCTION = DIRECTORY / "production.toml"
 
 
 def load(overrides: tuple[str, ...] = (), nodes_max: int | None = None, data_dir: str | None = None) -> Config:
-    """LOCAL, with its data in the user's folder unless `data_dir`, the environment or `overrides` name another. Raises
-    ConfigInvalid.
+    """Load the LOCAL configuration. Raises ConfigInvalid.
+
+    The data goes into the user's data directory, unless `data_dir`, the environment or `overrides` name another.
     """
     environment = {f"{config.ENVIRONMENT_PREFIX}DATA_DIR": "", **os.environ}
 
@@ -30,8 +31,9 @@ def load(overrides: tuple[str, ...] = (), nodes_max: int | None = None, data_dir
 
 
 def _user_data_dir() -> Path:
-    """Where the XDG Base Directory Specification puts a program's data. Raises ConfigInvalid when this user has no home
-    directory.
+    """Return VaultDB's directory according to the XDG Base Directory Specification.
+
+    Raises ConfigInvalid if this user has no home directory.
     """
     base = os.environ.get("XDG_DATA_HOME", "")
     if not os.path.isabs(base):  # unset, or to be ignored as the specification says

@@ -1,9 +1,9 @@
-"""Finds every member of a cluster from the nodes that are known, for commands.
+"""Finds all members of a cluster for a command, starting from the nodes that are known locally.
 
-Known are the nodes of the configuration, those that joined and have their data here (`identity.json`), and, when none
-of these can tell who the members are, those that an earlier command of this user has found. They are remembered in
-`$XDG_CACHE_HOME/vaultdb` (`~/.cache/vaultdb`) as soon as they are others than the configuration lists. What a
-remembered node says counts only while it belongs to the same cluster.
+The search starts with the configured nodes and with joined nodes that have their data on this machine
+(`identity.json`). If none of these reports the membership, it tries the members that an earlier command of this user
+found. Those are cached in `$XDG_CACHE_HOME/vaultdb` (`~/.cache/vaultdb`) whenever they differ from the configuration. A
+cached node's answer only counts while it still has the same cluster id.
 """
 
 from __future__ import annotations
@@ -28,20 +28,22 @@ from vaultdb.supervisor import status
 
 _SOURCE = "the members of the cluster"
 _ROUNDS_MAX = 5
-"""A member that was found may know of others: nodes that were away know old members only."""
+"""The most rounds of probing. Several may be needed, because a node that was down only knows an old membership."""
 
 
 class CachedMembers(NamedTuple):
+    """The members that an earlier command found, as stored in the cache file."""
+
     cluster_id: str
     members: tuple[NodeAddress, ...]
 
 
 def with_joined(config: Config) -> Config:
-    """`config` with the nodes that joined a cluster and have their data here, as their `identity.json` says."""
+    """Return `config` plus the joined nodes whose `identity.json` is in the data directory."""
     joined = []
     with contextlib.suppress(OSError):
         for path in sorted(config.data_path.glob("*/identity.json")):
-            with contextlib.suppress(IoFailed, WrongIdentity):  # not for this user to read, or damaged: `node` tells
+            with contextlib.suppress(IoFailed, WrongIdentity):  # unreadable or damaged; `vaultdb node` reports that
                 identity = JoinedIdentity.read(path)
                 if identity is not None and identity.cluster == config.cluster.name:
                     joined.append(identity.me)
@@ -51,36 +53,40 @@ def with_joined(config: Config) -> Config:
 
 
 def with_nodes(config: Config, nodes: Iterable[NodeAddress]) -> Config:
-    """`config` with `nodes`, and with those of its own in whose place none of them is."""
+    """Return `config` with `nodes` added. They replace configured nodes with the same id, name or port."""
     merged = list(nodes)
     taken = {mark for node in merged for mark in _unique_values(node)}
     merged += [node for node in config.nodes if taken.isdisjoint(_unique_values(node))]
     try:
         return configuration.with_nodes(config, sorted(merged, key=lambda node: node.id), _SOURCE)
-    except ConfigInvalid:  # two of `nodes` contradict each other: what is configured must do
+    except ConfigInvalid:  # two of `nodes` conflict, so fall back to the configured ones
         return config
 
 
 def _unique_values(node: NodeAddress) -> set[object]:
-    """The values that no two nodes share."""
+    """Return the values that no two nodes may share: the id, the name, and each host and port."""
     ports = (node.http_port, node.peer_port, node.native_port)
     return {node.id, node.name, *((node.host, port) for port in ports)}
 
 
 def may_run_elsewhere(config: Config) -> bool:
-    """Whether nodes may run although this user finds none here: on other machines, or where it may not look."""
+    """Return whether nodes may be running unseen: on other machines, or in data directories that this user cannot
+    read.
+    """
     return bool(unreadable_data_dirs(config)) or not all(hosts.is_loopback(address.host) for address in config.nodes)
 
 
 def unreadable_data_dirs(config: Config) -> list[Path]:
-    """Data directories of nodes that this user may not look into."""
+    """Return the nodes' data directories that exist but that this user cannot read."""
     found = [config.node(address.id).data_dir for address in config.nodes]
     return [path for path in found if os.path.isdir(path) and not os.access(path, os.R_OK | os.X_OK)]
 
 
 def discover(config: Config) -> ClusterView:
-    """At every member, and at each other node of `config` that runs. If nobody tells who the members are: at the nodes
-    of `config`. If these can only be here, and none is: at their files, for whoever answers is somebody else's.
+    """Probe every member of the cluster, and every other node of `config` that is running.
+
+    If no node reports the membership, the result has the nodes of `config`. If those can only run on this machine and
+    none does, only their files are read, because anything that answers on their ports belongs to another cluster.
     """
     here = view.read_cluster_files(config)
     if not any(one.supervisor is not None for one in here.nodes) and not may_run_elsewhere(config):
@@ -113,7 +119,7 @@ def discover(config: Config) -> ClusterView:
 
 
 def _verify_identity(observed: ProbedNode) -> ProbedNode:
-    """Without the answer if another node gave it: the address belongs to that one."""
+    """Discard the node's status if it came from another node or cluster that has taken over its address."""
     answer, node = observed.answer or {}, observed.node
     cluster = answer.get("cluster", node.config.cluster.name)
     if cluster == node.config.cluster.name and answer.get("id", node.id) == node.id:
@@ -124,14 +130,16 @@ def _verify_identity(observed: ProbedNode) -> ProbedNode:
 
 
 def _newest_membership(observed: Sequence[ProbedNode]) -> dict[str, Any] | None:
-    """The membership that the latest entry of a log made; of a node that serves, if one does: others may be removed."""
+    """Return the membership with the highest log index, or None. Ready nodes are preferred, because others may have
+    been removed.
+    """
     candidates = [(one.serves, int(one.membership["index"]), one.membership) for one in observed if one.membership]
     candidates = [one for one in candidates if one[2].get("cluster_id") and one[2]["members"]]
     return max(candidates, key=lambda one: one[:2])[2] if candidates else None
 
 
 def _addresses(membership: dict[str, Any]) -> list[NodeAddress]:
-    """Of the members whose address the cluster knows."""
+    """Return the addresses of the members, leaving out those whose address the cluster does not know yet."""
     rows = [row for row in membership["members"] if row["host"] is not None]
     return [
         configuration.node_address({name: row[name] for name in ("id", "name", *ADDRESS_FIELDS)}, _SOURCE)
@@ -140,7 +148,7 @@ def _addresses(membership: dict[str, Any]) -> list[NodeAddress]:
 
 
 def _members_of(membership: dict[str, Any], observed: Sequence[ProbedNode]) -> list[ProbedNode]:
-    """One view of each member, and those of others that run."""
+    """Return one result for each member, and for each running node that is not a member, sorted by id."""
     found: dict[int, ProbedNode] = {}
     names = {row["name"] for row in membership["members"]}
     ids = {row["id"] for row in membership["members"]}
@@ -154,7 +162,9 @@ def _members_of(membership: dict[str, Any], observed: Sequence[ProbedNode]) -> l
 
 
 def endpoints(config: Config) -> tuple[Config, list[tuple[str, int]]]:
-    """`config` with all members, and where to ask the cluster: first the nodes that serve, then those that answer."""
+    """Return `config` with all members, and their HTTP addresses: first the ready nodes, then others that answered,
+    then the rest.
+    """
     observed = discover(config).nodes
     ordered = sorted(observed, key=lambda one: (not one.serves, one.answer is None))
     return with_nodes(config, [one.node.me for one in observed]), [
@@ -162,11 +172,11 @@ def endpoints(config: Config) -> tuple[Config, list[tuple[str, int]]]:
     ]
 
 
-# The file in which members are remembered.
+# The cache file.
 
 
 def _cache_path(config: Config) -> Path:
-    """Another file for each configured cluster: what was found for one must not be asked for another."""
+    """Return the cache file's path, which differs for each configuration, so that clusters are never mixed up."""
     candidates = [config.cluster.name, str(config.data_path), [asdict(address) for address in config.nodes]]
     digest = hashlib.blake2b(json.dumps(candidates).encode(), digest_size=8).hexdigest()
     base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
@@ -183,7 +193,7 @@ def _read_cache(config: Config) -> CachedMembers | None:
 
 
 def _write_cache(config: Config, found: CachedMembers, before: CachedMembers | None) -> None:
-    """Unless it is known already. A failure is none of the command."""
+    """Cache the members, unless the cache or the configuration already has them. Write errors are ignored."""
     if found == before or (before is None and set(found.members) == set(config.nodes)):
         return
     path = _cache_path(config)

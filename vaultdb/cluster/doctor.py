@@ -1,6 +1,7 @@
-"""Checks what nodes need of this machine, before their first user comes.
+"""The checks of `vaultdb doctor`: whether this machine has what its nodes need, even before they are started.
 
-What is measured here takes the place of what a node tells of itself, so that the rules of vaultdb/health judge it.
+Measurements made here replace the corresponding fields of a node's status, so that the rules of `vaultdb.health` can
+evaluate them.
 """
 
 from __future__ import annotations
@@ -54,24 +55,26 @@ class CheckLevel(StrEnum):
 
 
 class DoctorCheck(NamedTuple):
+    """The result of one check. The field names are those of `doctor --json`."""
+
     name: str
     verdict: CheckLevel
     text: str
-    """The result and, if something is wrong, the cure."""
+    """The result and, if there is a problem, how to fix it."""
     command: str = ""
-    """Empty: there is nothing to type."""
+    """A shell command that helps with the problem, or empty."""
     host: str = ""
     """The machine on which to run the command, or empty for this one."""
 
 
 def local_nodes(config: Config) -> list[NodeConfig]:
-    """Those that have their data on this machine or, if there are none, whose host it is."""
+    """Return the nodes that have their data on this machine or, if there are none, those whose host is this machine."""
     nodes = [config.node(address.id) for address in config.nodes]
     return [node for node in nodes if _has_data(node)] or [node for node in nodes if _is_local(node.me.host)]
 
 
 def run_checks(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) -> Iterator[DoctorCheck]:
-    """`chosen`: the nodes of this machine."""
+    """Run all checks for the `chosen` nodes of this machine, and yield their results."""
     if config.exposure:
         yield DoctorCheck("configuration", CheckLevel.WARNING, config.exposure)
     else:
@@ -84,7 +87,9 @@ def run_checks(config: Config, observer: Observer, chosen: Sequence[NodeConfig])
 
 
 def sync_ms(directory: Path) -> float:
-    """How long a sync typically takes there. The file has no name, so nothing can be left of it. Raises OSError."""
+    """Measure the median fdatasync latency in `directory`, with an unnamed file that leaves nothing behind. Raises
+    OSError.
+    """
     took_ns = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         file.write(_BLOCK)
@@ -104,12 +109,12 @@ def _names(nodes: Sequence[NodeConfig]) -> str:
 def _has_data(node: NodeConfig) -> bool:
     try:
         return node.data_dir.is_dir()
-    except PermissionError:  # `_startup_checks` says so
+    except PermissionError:  # `_startup_checks` reports that
         return False
 
 
 def _is_unreadable(path: Path) -> bool:
-    """Whether this user may not read the file."""
+    """Return whether this user lacks the permission to read the file."""
     try:
         path.open("rb").close()
     except OSError as error:
@@ -118,7 +123,7 @@ def _is_unreadable(path: Path) -> bool:
 
 
 def _owner(path: Path) -> str:
-    """The name of the user to whom it belongs, or what `sudo -u` takes in its place."""
+    """Return the name of the user who owns `path`, or "#UID", which `sudo -u` also accepts."""
     uid = nearest_existing(path).lstat().st_uid
     try:
         return pwd.getpwuid(uid).pw_name
@@ -127,7 +132,9 @@ def _owner(path: Path) -> str:
 
 
 def _as_owner(path: Path, config: Config, observer: Observer) -> str:
-    """Return this command for the owner of `path`, who has another PATH and another default data directory."""
+    """Return a command that runs `doctor` as the owner of `path`, who has another PATH and another default data
+    directory.
+    """
     data = () if "--data" in observer.options else ("--data", str(config.data_path))
     return shlex.join(
         ["sudo", "-u", _owner(path), *command_line.absolute_program(), "doctor", *observer.options, *data]
@@ -142,7 +149,7 @@ def _is_local(host: str) -> bool:
 
 
 def _startup_checks(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) -> Iterator[DoctorCheck]:
-    """Faults that would keep the nodes from starting."""
+    """Check for problems with data, ports and keys that would keep the nodes from starting."""
     unreadable = [node for node in chosen if _is_unreadable(node.lock_path)]
     stopped = [node for node in chosen if node not in unreadable and lock_holder(node.lock_path) is None]
     running = [node for node in chosen if node not in unreadable and node not in stopped]
@@ -176,6 +183,7 @@ def _startup_checks(config: Config, observer: Observer, chosen: Sequence[NodeCon
 
 
 def _run_check(name: str, check: Callable[[], None], if_ok: str, command: str = "") -> DoctorCheck:
+    """Run `check`. The result is an error if it raises VaultError, and otherwise has the text `if_ok`."""
     try:
         check()
     except VaultError as error:
@@ -184,7 +192,7 @@ def _run_check(name: str, check: Callable[[], None], if_ok: str, command: str = 
 
 
 def _open_files(config: Config, chosen: Sequence[NodeConfig]) -> DoctorCheck:
-    """The limit of a node that runs, else that of this shell."""
+    """Check the open file limit of a running node or, if none is running, of this shell."""
     whose, allowed, unit = "this shell", resource.getrlimit(resource.RLIMIT_NOFILE)[1], None
     for node in chosen:
         for supervisor in processes.of_node(node)[:1]:
@@ -233,7 +241,9 @@ def _processor() -> Iterator[DoctorCheck]:
 
 
 def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> DoctorCheck:
-    """Another user can only help if the directory belongs to that user."""
+    """Return the error for a data directory that cannot be written. It suggests another user only if that user
+    owns it.
+    """
     text = f"{node.data_dir} cannot be written to: {error.strerror}"
     directory = nearest_existing(node.data_dir)
     if isinstance(error, PermissionError) and directory.lstat().st_uid != os.geteuid():
@@ -243,7 +253,7 @@ def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> DoctorC
 
 
 def _health_checks(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) -> Iterator[DoctorCheck]:
-    """Disks, certificates, clocks and releases."""
+    """Check disks, certificates and clocks with the health rules, and then releases and the backup directory."""
     views = {view.node.name: view for view in discovery.discover(config).nodes}
     here: list[NodeObservation] = []
     for node in chosen:
@@ -269,12 +279,14 @@ def _health_checks(config: Config, observer: Observer, chosen: Sequence[NodeConf
 
 
 def _backups(directory: str, here: Sequence[NodeObservation]) -> DoctorCheck:
-    """A running node knows better than this user whether it may look there."""
+    """Check that the backup directory is readable. A running node's report is preferred, because it may run as another
+    user.
+    """
     reported = [observed.status.machine.backups for observed in here if observed.status is not None]
     faults = [one.fault for one in reported if one is not None]
     if not faults:
         try:
-            os.stat(f"{directory}/.")  # the dot: whether it may be entered, too
+            os.stat(f"{directory}/.")  # the dot also tests the permission to enter it
         except FileNotFoundError:
             sudo = [] if os.access(nearest_existing(Path(directory)), os.W_OK) else ["sudo"]
             text = f"{directory} does not exist, so no node on this machine reports missing backups"
@@ -288,14 +300,14 @@ def _backups(directory: str, here: Sequence[NodeObservation]) -> DoctorCheck:
 
 
 def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
-    """The status of the node, with figures that are measured now. Raises OSError."""
+    """Return an observation of the node in which the disk and certificate fields are measured now. Raises OSError."""
     now_ms, directory = wall_ms(), nearest_existing(node.data_dir)
     typical_ms, free_bytes = sync_ms(directory), disks.free_bytes(directory)
     reported = None if view is None else view.status
     reported = reported or parse_status({"node": node.name})
     machine = reported.machine
     ends_ms = fault = None
-    with contextlib.suppress(ConfigInvalid):  # `_startup_checks` has said so
+    with contextlib.suppress(ConfigInvalid):  # `_startup_checks` has reported that
         if (certificates := certificates_of(node.config.security, node.name)) is not None:
             ends_ms, fault = certificates.validity()
     machine = replace(machine, certificate_ends_ms=ends_ms, certificate_fault=fault)
@@ -311,7 +323,7 @@ def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
 
 
 def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator[tuple[tuple[str, ...], DoctorCheck]]:
-    """The codes of findings, and what to say if there are none."""
+    """Yield, for each check of this machine, the codes of its findings and the result to show if there are none."""
     statuses = [observed.status for observed in here if observed.status is not None]
     if not statuses:
         return
@@ -328,7 +340,7 @@ def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator
 
 
 def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
-    """The sentence for clocks that agree."""
+    """Return the result of the clock check for the case that no difference was found."""
     answering = [view.node for view in others if view.answer is not None]
     if answering or not others:
         message = f"the same on {_names(answering)}" if answering else "all nodes are on this machine"
@@ -339,7 +351,7 @@ def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
 
 
 def _releases(views: Sequence[ProbedNode], cluster: ClusterObservation, here: Collection[str]) -> Iterator[DoctorCheck]:
-    """Nodes that run another release than the one that is installed here."""
+    """Warn about nodes that run another release than the one installed here."""
     reported = [(view, view.status.version) for view in views if view.status is not None and view.status.version]
     different = [(view, version) for view, version in reported if version != __version__]
     for view, version in different:

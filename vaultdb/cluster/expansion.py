@@ -1,8 +1,8 @@
-"""Nodes of the configuration that have no data, beside a cluster that is there: they are made its members.
+"""Adds configured nodes that have no data yet to an existing cluster.
 
-Such a node runs and waits (consensus/members/founding.py). It is added as a learner, gets all data, and then a vote.
-Every step begins with a look at how things stand, so one that was broken off is done again. A file in the node's data
-directory says until then that it is to have a vote: other learners stay what they are.
+Such a node starts and waits to be added. It becomes a learner, receives all data, and is then promoted to a voter.
+Every step first checks the current state, so an interrupted expansion can simply be repeated. Until the promotion, a
+marker file in the node's data directory distinguishes it from learners that are meant to stay learners.
 """
 
 from __future__ import annotations
@@ -23,44 +23,46 @@ NodeId = int
 
 
 class MembershipChanger(Protocol):
-    """The running cluster, as its growth needs it."""
+    """The part of the admin client that an expansion needs: submitting membership changes."""
 
     def change(self, *changes: Document) -> Document: ...
 
 
 CHANGE_TIMEOUT_S = 1.0
-"""For whoever has more to do than to wait for an answer. A change that was made all the same is seen at the next
-look.
+"""The timeout of a membership change for callers that must not block for long. If the change succeeds anyway, the next
+step notices.
 """
 STALLED_MS = 120_000
-"""`add_node` waits no longer for a node of which nothing new is heard."""
+"""`add_node` gives up when the node has made no progress for this long."""
 START_MS = 15_000
-"""A node that was just started says within this that it waits for a cluster."""
+"""How long a newly started node may take to report that it is waiting to join."""
 _POLL_MS = 200
 _REFUSALS_BEFORE_WARNING = 20
-"""A change can be refused for the moment, so the operator hears of a refusal only when it was repeated this often."""
+"""The number of consecutive refusals after which the operator is notified. A few are normal, for example during an
+election.
+"""
 
 
 class ClusterExpansion:
-    """`step` is called again and again; each call makes one change at most, and waits for nothing else."""
+    """Adds and promotes waiting nodes. Call `step` repeatedly; each call submits at most one membership change."""
 
     def __init__(self, nodes: Iterable[NodeConfig], cluster: MembershipChanger, notify: Callable[[str], None]) -> None:
-        """`nodes`: those that may be added. `notify` gets a sentence for the operator whenever something happened."""
+        """`nodes` are the nodes that may be added. `notify` is called with progress messages for the operator."""
         self._cluster = cluster
         self._notify = notify
         self._nodes = {node.id: node for node in nodes}
         self._learners = {node.id for node in self._nodes.values() if _marker_path(node).exists()}
-        """Those that were added here, or were about to be, and have no vote yet."""
+        """The ids of the nodes that were added here, or were about to be, and still have to be promoted."""
         self._refusals = 0
 
     def is_in_progress(self, observed: view.ClusterView) -> bool:
         return bool(self._learners) or any(node.is_waiting_to_join for node in observed.nodes)
 
     def step(self, observed: view.ClusterView) -> None:
-        """`observed`: a moment ago."""
+        """Add or promote at most one node, based on a recent view of the cluster."""
         members = {member["id"]: member for member in observed.members}
         if not members or len(observed.observation().clusters) > 1:
-            return  # nobody can say into which cluster
+            return  # it is unclear which cluster to join
         waiting = {node.node.id for node in observed.nodes if node.is_waiting_to_join}
         for node in self._nodes.values():
             member = members.get(node.id)
@@ -81,7 +83,9 @@ class ClusterExpansion:
                 return
 
     def _submit(self, change: Document, node: NodeConfig, message: str) -> None:
-        """If it is refused, it is the others' turn, and the next look tells whether it is still to be made."""
+        """Submit a membership change. If it is refused, move the node to the end of the queue, so that it blocks no
+        other.
+        """
         try:
             if change["change"] == "add":
                 change |= _public_key_field(node)
@@ -97,7 +101,9 @@ class ClusterExpansion:
 
 
 def _public_key_field(node: NodeConfig) -> Document:
-    """Return the field by which the members of a secure cluster will admit the node. Raises ConfigInvalid."""
+    """Return the `public_key` field that a secure cluster needs to admit the node, or no field. Raises
+    ConfigInvalid.
+    """
     if not node.config.security.peers_file:
         return {}
     from vaultdb.cluster.provisioning import credentials  # cryptography takes a while to load
@@ -110,18 +116,18 @@ def _marker_path(node: NodeConfig) -> Path:
 
 
 def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Callable[[str], None]) -> None:
-    """Return when the node `name`, which runs and waits, has all data and a vote.
+    """Add the running, waiting node `name` to the cluster, and return once it has caught up and is a voter.
 
-    Raises Unavailable when it does not wait for a cluster, or comes no nearer for STALLED_MS.
+    Raises Unavailable if it is not waiting to join, or makes no progress for STALLED_MS.
     """
 
     def look() -> view.ClusterView:
-        """At it, and at those who do not wait."""
+        """Probe the cluster, leaving out other nodes that are waiting to join."""
         observed = view.probe_cluster(config).nodes
         return view.ClusterView([node for node in observed if node.node.name == name or not node.is_waiting_to_join])
 
     def state(observed: view.ClusterView) -> list[Any]:
-        """Return the node's progress by its own account, and by the leader's, since it may not accept tokens yet."""
+        """Return the node's progress as reported by itself and by the leader. The node may not accept tokens yet."""
         reported = [
             (node.activity, (node.answer or {}).get("commit_index"))
             for node in observed.nodes
@@ -130,7 +136,9 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
         return [*reported, *(member.get("match_index") for member in observed.members if member["name"] == name)]
 
     def is_settled(observed: view.ClusterView) -> bool:
-        """It is a member, or says what is wrong. One that waits may just not have heard of the cluster yet."""
+        """Return whether the node is already a member or reports an error. A waiting node may just not have found the
+        cluster yet.
+        """
         is_member = any(member["name"] == name for member in observed.members)
         reported = [node for node in observed.nodes if node.node.name == name]
         return is_member or any(node.notice and node.role != "waiting" for node in reported)

@@ -1,4 +1,4 @@
-"""A process that a user or a service manager runs by itself, without one of VaultDB's supervisors."""
+"""Lets a process run without a VaultDB supervisor, started directly by a user or a service manager."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _NO_SUPERVISOR = -1
 
 
 class ForegroundSupervision(supervisor_link.SupervisorLink):
-    """SIGTERM and Ctrl-C are the order to stop; nobody waits for its beats."""
+    """Stands in for the link to a supervisor: SIGTERM and Ctrl-C request a stop, and heartbeats go nowhere."""
 
     def __init__(self) -> None:
         super().__init__(_NO_SUPERVISOR, _NO_SUPERVISOR)
@@ -18,4 +18,4 @@ class ForegroundSupervision(supervisor_link.SupervisorLink):
             signal.signal(number, self._on_stop)
 
     def heartbeat(self) -> None:
-        """Nothing depends on it."""
+        """Do nothing, because there is no supervisor to notify."""

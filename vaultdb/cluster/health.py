@@ -1,4 +1,4 @@
-"""Is every member up, admitted and caught up? The rule between two steps of whatever takes nodes down on purpose."""
+"""Checks that every member is up, admitted and caught up. Rolling restarts and upgrades wait for this between nodes."""
 
 from __future__ import annotations
 
@@ -19,16 +19,18 @@ _POLL_MS = 200
 
 
 class HealthReport(NamedTuple):
+    """The result of a health check by a command."""
+
     view: ClusterView
     node_names: list[str]
-    """Names of the nodes that were looked at."""
+    """The names of the nodes that were checked."""
     findings: list[Finding]
-    """Everything about them and the whole cluster."""
+    """All findings about those nodes and about the whole cluster."""
     now_ms: int
 
     @property
     def faults(self) -> list[Finding]:
-        """Of the findings, those that keep a member from being up, admitted and caught up, with free disk space."""
+        """The findings which mean that a member is not up, admitted and caught up, or that its disk is full."""
         return [finding for finding in self.findings if is_fault(finding)]
 
     def format(self, findings: Iterable[Finding]) -> list[str]:
@@ -36,15 +38,15 @@ class HealthReport(NamedTuple):
 
 
 def report_of(view: ClusterView, observer: Observer) -> HealthReport:
-    """All members."""
+    """Evaluate the health of all nodes in `view`."""
     cluster = view.observation(observer)
     return HealthReport(view, [one.node.name for one in view.nodes], evaluate(cluster), cluster.now_ms)
 
 
 def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthReport:
-    """Judge every member, or only those that have their data on this machine.
+    """Check all members if `everywhere` is true, and otherwise those that have their data on this machine.
 
-    Raises Unavailable when there is none to judge.
+    Raises Unavailable if there is no such member.
     """
     health = report_of(discovery.discover(config), observer)
     names = [one.node.name for one in health.view.nodes if everywhere or _is_local(one)]
@@ -58,7 +60,10 @@ def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthRepo
 def wait_until_healthy(
     config: Config, observer: Observer, timeout_ms: float, notify: Callable[[str], None]
 ) -> HealthReport:
-    """Examine all members until they are well or the time is over. `notify` hears when others than before are not."""
+    """Check all members until there are no faults or the timeout expires, and return the last report.
+
+    `notify` is called with the faults whenever they change.
+    """
     deadline_ns = clock.deadline_after_ms(timeout_ms)
     reported: set[tuple[str, str, str]] = set()
     while (health := check(config, observer, everywhere=True)).faults and clock.ms_until(deadline_ns) > 0:

@@ -1,9 +1,9 @@
-"""A new node for a running cluster: it is added to its members over HTTP, and remembers who it is in its data
+"""Implements `node --join`: adds a new node to a running cluster over HTTP, and stores its identity in its data
 directory.
 
-`identity.json` there is written once the cluster has given it an id. A node that has one is started with what it says,
-and adds itself no more. When a join broke off between the two, the next one finds a member of its own name and address
-as which nobody has spoken yet, and takes that for itself.
+`identity.json` is written once the cluster has assigned an id. A node that has this file starts from it and does not
+add itself again. If a join is interrupted between the two steps, the next attempt finds a member with the same name and
+address that has never connected, and adopts it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Document = dict[str, Any]
 
 
 class JoinTarget(Protocol):
-    """The running cluster, as a node that joins needs it."""
+    """The part of the admin client that a joining node needs."""
 
     def members(self) -> Document: ...
 
@@ -41,20 +41,21 @@ class JoinTarget(Protocol):
 
 @dataclass(frozen=True)
 class JoinedIdentity:
-    """The identity of a joined node, as `identity.json` holds it."""
+    """The identity of a joined node, as stored in `identity.json`."""
 
     cluster: str
     cluster_id: str
     me: NodeAddress
     members: tuple[NodeAddress, ...]
-    """As it knew them when it was last started; itself among them."""
+    """The members, including this node, as of its last start."""
     listen: str | None = None
-    """Where it listens, if not at its host, as its operator said. It is no part of its address: the others do not know,
-    and programs that do not know `listen` pass it over.
+    """The address to listen on, if the operator chose one other than the host.
+
+    The other nodes do not see it, and releases that do not know this field ignore it.
     """
 
     def write(self, path: Path) -> None:
-        """Replace the file, durably; `listen` stays as it was there unless it is given. Raises IoFailed."""
+        """Replace the file atomically and durably. If `listen` is None, the file's value is kept. Raises IoFailed."""
         record = {**asdict(self), "version": 1}
         if self.listen is None:
             del record["listen"]
@@ -78,7 +79,9 @@ class JoinedIdentity:
 
     @classmethod
     def read(cls, path: Path) -> JoinedIdentity | None:
-        """None when there is none. Raises IoFailed, or WrongIdentity for what is no identity."""
+        """Read the file, or return None if it does not exist. Raises IoFailed, or WrongIdentity if its content is
+        invalid.
+        """
         try:
             record = json.loads(path.read_bytes())
             me = configuration.node_address(record["me"], str(path))
@@ -97,11 +100,14 @@ class JoinedIdentity:
 def join(
     config: Config, name: str, wanted: Mapping[str, Any], cluster: JoinTarget, listen: str | None = None
 ) -> NodeConfig:
-    """The joined node, ready to be run. `wanted`: those of ADDRESS_FIELDS that the operator chose. `listen`: where it
-    listens, if not at its host; None: as it was told last, else as the configuration says.
+    """Join the cluster as `name`, unless that was done before, and return the node's configuration.
 
-    Raises ConfigInvalid or WrongIdentity when what is asked for contradicts the configuration or the data directory,
-    AddressTaken or AlreadyOwned when the node could not run here, and what the cluster refuses.
+    `wanted` has those of ADDRESS_FIELDS that the operator chose. `listen` is the address to listen on; it defaults to
+    the one used last time, and then to the configuration.
+
+    Raises ConfigInvalid or WrongIdentity if the arguments contradict the configuration or the data directory,
+    AddressTaken or AlreadyOwned if the node could not run here, and any error with which the cluster refuses the
+    change.
     """
     path = config.data_path / name / "identity.json"
     identity = JoinedIdentity.read(path)
@@ -121,7 +127,7 @@ def join(
 
 
 def _canonical_host(host: Any, like: NodeAddress, source: str) -> str:
-    """`host` as the configuration would spell it. Raises ConfigInvalid, naming `source`, if it would refuse it."""
+    """Validate and normalize `host` as the configuration does. Raises ConfigInvalid, naming `source`."""
     return configuration.node_address({**asdict(like), "host": host}, source).host
 
 
@@ -145,14 +151,14 @@ def _join_first_time(config: Config, name: str, wanted: Mapping[str, Any], clust
     _check_can_run(config, me, document)
     if row is None:
         if listed is None:
-            del change["id"]  # the cluster gives one
+            del change["id"]  # the cluster assigns the id
         document, row = _add_member(cluster, name, change)
     me = replace(me, id=row["id"])
     return JoinedIdentity(config.cluster.name, document["cluster_id"], me, (*_other_members(document, name), me))
 
 
 def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Document, Document]:
-    """The members with the new one, and its row."""
+    """Add the member, and return the new members document and the member's row in it."""
     try:
         document = _require_cluster_id(cluster.change(change))
     except Unknown as error:
@@ -166,7 +172,9 @@ def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Docum
 def _rejoin(
     config: Config, identity: JoinedIdentity, wanted: Mapping[str, Any], cluster: JoinTarget, path: Path
 ) -> JoinedIdentity:
-    """A node that has joined before. The cluster need not answer: what was known at the last start then does."""
+    """Check and update the identity of a node that has joined before. If the cluster does not answer, the stored one is
+    used.
+    """
     me = identity.me
     if identity.cluster != config.cluster.name:
         raise WrongIdentity(f"{path} belongs to the cluster {identity.cluster!r}, not to {config.cluster.name!r}")
@@ -194,7 +202,9 @@ def _rejoin(
 def _choose_address(
     config: Config, name: str, wanted: Mapping[str, Any], document: Document, existing: Mapping[str, Any] | None
 ) -> NodeAddress:
-    """Where it will listen: as wanted, else as `existing` of a node of this name, else with ports above all others."""
+    """Return the new node's address. Fields missing from `wanted` come from `existing`, or else get the next free id
+    and ports.
+    """
     defaults = existing
     if defaults is None:
         others = [*config.nodes, *_other_members(document, name)]
@@ -214,7 +224,7 @@ def _choose_address(
 
 
 def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
-    """Before anything is changed: a member that cannot run is worse than none."""
+    """Check that the node could run here. This comes first, because a member that cannot run weakens the cluster."""
     node = NodeConfig(configuration.with_nodes(config, (*_other_members(document, me.name), me), _SOURCE), me)
     if node.log_dir.exists():
         raise WrongIdentity(
@@ -225,7 +235,7 @@ def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
 
 
 def _require_cluster_id(document: Document) -> Document:
-    """Raises Unavailable when the cluster is too young to have an id."""
+    """Return `document`, or raise Unavailable if the cluster is still being formed and has no id yet."""
     if not document["cluster_id"]:
         raise Unavailable("the cluster is still being formed; try again")
     return document
@@ -240,6 +250,6 @@ def _address_fields(row: Document) -> dict[str, Any]:
 
 
 def _other_members(document: Document, name: str) -> list[NodeAddress]:
-    """The members but the one called `name`, and those of which the leader knows no address yet."""
+    """Return the addresses of all members except `name` and those whose address the leader does not know yet."""
     rows = [row for row in document["members"] if row["name"] not in (name, None)]
     return [configuration.node_address(_address_fields(row), "the members of the cluster") for row in rows]

@@ -1,4 +1,4 @@
-"""The log files of nodes, monitor and launcher: appended to by descriptor, rotated at a start, read from their end."""
+"""Creates, rotates, tails and follows the log files of the nodes, the monitor and the launcher."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ _MESSAGE_CHARS_MAX = 400
 
 
 def paths(config: Config) -> dict[str, Path]:
-    """Every log of the cluster by the name that `logs` takes."""
+    """Return the path of every log file, by the name that `vaultdb logs` accepts."""
     nodes = {address.name: config.node(address.id).log_file for address in config.nodes}
     return {**nodes, "monitor": config.data_path / "monitor.log", "launcher": config.data_path / "launcher.log"}
 
 
 def other_destinations(config: Config, log_paths: dict[str, Path]) -> list[str]:
-    """One sentence for each node among `log_paths` that runs here and writes to no log file."""
+    """Return a message for each node in `log_paths` that runs here but logs to the journal or to standard error."""
     running = systemd_units.of_running(config)
     return [
         f"{name} logs to the journal: {unit.journalctl}" if unit else f"{name} logs to standard error, not to {path}"
@@ -39,7 +39,9 @@ def other_destinations(config: Config, log_paths: dict[str, Path]) -> list[str]:
 
 
 def prepare(path: Path) -> int:
-    """Make the directory, move a file above ROTATE_BYTES to `.1`; returns the size of what stands. Raises IoFailed."""
+    """Create the log file if necessary, and return its size. A file above ROTATE_BYTES is first renamed to `.1`. Raises
+    IoFailed.
+    """
     make_data_dir(path.parent)
     try:
         size = path.stat().st_size if path.exists() else 0
@@ -53,7 +55,9 @@ def prepare(path: Path) -> int:
 
 
 def redirect_to(path: Path) -> None:
-    """Let standard output and error of this process append to `path`, and give it no input. Raises IoFailed."""
+    """Append this process's standard output and error to `path`, and read standard input from /dev/null. Raises
+    IoFailed.
+    """
     try:
         log_fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     except OSError as error:
@@ -66,7 +70,10 @@ def redirect_to(path: Path) -> None:
 
 
 def last_error(path: Path, offset: int) -> str | None:
-    """The sentence of the last error logged after `offset`; a process's own error goes before its supervisor's."""
+    """Return the last error message logged after `offset`, or None.
+
+    An error of a child process is preferred to one of the supervisor, and both to the last line of plain text.
+    """
     from_process, from_supervisor, plain = None, None, None
     for line in _text_after(path, offset).splitlines():
         plain = line.strip() or plain
@@ -93,7 +100,9 @@ def _text_after(path: Path, offset: int) -> str:
 
 
 def tail(path: Path, lines: int, end: int = -1) -> list[str]:
-    """The last `lines` lines before offset `end`, -1: of the file; none when there is no such file."""
+    """Return the last `lines` lines before the offset `end` (-1 for the end of the file). A missing file has no
+    lines.
+    """
     try:
         with open(path, "rb") as file:
             return list(deque(file.read(end).decode(errors="replace").splitlines(), maxlen=lines))
@@ -102,7 +111,7 @@ def tail(path: Path, lines: int, end: int = -1) -> list[str]:
 
 
 class LogFollower:
-    """Lines that are appended to `path` from now on, over a rotation too."""
+    """Reads the lines that are appended to a file from now on, like `tail -F`. It continues after a rotation."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -123,7 +132,7 @@ class LogFollower:
 
 
 def follow(followers: dict[str, LogFollower]) -> Iterator[tuple[str, str]]:
-    """(name, line) of each line that is appended to one of the files, for ever."""
+    """Yield (name, line) for each line that is appended to one of the files. Never returns."""
     while True:
         for name, follower in followers.items():
             for line in follower.new_lines():

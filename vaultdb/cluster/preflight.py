@@ -1,4 +1,6 @@
-"""Checks before anything is started or made: is the data free, are the ports, and is there room?"""
+"""Checks that run before a start: the data is not in use, the ports are free, the keys work, and there is disk
+space.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +21,9 @@ from vaultdb.supervisor.ownership import check_restored, check_space, lock_holde
 
 
 def check(config: Config) -> None:
-    """Raises AlreadyOwned, AddressTaken, IoFailed, WrongIdentity or ConfigInvalid when the cluster cannot be started.
-    Leaves nothing behind.
+    """Check that the whole cluster can be started on this machine, without changing anything.
+
+    Raises AlreadyOwned, AddressTaken, IoFailed, WrongIdentity or ConfigInvalid.
     """
     for address in config.nodes:
         check_keys(config.node(address.id))
@@ -34,7 +37,7 @@ def check(config: Config) -> None:
 
 
 def check_node(node: NodeConfig) -> None:
-    """The same for one node without its cluster. Raises AlreadyOwned, AddressTaken or ConfigInvalid."""
+    """Check that a single node can be started. Raises AlreadyOwned, AddressTaken or ConfigInvalid."""
     check_keys(node)
     holder = lock_holder(node.lock_path)
     if holder is not None:
@@ -48,7 +51,7 @@ def check_keys(node: NodeConfig) -> None:
     if not security.has_tls and not security.peers_file:
         return
     from vaultdb.consensus.peers.keys import load_peer_keys
-    from vaultdb.net.certificates import certificates_of  # who has no keys need not wait for it
+    from vaultdb.net.certificates import certificates_of  # slow to import, and only needed with keys
 
     try:
         certificates_of(security, node.name)
@@ -59,7 +62,7 @@ def check_keys(node: NodeConfig) -> None:
 
 
 def check_data_free(config: Config) -> None:
-    """Raises AlreadyOwned when the data has a living launcher, or nodes of it have living owners; names all."""
+    """Raise AlreadyOwned, naming the processes, if a launcher or any node is running on the data directory."""
     launcher = lock_holder(record.lock_path(config))
     if launcher is not None:
         advice = "the cluster is already running; `status` shows it, and `stop` stops it"
@@ -75,12 +78,13 @@ def check_data_free(config: Config) -> None:
 
 
 def check_data_complete(config: Config) -> None:
-    """Raises WrongIdentity when none of the nodes has data, but others have in the same place: alone they would found a
-    second cluster.
+    """Raise WrongIdentity if the data directory has data of other nodes, but of none of the configured ones.
+
+    Started on their own, the configured nodes would found a second cluster.
     """
     chosen = [address.name for address in config.nodes]
-    with contextlib.suppress(OSError):  # what is wrong with a directory is told where it is made
-        # Not what a rebuild or a person has moved aside.
+    with contextlib.suppress(OSError):  # problems with the directory are reported when it is created
+        # The pattern skips directories that a rebuild or a user has moved aside.
         names = [path.name for path in config.data_path.iterdir() if re.fullmatch(NAME_PATTERN, path.name)]
         holders = sorted(name for name in names if has_been_written(config.data_path / name / "log"))
         if holders and not set(holders) & set(chosen):
@@ -91,13 +95,15 @@ def check_data_complete(config: Config) -> None:
 
 
 def check_ports_free(config: Config) -> None:
-    """Raises AddressTaken, naming every port that cannot be bound, what for and why."""
+    """Raise AddressTaken if a port of a node or the monitor cannot be bound. The error lists each port, its use and the
+    reason.
+    """
     wanted = [port for address in config.nodes for port in _ports_of(config.node(address.id))]
     _check_free([*wanted, _Port(config.monitor.host, config.monitor.port, "monitor")])
 
 
 def check_ports_of(nodes: Iterable[NodeConfig]) -> None:
-    """The same for some nodes, without the monitor."""
+    """Raise AddressTaken if a port of one of `nodes` cannot be bound."""
     _check_free([port for node in nodes for port in _ports_of(node)])
 
 
@@ -105,12 +111,12 @@ class _Port(NamedTuple):
     host: str
     number: int
     use: str
-    """With the name of the node."""
+    """The port's purpose in error messages, such as "node0 http"."""
     is_for_peers: bool = False
 
 
 def _ports_of(node: NodeConfig) -> list[_Port]:
-    """Those that the node cannot do without: it serves HTTP while another program holds its native port."""
+    """Return the ports that the node needs to start. The Redis port is optional: the node serves HTTP without it."""
     return [
         _Port(node.listen_host, node.me.http_port, f"{node.name} http"),
         _Port(node.listen_host, node.me.peer_port, f"{node.name} peer", is_for_peers=True),
@@ -124,9 +130,9 @@ def _check_free(wanted: list[_Port]) -> None:
 
 
 def _bind_error(port: _Port) -> str | None:
-    """Listens for a moment as the node will."""
+    """Try to listen on the port as the node would. Return the error message, or None on success."""
     try:
-        if port.is_for_peers:  # ZeroMQ takes one address, of IPv4 if there is one
+        if port.is_for_peers:  # ZeroMQ binds a single address, IPv4 if there is one
             listeners = [hosts.listen_at(hosts.addresses_of(port.host, port.number)[0], backlog=1)]
         else:
             listeners = hosts.listen(port.host, port.number, backlog=1)
@@ -139,7 +145,9 @@ def _bind_error(port: _Port) -> str | None:
 
 
 def _describe_port_user(port: int) -> str:
-    """The program that has it, as far as this user may see that."""
+    """Return a phrase such as " by nginx (pid 7)" for the process that uses the port, or "" if this user cannot
+    see it.
+    """
     try:
         found = [one for one in psutil.net_connections("tcp") if one.laddr and one.laddr.port == port]
     except psutil.Error:

@@ -1,4 +1,4 @@
-"""The processes of a cluster on this machine, found through its files and checked to be themselves."""
+"""Finds a cluster's processes on this machine through its status files. `Identity` guards against reused pids."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _POLL_MS = 50
 
 
 def of_cluster(cluster: record.RunningCluster) -> list[ProcessIdentity]:
-    """The living: the launcher, and every process of every node."""
+    """Return the running processes of the launcher and of all nodes."""
     found = [cluster.launcher] if cluster.launcher else []
     for address in cluster.config.nodes:
         found += of_node(cluster.config.node(address.id))
@@ -39,9 +39,9 @@ def nodes_with_data(config: Config) -> list[NodeConfig]:
 
 
 def of_node(node: NodeConfig, name: str | None = None) -> list[ProcessIdentity]:
-    """The supervisor first, then its children, as its status file names them; or the one with `name`.
+    """Return the node's processes from its status file, the supervisor first, or only the process called `name`.
 
-    The file may be a moment old, so for a whole node its supervisor's children of now are added.
+    The file may be slightly out of date, so without `name` the supervisor's current children are added.
     """
     observed = view.read_node_files(node)
     chosen = [entry for entry in observed.processes if name in (None, entry.get("name"))]
@@ -61,7 +61,7 @@ def _children_of(parent: ProcessIdentity) -> Iterator[ProcessIdentity]:
 
 
 def wait_until_gone(identities: list[ProcessIdentity], deadline_ms: float) -> list[ProcessIdentity]:
-    """Those of `identities` that still live after `deadline_ms`."""
+    """Wait up to `deadline_ms` for the processes to exit, and return those that are still running."""
     deadline_ns = clock.deadline_after_ms(deadline_ms)
     left = [identity for identity in identities if identity.is_alive()]
     while left and clock.ms_until(deadline_ns) > 0:

@@ -1,4 +1,6 @@
-"""cluster.json in the runtime directory: which cluster runs here, for commands from other shells."""
+"""Writes and reads cluster.json in the runtime directory, by which commands in other shells find the running
+launcher.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
 
 _MONITOR_FIELDS = ("host", "port", "poll_ms")
-"""Where the monitor is. The receivers of its alerts concern nobody else."""
+"""The monitor settings that are recorded. Alert receivers are left out, because no other command needs them."""
 
 
 _NAME = "cluster.json"
@@ -41,7 +43,7 @@ def record_path(config: Config) -> Path:
 
 
 def lock_path(config: Config) -> Path:
-    """Locked by the launcher that runs the cluster on this data."""
+    """Return the file that a launcher locks while it runs on this data directory."""
     return config.data_path / "launcher.lock"
 
 
@@ -61,29 +63,33 @@ def write(config: Config, config_path: Path, identity: ProcessIdentity, started_
 
 @dataclass(frozen=True)
 class RunningCluster:
-    """The configuration as the running cluster has it, and its launcher if that lives."""
+    """The configuration that a cluster was started with, and its launcher if that is running."""
 
     config: Config
     launcher: ProcessIdentity | None
     started_at: float | None = None
     is_outdated: bool = False
-    """The launcher is of a release that does not read the configuration again for a restart."""
+    """True if the launcher is from an older release, which does not reload the configuration when it restarts a
+    node.
+    """
 
 
 def find(config: Config) -> RunningCluster:
-    """The cluster that runs on the data of `config`; its launcher may have been started with other nodes and ports."""
+    """Return the cluster that runs on the data directory of `config`. It may have been started with other nodes and
+    ports.
+    """
     found = status.read(record_path(config))
     identity = ProcessIdentity.parse(found)
     if found is None or identity is None or not identity.is_alive():
         return RunningCluster(config, None)
     try:
         return RunningCluster(_as_recorded(config, found), identity, float(found["started_at"]), "data" not in found)
-    except (KeyError, TypeError, ValueError):  # written by another version: what is asked for must do
+    except (KeyError, TypeError, ValueError):  # written by another release, so fall back to `config`
         return RunningCluster(config, identity)
 
 
 def launched_node_names(config: Config) -> set[str]:
-    """Names of the nodes that a launcher keeps here."""
+    """Return the names of the nodes that are run by a launcher on this machine."""
     cluster = find(config)
     return {address.name for address in cluster.config.nodes} if cluster.launcher else set()
 

@@ -1,4 +1,4 @@
-"""Which systemd unit keeps a node of this machine, for sentences that name the command that an operator needs."""
+"""Finds the systemd units of the nodes on this machine, so that messages can name the right systemctl command."""
 
 from __future__ import annotations
 
@@ -8,6 +8,6 @@ from vaultdb.runtime.service import SystemdUnit, unit_of
 
 
 def of_running(config: Config) -> dict[str, SystemdUnit | None]:
-    """The names of the nodes that run on this machine, each with the unit that keeps it, if one does."""
+    """Map the name of each node that runs on this machine to its systemd unit, or to None if it has none."""
     observed = view.read_cluster_files(config).nodes
     return {one.node.name: unit_of(one.supervisor["pid"]) for one in observed if one.supervisor is not None}

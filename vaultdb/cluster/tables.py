@@ -1,4 +1,6 @@
-"""The tables that commands print. Addresses are Text: rich would read the brackets of IPv6 as its markup."""
+"""Builds the tables that commands print. Addresses are wrapped in `Text`, because rich would read IPv6 brackets as
+markup.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ def nodes(view: ClusterView) -> Table:
     table = Table(show_edge=False, pad_edge=False)
     table.add_column("node", overflow="fold")
     is_short = all(len(node.node.http_url) <= _WHOLE_URL for node in view.nodes)
-    table.add_column("http", overflow="fold", no_wrap=is_short)  # an address in two lines cannot be copied
+    table.add_column("http", overflow="fold", no_wrap=is_short)  # a wrapped address cannot be copied
     table.add_column("role", no_wrap=not is_short)
     for heading in ("term", "commit", "applied"):
         table.add_column(heading, justify="right", no_wrap=True)
@@ -47,7 +49,7 @@ def nodes(view: ClusterView) -> Table:
 
 
 def processes(view: ClusterView) -> Table:
-    """Made for 80 columns: only the node's name may need a second line."""
+    """Return the table of all processes. It fits into 80 columns; only the node's name may wrap."""
     table = Table(show_edge=False, pad_edge=False)
     table.add_column("node", overflow="fold")
     for heading in ("process", "state"):
@@ -66,7 +68,7 @@ def total_memory(view: ClusterView) -> str:
 
 
 def members(document: dict[str, Any]) -> Table:
-    """The members document of /cluster/members."""
+    """Return a table for the reply of /cluster/members."""
     table = Table(show_edge=False, pad_edge=False)
     for heading in ("id", "node", "http", "role", "reached"):
         table.add_column(heading, justify="right" if heading == "id" else "left", overflow="fold")
@@ -82,7 +84,7 @@ def members(document: dict[str, Any]) -> Table:
 
 
 def tokens(found: Sequence[dict[str, Any]], now_ms: int) -> Table:
-    """The tokens of /auth/tokens."""
+    """Return a table for the tokens in the reply of /auth/tokens."""
     table = _rights_table("token", "role", "reads", "writes", "may", "expires")
     for token in found:
         left_ms = token["expires_ms"] - now_ms
@@ -92,7 +94,7 @@ def tokens(found: Sequence[dict[str, Any]], now_ms: int) -> Table:
 
 
 def roles(found: Sequence[dict[str, Any]]) -> Table:
-    """The roles of /auth/roles."""
+    """Return a table for the roles in the reply of /auth/roles."""
     table = _rights_table("role", "reads", "writes", "may")
     for role in found:
         table.add_row(role["name"], *_rights(role))
@@ -113,7 +115,9 @@ def _rights(row: dict[str, Any]) -> list[Text]:
 
 
 def versions(document: dict[str, Any]) -> Table:
-    """The versions document of /cluster/version: the newest that each member understands, and what is in use."""
+    """Return a table for the reply of /cluster/version: the newest formats that each member supports, and those
+    in use.
+    """
     table = Table(show_edge=False, pad_edge=False)
     for heading in ("node", "release", *document["in_use"]):
         table.add_column(heading)

@@ -1,13 +1,13 @@
-"""The one judge of health: facts of the nodes come in, findings come out.
+"""Health checks: turns what the nodes report about themselves into a list of findings (problems).
 
-::
-
-    judge ─► availability, members, machines ─► cluster ─► reading
-      └────► findings ◄──── lasting
-
-`reading` turns a node's /status into checked values, `cluster` puts together what several nodes say, the rules in
-`availability`, `members` and `machines` find what is wrong, and `judge` applies them all. `lasting` remembers findings
-from one judgment to the next. Pure: times are passed in.
+    status_client   fetches /status from a node; the only module here that does I/O
+    node_status     parses /status into checked values
+    observations    describes one node, and the whole cluster, as seen from outside
+    rules/          the checks, each of which yields findings
+    remedies        builds the shell commands that findings recommend
+    findings        the `Finding` type
+    evaluation      runs all rules
+    tracker         follows findings over time: when each started and was resolved
 
 `vaultdb status` and `health`, the monitor's page, log and events, `GET /cluster/health` and the metrics all show these
 findings, in the same words.

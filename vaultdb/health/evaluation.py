@@ -1,4 +1,4 @@
-"""Applies all rules."""
+"""Runs all health rules on an observation of the cluster."""
 
 from __future__ import annotations
 
@@ -37,25 +37,32 @@ FAULT_CODES = frozenset(
         machines.DISK_FULL,
     }
 )
-"""Codes that mean that a node is not up, admitted and caught up, with free disk space. While there are any, no other
-node should be taken down on purpose.
+"""The codes of findings which mean that a node is not up, admitted and caught up, or that its disk is full.
+
+While there is such a finding, no other node should be taken down on purpose.
 """
 
 
 def is_fault(finding: Finding) -> bool:
-    """Also of a node that cannot be asked, since its certificate is not accepted."""
+    """Return whether a finding has one of FAULT_CODES, or says that a node cannot be checked because its certificate is
+    rejected.
+    """
     return finding.code in FAULT_CODES or (finding.code, finding.severity) == (machines.CERTIFICATE, Severity.CRITICAL)
 
 
 def evaluate(cluster: ClusterObservation) -> list[Finding]:
-    """Everything that is wrong, the worst first, and what concerns the whole cluster before what concerns a node."""
+    """Return all findings, the most severe first. Within a severity, those about the cluster precede those about a
+    node.
+    """
     found = [finding for rule in _CLUSTER_RULES for finding in rule(cluster)]
     found += [finding for node in cluster.nodes for rule in _NODE_RULES for finding in rule(cluster, node)]
     return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))
 
 
 def evaluate_node(status: NodeStatus, now_ms: int) -> list[Finding]:
-    """The findings of a node that asks no others; none before it knows the members."""
+    """Return the findings that follow from one node's status alone. There are none until the node knows the
+    membership.
+    """
     members = () if status.membership is None else status.membership.members
     nodes = [
         NodeObservation(address=one.address, status=status)

@@ -1,4 +1,4 @@
-"""Findings: problems, in words that every part of VaultDB shows unchanged."""
+"""Defines `Finding`, a problem with the cluster, and its text, which every part of VaultDB shows unchanged."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from typing import Any, NamedTuple
 
 
 class Severity(StrEnum):
-    """Ordered from the worst."""
+    """How serious a finding is. The members are ordered from the most to the least severe."""
 
     CRITICAL = "critical"
     """Clients are refused, or soon will be."""
     WARNING = "warning"
-    """Clients notice little or nothing yet, but somebody should act."""
+    """Clients notice little or nothing yet, but an operator should act."""
     INFO = "info"
-    """It ends by itself."""
+    """The condition will pass without intervention."""
 
 
 SEVERITIES = tuple(Severity)
 
 
 class Remedy(NamedTuple):
-    """A command that finds the cause or mends it."""
+    """A shell command that diagnoses or fixes a problem."""
 
     command: str = ""
-    """Empty: there is nothing to type."""
+    """The command line, or empty if no command is recommended."""
     host: str = ""
-    """The machine on which to type it; empty: the one where the finding is read."""
+    """The host on which to run the command, or empty for the machine where the finding is read."""
 
 
 NO_REMEDY = Remedy()
@@ -36,7 +36,10 @@ NO_REMEDY = Remedy()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """One thing that is wrong. Its `subject` identifies it; everything else may change while it lasts."""
+    """One problem with a node or the cluster. `subject` identifies it; all other fields may change while it lasts.
+
+    The monitor stores findings as JSON, so the field names are part of its file format.
+    """
 
     code: str
     severity: Severity
@@ -45,26 +48,29 @@ class Finding:
     effect: str = ""
     """The effect on clients."""
     node: str = ""
-    """The name of the node concerned; empty: it is the whole cluster."""
+    """The name of the affected node, or empty if the whole cluster is affected."""
     part: str = ""
-    """The part of the node that is concerned: a process, a token, or the node at the other end of a link."""
+    """The affected part: a process, a token, or the node at the other end of a link."""
     since_ms: int | None = None
-    """Wall clock of the observer; None: not known."""
+    """When the problem started, by the observer's wall clock, or None if that is unknown."""
     order: Remedy = NO_REMEDY
     has_duration: bool = True
-    """False: `what` says a time itself, or that something will happen."""
+    """Whether to show how long the problem has lasted. False if `what` contains a time itself, or is a prediction."""
 
     topic: str = ""
-    """Codes of one topic take turns: a node that was down and is now silent has not recovered. Empty: the code."""
+    """Groups codes that describe the same problem: a node that goes from down to silent has not recovered. Defaults to
+    the code.
+    """
     witnesses: tuple[str, ...] = ()
-    """The nodes besides `node` that have to answer before the finding is known to have ended."""
+    """The nodes, besides `node`, that must answer before the finding can count as resolved."""
 
     @property
     def subject(self) -> tuple[str, str, str]:
+        """The key that identifies this finding from one evaluation to the next."""
         return self.topic or self.code, self.node, self.part
 
     def message(self, now_ms: int) -> str:
-        """What, since when, why, and what clients notice."""
+        """Return a message with the problem, its duration, its cause and its effect on clients."""
         lasted_s = 0 if self.since_ms is None or not self.has_duration else (now_ms - self.since_ms) // 1000
         lasted = f" (for {duration(lasted_s)})" if lasted_s > 0 else ""
         why = f": {self.why}" if self.why else ""
@@ -73,16 +79,16 @@ class Finding:
 
     @property
     def advice(self) -> str:
-        """Where to type which command; empty: there is none."""
+        """The remedy as text, such as "On db1, run: ...", or empty if there is none."""
         place = f"On {self.order.host}, run" if self.order.host else "Run"
         return f"{place}: {self.order.command}" if self.order.command else ""
 
     def text(self, now_ms: int) -> str:
-        """Everything, in one line."""
+        """Return the message and the advice as one line."""
         return f"{self.message(now_ms)}. {self.advice}".rstrip()
 
     def to_json(self, now_ms: int) -> dict[str, Any]:
-        """For JSON. A field that does not apply is null."""
+        """Return the finding as a JSON object, with null for fields that do not apply."""
         return {
             "code": self.code,
             "severity": self.severity,
@@ -96,17 +102,17 @@ class Finding:
 
 
 def capitalize(text: str) -> str:
-    """As the beginning of a sentence."""
+    """Return `text` with its first letter in upper case and the rest unchanged."""
     return text[:1].upper() + text[1:]
 
 
 def minute_stamp(at_ms: int) -> str:
-    """Return the minute in UTC, for a name that an advised command creates."""
+    """Format a time in UTC to the minute, for use in the name of a token or backup that a remedy creates."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d-%H%M")
 
 
 def duration(seconds: float) -> str:
-    """Short: 45s, 3m25s, 2h05m, 12d07h."""
+    """Format a duration compactly: 45s, 3m25s, 2h05m, 12d07h."""
     whole = int(seconds)
     if whole < 60:
         return f"{whole}s"

@@ -1,4 +1,4 @@
-"""Combines the answers of several nodes: who has a vote, who leads, and who reaches whom."""
+"""Describes nodes and clusters as seen from outside: who votes, who leads, and which nodes are connected."""
 
 from __future__ import annotations
 
@@ -16,39 +16,44 @@ from vaultdb.runtime.service import Service, is_packaged
 
 
 class LeaderTerm(NamedTuple):
+    """A leader and the term in which it leads."""
+
     term: int
     node_id: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeObservation:
-    """One node, as an observer sees it."""
+    """The state of one node as seen from outside: its status, or the reason why it did not report one.
+
+    The commands, the monitor and the api all describe nodes with this class.
+    """
 
     address: NodeAddress
     status: NodeStatus | None = None
-    """None: it did not answer."""
+    """The node's parsed /status, or None if it did not report one."""
     error: str = ""
-    """Why it did not."""
+    """The reason why there is no status, or empty."""
     is_down: bool = False
-    """It is certain that it does not run: nobody listens at its address."""
+    """True if the node is certainly not running, because nothing listens at its address."""
     refuses_status: bool = False
-    """It answers, but does not say how it is."""
+    """True if the node answered the request for /status with an error."""
     rejects_token: bool = False
-    """That is because it does not accept the observer's token."""
+    """True if that error was 401 or 403: the node does not accept the observer's token."""
     certificate_error: str = ""
-    """Why the observer does not accept its certificate; empty: that is not the reason for its silence."""
+    """The reason why the observer rejected the node's TLS certificate, or empty if it did not."""
     is_pending: bool = False
-    """It has not answered yet, and may be starting."""
+    """True if the node has not answered yet and may still be starting."""
     processes: tuple[ProcessInfo, ...] = ()
-    """Its processes, where the observer sees more of them than the node tells."""
+    """The node's processes, if the observer knows them from another source than `status`."""
     clock_ahead_ms: int = 0
-    """By how much its wall clock was ahead of the observer's when it answered, at least; negative: behind."""
+    """A lower bound on how far the node's wall clock is ahead of the observer's. Negative if it is behind."""
     service: Service | None = None
-    """How it is run, if the observer knows that although the node does not answer."""
+    """How the node is run (systemd, container or launcher), if the observer knows that without a status."""
     has_lost_data: bool = False
-    """It has stopped, or refuses to report its state, because its data is damaged or lost."""
+    """True if the node has stopped, or refuses /status, because its data is damaged or lost."""
     awaits_cluster: bool = False
-    """It refuses to report its state, because it has no data and is not a member yet."""
+    """True if the node refuses /status because it has no data and is not a member yet."""
 
     @property
     def name(self) -> str:
@@ -56,62 +61,69 @@ class NodeObservation:
 
     @property
     def serves(self) -> bool:
-        """It says that it answers linearizable reads."""
+        """Whether the node reports that it is ready, that is, able to answer linearizable reads."""
         return self.status is not None and self.status.not_ready_reason is None
 
     @property
     def host(self) -> str:
-        """Its machine; empty: it can only be this one."""
+        """The node's host name, or empty for a loopback address."""
         return "" if hosts.is_loopback(self.address.host) else self.address.host
 
 
 def clock_ahead_ms(remote_ms: int | None, sent_ms: int, received_ms: int) -> int:
-    """By how much a clock is ahead that said `remote_ms` at some time between the two, at least."""
+    """Return a lower bound on how far a remote clock is ahead of the local one, or a negative number if it is behind.
+
+    The remote clock showed `remote_ms` at some moment between the local times `sent_ms` and `received_ms`.
+    """
     return 0 if remote_ms is None else max(0, remote_ms - received_ms) - max(0, sent_ms - remote_ms)
 
 
 @dataclass(frozen=True)
 class Observer:
-    """The program that looks at the nodes, for sentences about itself and for commands to type."""
+    """The program that checks the nodes: a command, the monitor or a node. Findings use it in messages and remedies."""
 
     name: str = "this command"
     program: str = "vaultdb"
     options: tuple[str, ...] = ()
-    """With which the program finds this cluster."""
+    """The command-line options that select this cluster."""
     token_file: str = ""
-    """Where it looks for its token."""
+    """The file from which the observer reads its token."""
     is_command: bool = True
     """False for a monitor or a node, whose findings are read in another shell or on another machine."""
     is_packaged: bool = False
-    """Its machine has the Debian package, so the machines of the nodes probably have it too."""
+    """True if the observer was installed from the Debian package. The nodes are then assumed to be, too."""
 
     @classmethod
     def for_this_process(cls, name: str, token_file: str = "") -> Observer:
-        """A process that runs for long. Its commands are those of the program that started it."""
+        """Describe this long-running process. Remedies use the program and options that it was started with."""
         program = shlex.join(command_line.absolute_program())
         return cls(name, program, command_line.options(), token_file, is_command=False, is_packaged=is_packaged())
 
     def command(self, *named_leaders: str) -> str:
-        """A command of VaultDB, as it can be typed."""
+        """Return a shell command line that runs VaultDB with the arguments `words` on this cluster."""
         return f"{self.program} {shlex.join([*named_leaders, *self.options])}"
 
 
 @dataclass(frozen=True)
 class ClusterObservation:
+    """The observations of all nodes at one moment, and what follows from them about the cluster."""
+
     nodes: tuple[NodeObservation, ...]
     now_ms: int
-    """Wall clock of the observer."""
+    """The observer's wall clock."""
     observer: Observer = Observer()
 
     @cached_property
     def statuses(self) -> Mapping[int, NodeStatus]:
-        """By the id of the node."""
+        """The status of each node that reported one, by node id."""
         return {node.address.id: node.status for node in self.nodes if node.status is not None}
 
     @cached_property
     def leader(self) -> LeaderTerm | None:
-        """As the nodes have it, in the highest term: a deposed leader may not know yet, and a follower forgets a leader
-        from which it hears nothing. So the leader itself need not have answered.
+        """The leader in the highest term that any node reports, or None.
+
+        The highest term wins because a deposed leader may not know yet that it was deposed. A follower's report is
+        enough, even if the leader did not answer, because a follower forgets a leader that stays silent.
         """
         named_leaders = [
             LeaderTerm(status.term or 0, status.leader_id)
@@ -122,18 +134,22 @@ class ClusterObservation:
         return max(claims + named_leaders, default=None, key=lambda one: (one.term, one in claims))
 
     def _may_lead(self, leader_id: int, reporter: NodeStatus) -> bool:
-        """Not if it answers and denies it, nor if the teller has lost it and has only not noticed what that means."""
+        """Return whether to believe `reporter` that `leader_id` leads.
+
+        The claim is rejected if that node denies it, or if the reporter has lost its connection to it.
+        """
         if leader_id in self.statuses:
             return self.statuses[leader_id].leads
         return not reporter.peers or leader_id in reporter.peers_connected
 
     @property
     def leader_status(self) -> NodeStatus | None:
+        """The leader's own status, or None if there is no leader or it did not answer."""
         return None if self.leader is None else self.statuses.get(self.leader.node_id)
 
     @cached_property
     def voters(self) -> frozenset[int]:
-        """As the newest membership that is told has them, else all nodes."""
+        """The ids of the voters in the newest reported membership, or of all nodes if none was reported."""
         reported = [(status.membership_index, status.voters) for status in self.statuses.values() if status.voters]
         newest = max(reported, key=lambda one: one[0], default=None)
         return frozenset([node.address.id for node in self.nodes] if newest is None else newest[1])
@@ -144,8 +160,10 @@ class ClusterObservation:
 
     @cached_property
     def reachable_voters(self) -> frozenset[int]:
-        """The voters that the leader reaches, with itself; without its answer, the most that any node reaches. If no
-        node says whom it reaches, those that answer.
+        """The ids of the voters that the leader is connected to, including itself.
+
+        Without the leader's status, this is the largest such set of any node. If no node reports its connections, it is
+        the voters that answered.
         """
         leader_status = self.leader_status
         reporters = (
@@ -162,7 +180,9 @@ class ClusterObservation:
 
     @property
     def serves(self) -> bool:
-        """A leader and a quorum of the voters do. Of a voter that does not answer, the word of the others counts."""
+        """Whether there is a leader and a quorum of ready voters. A voter that did not answer counts if it is reachable
+        by the other nodes.
+        """
         if self.leader is None or len(self.clusters) > 1:
             return False
         unready = {node_id for node_id, status in self.statuses.items() if status.not_ready_reason is not None}
@@ -170,7 +190,7 @@ class ClusterObservation:
 
     @property
     def accepts_writes(self) -> bool | None:
-        """None: nobody has told the observer yet, or nobody may."""
+        """Whether the cluster accepts writes, or None if no node has answered yet or the token is rejected."""
         if self.is_starting or self.rejects_token:
             return None
         full = {node_id for node_id, status in self.statuses.items() if status.disk_full}
@@ -178,7 +198,9 @@ class ClusterObservation:
 
     @cached_property
     def clusters(self) -> Mapping[str, list[str]]:
-        """The names of each cluster's nodes, by its id. Nodes of different clusters do not share their data."""
+        """The node names of each cluster, by cluster id. More than one entry means that the nodes do not share their
+        data.
+        """
         found: dict[str, set[str]] = {}
         for node_id, status in self.statuses.items():
             if status.cluster_id:
@@ -189,12 +211,12 @@ class ClusterObservation:
 
     @property
     def rejects_token(self) -> bool:
-        """Nodes answer, and none tells this observer how it is."""
+        """Whether no node reported a status and at least one rejected the observer's token."""
         return not self.statuses and any(node.rejects_token for node in self.nodes)
 
     @property
     def is_starting(self) -> bool:
-        """Nothing is known yet."""
+        """Whether no node has answered yet and at least one may still be starting."""
         return not self.statuses and any(node.is_pending for node in self.nodes)
 
     @property
@@ -212,7 +234,10 @@ class ClusterObservation:
         return " and ".join(self.name_of(node_id) for node_id in sorted(node_ids))
 
     def disconnected_since_ms(self, node_id: int) -> int | None:
-        """Since when the others have no connection to a node: as the leader says, else whoever lost it first."""
+        """Return when the other nodes lost their connection to a node, or None if none reports that.
+
+        The leader's report is preferred. Otherwise, the earliest time is used.
+        """
         reported = [
             (self.leader is not None and reporter == self.leader.node_id, peer.disconnected_ms)
             for reporter, status in self.statuses.items()
@@ -222,7 +247,9 @@ class ClusterObservation:
         return self.now_ms - max(reported)[1] if reported else None
 
     def is_reachable(self, node_id: int) -> bool:
-        """Whether the leader is connected to it or, without its answer, most of the nodes that answer are."""
+        """Return whether the leader is connected to a node. Without the leader's status, most nodes that answered must
+        be.
+        """
         leader_status = self.leader_status
         reporters = [*self.statuses.values()] if leader_status is None else [leader_status]
         return 2 * sum(node_id in status.peers_connected for status in reporters) > len(reporters)

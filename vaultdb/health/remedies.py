@@ -1,7 +1,7 @@
-"""The commands that findings advise, and the machine on which to run each.
+"""Builds the shell commands that findings recommend, each with the host on which to run it.
 
-A command depends on how the node is run (vaultdb/runtime/service.py). If no command is known to work there, none is
-advised.
+The right command depends on how the node is run (see `Service`). If no command is known to work there, none is
+recommended.
 """
 
 from __future__ import annotations
@@ -37,10 +37,12 @@ def service_of(cluster: ClusterObservation, node: NodeObservation) -> Service | 
 
 
 def _reported_service(node: NodeObservation) -> Service | None:
+    """Return how the node is known to be run, or None."""
     return node.service if node.status is None else node.status.service
 
 
 def _infer_service(cluster: ClusterObservation, node: NodeObservation) -> Service | None:
+    """Guess how the node is run from how the other nodes are, preferring those on the same host."""
     others = [(other, service) for other in cluster.nodes if (service := _reported_service(other)) is not None]
     if not others:
         return None
@@ -48,7 +50,7 @@ def _infer_service(cluster: ClusterObservation, node: NodeObservation) -> Servic
     if service.is_launched:  # a node that has joined is not run by the launcher
         return replace(service, is_launched=not service.node_ids or node.address.id in service.node_ids)
     if service.unit is not None and (other.host == node.host or "@" in service.unit.name):
-        return None  # each node has a unit with another name
+        return None  # each node has its own unit, whose name cannot be guessed
     if service.container is not None:
         is_named_after_host = service.container.engine == KUBERNETES and service.container.name == _pod_name(other)
         return replace(
@@ -63,17 +65,17 @@ def _pod_name(node: NodeObservation) -> str:
 
 
 def is_configured(cluster: ClusterObservation, node: NodeObservation) -> bool:
-    """Return whether the configuration file has the node. It does not have those that joined later."""
+    """Return whether the node is listed in the configuration file. Nodes that joined later are not."""
     lists = [service.node_ids for service in map(_reported_service, cluster.nodes) if service and service.node_ids]
     return all(node.address.id in node_ids for node_ids in lists)
 
 
 def restart(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Start a node that is down, or stop it first if it may be running."""
+    """Return the command that starts a node, stopping it first if it may be running."""
     service = service_of(cluster, node)
     if service is None:
         return NO_REMEDY
-    # A launcher ends with its last node.
+    # A launcher exits when its last node does, so it only exists while one of its nodes runs.
     running = [_reported_service(one) or service for one in cluster.nodes if one.host == node.host and not one.is_down]
     if service.is_launched and any(one.is_launched for one in running):
         return vaultdb_command(cluster, node, "restart", node.name)
@@ -95,7 +97,10 @@ def restart(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
 
 
 def reinstall(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Make a node run the installed release. A launcher forks its nodes, so it has to be restarted itself."""
+    """Return the command that makes a node run the installed release.
+
+    A launcher forks its nodes, so the launcher itself has to be restarted.
+    """
     service = service_of(cluster, node)
     if service is None or not service.is_launched:
         return restart(cluster, node)
@@ -104,9 +109,10 @@ def reinstall(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
 
 
 def rebuild(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Replace the data of a node. Where `rebuild` cannot work, show the log instead.
+    """Return the command that replaces a node's data, or the one that shows its log if `rebuild` cannot work.
 
-    It needs a quorum of the other voters. It also stops the node, which would end a container that it runs in.
+    `rebuild` needs a quorum of the other voters. It also stops the node, which would end a container that the node runs
+    in.
     """
     if len(cluster.reachable_voters - {node.address.id}) < cluster.quorum or is_container(cluster, node):
         return logs(cluster, node)
@@ -121,7 +127,9 @@ def is_container(cluster: ClusterObservation, node: NodeObservation) -> bool:
 
 
 def logs(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Show the log of a node. There is no command for one in the foreground, which logs to its standard error."""
+    """Return the command that shows a node's log. There is none for a node in the foreground, which logs to standard
+    error.
+    """
     service = service_of(cluster, node)
     if service is None:
         return NO_REMEDY
@@ -135,7 +143,9 @@ def logs(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
 
 
 def vaultdb_command(cluster: ClusterObservation, node: NodeObservation, *words: str) -> Remedy:
-    """Run a command of VaultDB on the node's machine, with the node's configuration and access to its files."""
+    """Return a VaultDB command that runs on the node's machine, with the node's configuration and access to its
+    files.
+    """
     service = service_of(cluster, node)
     if service is None:
         return NO_REMEDY
@@ -143,14 +153,14 @@ def vaultdb_command(cluster: ClusterObservation, node: NodeObservation, *words: 
 
 
 def version(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Show the release that is installed for the node."""
+    """Return the command that shows which release is installed for the node."""
     return in_node_environment(
         cluster, node, shlex.join([*(service_of(cluster, node) or PACKAGED).program, "--version"])
     )
 
 
 def in_node_environment(cluster: ClusterObservation, node: NodeObservation, command: str) -> Remedy:
-    """Run a command that has to see the same files as the node."""
+    """Wrap `command` so that it sees the same files as the node: on its host, or inside its container."""
     container = (service_of(cluster, node) or PACKAGED).container
     if container is None:
         return Remedy(command, node.host)
@@ -158,12 +168,15 @@ def in_node_environment(cluster: ClusterObservation, node: NodeObservation, comm
 
 
 def on_machine(cluster: ClusterObservation, node: NodeObservation, command: str) -> Remedy:
-    """Run a tool of the operating system. The image has none of them, and the machine of a container is unknown."""
+    """Return `command`, an operating system tool, as a remedy for the node's host.
+
+    There is no such remedy for a container: the image lacks these tools, and the container's host is unknown.
+    """
     return Remedy(command, node.host) if (service_of(cluster, node) or PACKAGED).container is None else NO_REMEDY
 
 
 def _container_command(container: Container, verb: str, rest: str = "") -> Remedy:
-    """The order has no host, because the node's host name is that of the container."""
+    """Return a docker, podman or kubectl command. It names no host, because the node's host name is the container's."""
     if not container.name or container.engine not in (DOCKER, PODMAN, KUBERNETES):
         return NO_REMEDY
     program = "kubectl" if container.engine == KUBERNETES else container.engine

@@ -1,4 +1,4 @@
-"""Remembers findings between judgments: since when each holds, and which have begun and ended."""
+"""Tracks findings across evaluations: how long each has lasted, and which have just started or been resolved."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ _REPORT_DELAY_MS = {
     members.NOT_SERVING: 5_000,
     members.BEHIND: 5_000,
 }
-"""A finding that ends sooner is not told: an election, a restart or a slow answer would bring one each time."""
+"""How long a finding must last before it is reported, by code. Without this delay, every election, restart or slow
+reply would be reported.
+"""
 _SELF_REPORTED = {
     members.FLAPPING,
     machines.SLOW_DISK,
@@ -28,7 +30,9 @@ _SELF_REPORTED = {
     machines.CLOCK_OFF,
     machines.CERTIFICATE,
 }
-"""These findings are still shown while their node is silent. Its other findings stay open without being shown."""
+"""Findings that a node reports about itself, and that are still shown while it is unresponsive. Its other findings stay
+open without being shown.
+"""
 _MEMBER_STATES = (
     {members.DOWN, members.SILENT, members.UNREACHED},
     {members.NO_REPORT},
@@ -46,28 +50,34 @@ _SUPERSEDES = {
     machines.DISK_FULL: {machines.DISK_FILLS},
     **{code: set().union(*_MEMBER_STATES[rank + 1 :]) for rank, codes in enumerate(_MEMBER_STATES) for code in codes},
 }
-"""For each code, the milder ones that cannot be found while it holds for the cluster or for the same node."""
+"""Maps each code to the milder codes that the rules do not report while it applies to the cluster or to the same
+node.
+"""
 RESOLVE_DELAY_MS = 5_000
-"""A finding that is found again within this time has not ended."""
+"""A finding counts as resolved only after it has been absent for this long."""
 
 
 @dataclass(slots=True)
 class _TrackedFinding:
+    """A finding, with the times at which it was first and last seen."""
+
     finding: Finding
     since_ms: int
     seen_ms: int
     announced: Finding | None = None
-    """As it was when it began, in the words that people have read."""
+    """The finding as it was first reported to users, or None if it has not been reported yet."""
     is_restored: bool = False
-    """An earlier observer saw it last."""
+    """True if the finding was loaded from an earlier run and has not been seen since."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResolvedFinding:
+    """A finding that no longer applies, and how long it lasted."""
+
     finding: Finding
     lasted_ms: int
     is_least: bool = False
-    """It ended while nobody watched, so it may have lasted longer."""
+    """True if `lasted_ms` is only a lower bound, because the finding ended while the monitor was not running."""
 
     @property
     def message(self) -> str:
@@ -76,18 +86,18 @@ class ResolvedFinding:
 
 
 class FindingTracker:
-    """Has one episode for each subject. Times are the observer's wall clock."""
+    """Keeps one entry for each finding's subject. All times are from the observer's wall clock."""
 
     def __init__(self) -> None:
         self._tracked: dict[tuple[str, str, str], _TrackedFinding] = {}
         self.current: list[Finding] = []
-        """The findings that hold now and have held for long enough, each with the time since when."""
+        """The findings that apply now and have lasted long enough to be reported, each with `since_ms` set."""
         self.started: list[Finding] = []
-        """Those that the last judgment brought."""
+        """The findings that the latest `update` reported for the first time."""
         self.resolved: list[ResolvedFinding] = []
 
     def restore(self, findings: Iterable[Finding], seen_ms: int) -> None:
-        """Go on from what an earlier observer has told, and saw last at `seen_ms`."""
+        """Load the findings that an earlier run had reported, and last saw at `seen_ms`."""
         for finding in findings:
             since_ms = seen_ms if finding.since_ms is None else finding.since_ms
             self._tracked[finding.subject] = _TrackedFinding(finding, since_ms, seen_ms, finding, is_restored=True)
@@ -96,17 +106,20 @@ class FindingTracker:
         return finding.subject in self._tracked
 
     def is_announced(self, finding: Finding) -> bool:
-        """Return whether a current finding has been among `started`."""
+        """Return whether a current finding has appeared in `started`, now or earlier."""
         return self._tracked[finding.subject].announced is not None
 
     def update(
         self, found: Collection[Finding], now_ms: int, unresponsive: Collection[str] = (), *, is_complete: bool = True
     ) -> None:
-        """Take the findings of a new judgment. `unresponsive`: the nodes that did not answer. Unless it `is_complete`,
-        what an earlier observer saw has not ended.
+        """Process the findings of a new evaluation, and set `current`, `started` and `resolved`.
 
-        A finding does not end while a worse one replaces it, or while the nodes that could report it are silent. A new
-        one does not begin until a worse one that it follows has ended, because it is often only a step of the recovery.
+        `unresponsive` names the nodes that did not answer. Restored findings are only resolved by an evaluation that
+        `is_complete`.
+
+        A finding is not resolved while a worse one supersedes it, or while the nodes that could report it are
+        unresponsive. A new finding does not start until a worse one that preceded it has been resolved, because it is
+        often just a step of the recovery.
         """
         self.current, self.started, self.resolved = [], [], []
         subjects = {finding.subject for finding in found}
@@ -153,9 +166,11 @@ def _supersedes(worse: Finding, milder: Finding) -> bool:
 
 
 def _is_masked(finding: Finding, found: Collection[Finding], unresponsive: Collection[str]) -> bool:
-    """Return whether a finding that was not found may hold all the same."""
+    """Return whether a finding that is missing from `found` may still apply, because the rules could not have
+    seen it.
+    """
     if any(one.code == availability.NO_TOKEN or _supersedes(one, finding) for one in found):
         return True
-    if finding.code in _MEMBER_STATES[0] | _MEMBER_STATES[1]:  # these are about the silence itself
+    if finding.code in _MEMBER_STATES[0] | _MEMBER_STATES[1]:  # these findings are about the missing status itself
         return False
     return any(name in unresponsive for name in (finding.node, *finding.witnesses))

@@ -1,1 +1,12 @@
-"""Data at rest: backups, restored and rebuilt nodes, and looks into what lies on a disk."""
+"""Operations on stored data: backup, restore, repair and inspection.
+
+backup, verify      write a backup, and check one
+restore             create a new cluster from a backup
+rebuild             replace one node's damaged data with a copy from the cluster
+rebuild_plan        the file that lets an interrupted rebuild resume
+auto_rebuild        the stricter conditions for a rebuild without an operator
+recover             create a new cluster from one survivor after the majority is lost
+stopped_node        read the state of a node that is not running
+loginspect          dump and verify a write-ahead log
+owner, progress     helpers for file ownership and progress output
+"""

@@ -1,8 +1,8 @@
-"""Decides whether a node may be rebuilt without an operator (`cluster.auto_rebuild`), and gives the steps to its
-supervisor (supervisor/rebuild.py).
+"""Rebuilds a node without an operator (`cluster.auto_rebuild`). The node's supervisor calls `replace`, then `rejoin`.
 
-The conditions are stricter than those of the command: a mistake costs more if nobody looks. Two nodes that fail at once
-hint at something that a rebuild does not cure, and so does one whose new data is damaged again within a day.
+The conditions are stricter than those of `vaultdb rebuild`, because a mistake costs more when no one is watching. Two
+nodes that fail at once suggest a problem that a rebuild cannot fix, and so does new data that is damaged again within a
+day.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from vaultdb.maintenance.rebuild import Document, Notify, Rebuild, RebuildTarget
 from vaultdb.runtime import clock, disks
 
 INTERVAL_S = 24 * 3600
-"""Between two rebuilds of a node that nobody asked for."""
+"""The minimum time between two automatic rebuilds of a node."""
 _POLL_MS = 1_000
 
 
 def replace(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> None:
-    """Move the node's data aside, and let the cluster take it in anew. Nothing may run on the data.
+    """Move the node's data aside, and add the node to the cluster again as a learner. The node must be stopped.
 
     Raises NotRebuilt.
     """
@@ -35,9 +35,9 @@ def replace(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> None:
 
 
 def rejoin(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> None:
-    """Wait until the running node has all data, and make it what it was. If a command does so, wait for that.
+    """Wait until the running node has caught up, and restore its former role. Raises NotRebuilt.
 
-    Raises NotRebuilt.
+    If a `vaultdb rebuild` command is doing the same, wait for it to finish.
     """
     work = _rebuild(node, cluster, notify)
     is_done = False
@@ -62,6 +62,7 @@ def _rebuild(node: NodeConfig, cluster: RebuildTarget, notify: Notify) -> Rebuil
 
 @contextlib.contextmanager
 def _as_not_rebuilt() -> Iterator[None]:
+    """Convert any VaultError into NotRebuilt."""
     try:
         yield
     except VaultError as error:
@@ -69,6 +70,9 @@ def _as_not_rebuilt() -> Iterator[None]:
 
 
 def _check_others(document: Document, row: Document) -> None:
+    """Raise Unavailable unless all other members are connected and caught up, and no membership change is in
+    progress.
+    """
     unhealthy = [
         str(member["name"] or member["id"])
         for member in document["members"]
@@ -81,7 +85,9 @@ def _check_others(document: Document, row: Document) -> None:
 
 
 def _check_interval(node: NodeConfig) -> None:
-    """The name of the data that was moved aside says when that was."""
+    """Raise Unavailable if the node was rebuilt within INTERVAL_S. The time is in the name of the directory that was
+    moved aside.
+    """
     names = os.listdir(node.config.data_path)
     found = (re.fullmatch(rf"{re.escape(node.name)}\.damaged-(\d{{1,15}})", name) for name in names)
     last_s = max((int(match[1]) for match in found if match), default=0)
@@ -90,7 +96,7 @@ def _check_interval(node: NodeConfig) -> None:
 
 
 def _check_space(node: NodeConfig) -> None:
-    """The damaged data stays, so there must be room for as much again."""
+    """Raise Unavailable unless the disk has room for a second copy of the data, because the damaged copy is kept."""
     needed = _size(node.data_dir) + node.config.disk.reserve_bytes
     free = disks.free_bytes(node.config.data_path)
     if free < needed:
@@ -101,7 +107,7 @@ def _check_space(node: NodeConfig) -> None:
 
 
 def _size(directory: Path) -> int:
-    """Bytes on disk of all files below it."""
+    """Return the disk space used by all files under `directory`, in bytes."""
     total = 0
     for parent, _, names in os.walk(directory):
         for name in names:
@@ -112,7 +118,7 @@ def _size(directory: Path) -> int:
 
 @contextlib.contextmanager
 def _no_progress(_entries: int) -> Iterator[Advance]:
-    """`/status` and the findings show how far the node is."""
+    """Discard progress updates. `/status` and the health findings already show the node's progress."""
 
     def advance(_more: int) -> None: ...
 

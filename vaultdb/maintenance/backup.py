@@ -1,4 +1,5 @@
-"""Writes a backup: from the tar that a node sends, which is checked as it arrives, or from the data of a stopped node.
+"""Writes a backup, either from the tar stream that a node sends, which is verified as it arrives, or from a stopped
+node's data.
 
 A backup is complete if and only if it has a manifest, which is written last. A new directory is built as DIR.partial
 and then renamed. An existing one cannot be replaced, because it may be a mount point or the working directory of a
@@ -34,7 +35,7 @@ _MANIFEST_BYTES_MAX = limits.MESSAGE_BYTES_MAX
 
 
 class BackupStream(Protocol):
-    """A backup as it arrives. Reading may raise OSError or HTTPException, and fewer bytes mean the end."""
+    """The body of a backup download. `read` may raise OSError or HTTPException, and returns no bytes at the end."""
 
     def read(self, size: int, /) -> bytes: ...
 
@@ -56,10 +57,10 @@ def check_target(target: Path) -> None:
 
 
 def receive(stream: BackupStream, size_bytes: int, target: Path, on_bytes: Callable[[int], None]) -> Manifest:
-    """Write the backup that `stream` brings, a tar of `size_bytes`, as the directory `target`, durably.
+    """Unpack `stream`, a tar archive of `size_bytes`, durably into the directory `target`, and return its manifest.
 
-    Raises Unavailable when the stream ends too early or `target` is taken, CorruptData when what came is not what it
-    says it is, IoFailed. Then nothing is left.
+    Raises Unavailable if the stream ends early or `target` is in use, CorruptData if the content does not match the
+    manifest, or IoFailed. Nothing is left behind after an error.
     """
     with _staged(target) as partial:
         manifest = _unpack(_TarReader(stream, size_bytes, on_bytes), partial)
@@ -68,10 +69,10 @@ def receive(stream: BackupStream, size_bytes: int, target: Path, on_bytes: Calla
 
 
 def copy(node_dir: Path, target: Path, settings: StorageSettings) -> CapturedState:
-    """Write all that the stopped node in `node_dir` has as the backup `target`, durably.
+    """Write the full state of the stopped node in `node_dir` durably as a backup to `target`.
 
-    Raises Unavailable when `target` is taken, AlreadyOwned when the node runs, CorruptData when its data is damaged,
-    IoFailed. Then nothing is left.
+    Raises Unavailable if `target` is in use, AlreadyOwned if the node is running, CorruptData if its data is damaged,
+    or IoFailed. Nothing is left behind after an error.
     """
     with _staged(target) as partial, stopped_node.locked(node_dir):
         state = partial / "state"
@@ -95,7 +96,9 @@ def discard(target: Path, manifest: Manifest, *, keep_directory: bool) -> None:
 
 @contextlib.contextmanager
 def _staged(target: Path) -> Iterator[Path]:
-    """A new directory for the files of a backup, which is gone after the block. OSError becomes IoFailed."""
+    """Yield a new staging directory for a backup's files, and remove it afterwards. OSError is converted to
+    IoFailed.
+    """
     check_target(target)
     partial = _staging_path(target)
     try:
@@ -131,7 +134,7 @@ def _publish(partial: Path, target: Path, manifest: Manifest) -> None:
 
 
 def summary(target: Path, manifest: Manifest, keys: str, begun_ns: int) -> str:
-    """Of a backup that is made; `keys` in words."""
+    """Return the line that reports a finished backup. `keys` is a phrase such as "12 keys"."""
     seconds = (clock.monotonic_ns() - begun_ns) / clock.NS_PER_S
     return (
         f"{target}: {keys}, {progress.size_text(manifest.total_bytes)}, revision {manifest.revision}, index"
@@ -169,7 +172,9 @@ def _write(content: Iterator[bytes], file: ManifestFile, directory: Path) -> Non
 
 
 class _TarReader:
-    """Reads exactly what api/gateway/backup.py sends: plain files, and a Content-Length that tells where it ends."""
+    """Reads the simple tar archives that a node sends as a backup: regular files only, with a total size that is known
+    in advance.
+    """
 
     def __init__(self, stream: BackupStream, size_bytes: int, on_bytes: Callable[[int], None]) -> None:
         self._stream = stream
@@ -177,7 +182,7 @@ class _TarReader:
         self._on_bytes = on_bytes
 
     def member(self) -> tuple[str, int]:
-        """Name and size of the next one."""
+        """Read the next header, and return the name and size of its file."""
         try:
             header = tarfile.TarInfo.frombuf(self._read(tarfile.BLOCKSIZE), "utf-8", "surrogateescape")
         except tarfile.HeaderError as error:
@@ -189,7 +194,7 @@ class _TarReader:
         return header.name, header.size
 
     def content(self, size_bytes: int) -> Iterator[bytes]:
-        """Of the member whose header was read; to be read to its end."""
+        """Yield the content of the file whose header was just read. The caller must consume all of it."""
         left = size_bytes
         while left:
             chunk = self._read(min(_CHUNK_BYTES, left))
@@ -198,13 +203,13 @@ class _TarReader:
         self._read(-size_bytes % tarfile.BLOCKSIZE)
 
     def finish(self) -> None:
-        """There is nothing but zeros left."""
+        """Read the rest of the archive, and raise CorruptData unless it is all zeros."""
         while self._left:
             if any(self._read(min(_CHUNK_BYTES, self._left))):
                 raise CorruptData("the backup goes on behind what its manifest names")
 
     def _read(self, size_bytes: int) -> bytes:
-        """Exactly so many."""
+        """Read exactly `size_bytes`. Raises Unavailable if the stream ends or fails before that."""
         data = b""
         while len(data) < size_bytes:
             try:

@@ -1,4 +1,6 @@
-"""Looks into a write-ahead log for `vaultdb log dump` and `vaultdb log verify`. Reads only; the node may be running."""
+"""Reads a write-ahead log for `vaultdb log dump` and `vaultdb log verify`. It writes nothing, so the node may be
+running.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from vaultdb.consensus.log.segment_reader import SegmentEnd, SegmentFile, Segmen
 from vaultdb.errors import CorruptData, NotFound
 
 _KINDS = ("no-op", "command", "membership")
-"""By raft.messages.EntryKind; a test compares."""
+"""The names of the entry kinds, indexed by Raft's `EntryKind`. A test keeps the two in sync."""
 _NO_VOTE = -1
 _REBUILD_ADVICE = (
     "The node will not start on it, rather than vote with a part of its log. Do not mend or delete files by hand:"
@@ -24,10 +26,10 @@ _REBUILD_ADVICE = (
 
 
 def find_segments(path: Path) -> list[tuple[Path, int, bool]]:
-    """(file, number, whether records may be missing at its end) of the segments at `path`: a node's data directory, its
-    log directory or one segment file. Raises NotFound with a sentence.
+    """Return (file, number, is_last) for each segment at `path`: a data directory, a log directory or one segment file.
 
-    Some may be missing in the newest, and in the one before it when the newest was only being begun.
+    `is_last` means that the segment may end in an incomplete record. That applies to the newest segment, and to the one
+    before it if the newest was still being created. Raises NotFound.
     """
     if path.is_file():
         directory, wanted = path.parent, path.name.removesuffix(".log")
@@ -50,7 +52,7 @@ def _first_open(directory: Path, numbers: list[int]) -> int:
 
 
 def dump(path: Path, *, as_json: bool) -> Iterator[str]:
-    """Line by line. Raises NotFound."""
+    """Yield a line of text or JSON for each segment header, record and segment end. Raises NotFound."""
     for row in _rows(path):
         yield json.dumps(row) if as_json else _line(row)
 
@@ -59,7 +61,7 @@ def _rows(path: Path) -> Iterator[dict[str, Any]]:
     for file, number, is_last in find_segments(path):
         try:
             segment = SegmentFile(file, number, is_last=is_last)
-        except FileNotFoundError:  # cut off meanwhile
+        except FileNotFoundError:  # the running node has deleted it since
             continue
         end = segment.header_bytes
         yield _segment_row(segment)
@@ -108,7 +110,7 @@ def _membership(encoded: bytes) -> Any:
         fields = json.loads(encoded) if encoded else None
         if isinstance(fields, dict) and fields.get("context"):
             fields["context"] = json.loads(fields["context"])
-    except ValueError:  # not for us to judge: the context is the driver's
+    except ValueError:  # show it as it is; the context belongs to the consensus driver
         pass
     return fields
 
@@ -154,23 +156,25 @@ def _entries(entries: list[dict[str, Any]]) -> str:
     return text + "".join(f"\n    {one['index']}: membership {json.dumps(one['membership'])}" for one in changes)
 
 
-# How far it goes.
+# The end of a log.
 
 
 @dataclass(frozen=True)
 class LogEnd:
-    """Of a log: of two logs of one cluster, the one with the higher term, then index, has whatever was committed and
-    either of them holds (paper §5.4.1).
+    """The position of a log's last entry, and the cluster that the log belongs to.
+
+    Of two logs of one cluster, the one with the higher (term, index) contains every committed entry that either has
+    (Raft paper, §5.4.1).
     """
 
     term: int
     index: int
     commit: int
-    """Known to be committed when the node last wrote to its log; more may be."""
+    """The commit index at the node's last write to its log. Later entries may be committed too."""
     cluster: str
     node: int
     cluster_id: str
-    """Empty while the cluster was being formed."""
+    """The cluster's id, or empty if the cluster was still being formed."""
     voters: frozenset[int]
 
     @property
@@ -179,8 +183,9 @@ class LogEnd:
 
 
 def end_of(path: Path) -> LogEnd:
-    """The log at `path`, as `find_segments` takes it. Only its newest part is read. Raises NotFound, or CorruptData
-    when that is damaged.
+    """Return the end of the log at `path` (see `find_segments`), reading only its newest segment.
+
+    Raises NotFound, or CorruptData if that segment is damaged.
     """
     for file, number, is_last in reversed(find_segments(path)):
         segment = SegmentFile(file, number, is_last=is_last)
@@ -195,7 +200,7 @@ def end_of(path: Path) -> LogEnd:
 
 
 def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:
-    """Where the last record ends, and the last entry, in this segment or before it."""
+    """Return the offset after the segment's last record, and the end of the log as of this segment."""
     end, commit = segment.header_bytes, header.commit
     term, index = header.base_term, header.base_index
     memberships = [(0, _membership(header.membership))]
@@ -217,13 +222,15 @@ def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:
 
 
 class LogVerdict(NamedTuple):
+    """The result of verifying a log, with the messages to print."""
+
     is_clean: bool
-    """No damage; a torn tail is none."""
+    """True if the log is undamaged. A torn write at its end does not count as damage."""
     messages: list[str]
 
 
 def verify(path: Path) -> LogVerdict:
-    """By the rules of recovery (consensus/log/format.py), but changing nothing. Raises NotFound."""
+    """Check a log by the rules that a starting node applies, but without changing it. Raises NotFound."""
     found = _LogVerifier()
     end: LogEnd | None = None
     for file, number, is_last in reversed(find_segments(path)):
@@ -243,14 +250,14 @@ def verify(path: Path) -> LogVerdict:
 
 
 class _LogVerifier:
-    """Takes segments from the newest back to the one that begins the log."""
+    """Collects problems in a log. Segments must be added from the newest back to the one that begins the log."""
 
     def __init__(self) -> None:
         self._faults: list[str] = []
         self._remarks: list[str] = []
         self._headers: list[SegmentHeader] = []
         self._ranges: list[tuple[int, int, int]] = []
-        """(base index, last index, last commit), newest segment first."""
+        """The (base index, last index, last commit index) of each segment, the newest first."""
         self._records = 0
         self._bytes = 0
 

@@ -1,4 +1,4 @@
-"""Data that root makes for a service of another user belongs to that user, who could not open it otherwise."""
+"""Hands files that root has created to the user who runs the node, who could not open them otherwise."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ from pathlib import Path
 
 
 def copy_owner(path: Path, like: Path) -> None:
-    """Give `path`, and all that is in it, to the owner and group of `like`. Only root can, so others change nothing.
-
-    Raises OSError.
+    """Give `path` and everything under it the owner and group of `like`. Does nothing unless run as root. Raises
+    OSError.
     """
     if os.geteuid() != 0:
         return
@@ -18,5 +17,5 @@ def copy_owner(path: Path, like: Path) -> None:
     os.lchown(path, owner.st_uid, owner.st_gid)
     for directory, directories, files in os.walk(path):
         for name in (*directories, *files):
-            with contextlib.suppress(FileNotFoundError):  # a node that runs on it deletes files
+            with contextlib.suppress(FileNotFoundError):  # a running node may delete files
                 os.lchown(os.path.join(directory, name), owner.st_uid, owner.st_gid)

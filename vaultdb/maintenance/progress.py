@@ -1,4 +1,6 @@
-"""Progress of long work on standard error: a bar on a terminal, elsewhere a line now and then."""
+"""Shows the progress of a long operation on standard error: as a bar on a terminal, and as occasional lines
+elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -20,17 +22,20 @@ from rich.progress import (
 from vaultdb import limits
 
 Advance = Callable[[int], None]
-"""Is told how much more is done."""
+"""A callback that receives the amount of work done since its last call."""
 
 LINES_MAX = 10
-"""Of the whole work, where there is no terminal."""
+"""The number of progress lines for a whole operation when the output is not a terminal."""
 FIRST_REPORT = 100_000
-"""Of a whole that nobody knows: a line here, and whenever twice as much is done."""
+"""If the total is unknown, a line is printed at this amount, and then whenever the amount has doubled."""
 
 
 @contextmanager
 def display(title: str, total: int | None, unit: str = "bytes", console: Console | None = None) -> Iterator[Advance]:
-    """While the block runs. `total` in `unit`, None if unknown; anything but bytes is only counted."""
+    """Show progress while the block runs, and yield the callback that advances it.
+
+    `total` is measured in `unit`, or None if it is unknown. Only bytes are shown with a transfer rate.
+    """
     console = console or Console(stderr=True)
     if not console.is_terminal:
         yield _LineProgress(title, total, unit, console).advance
@@ -43,7 +48,7 @@ def display(title: str, total: int | None, unit: str = "bytes", console: Console
 
 
 def size_text(size_bytes: int) -> str:
-    """As people read it: 512 B, 1.5 KiB, 12.3 GiB."""
+    """Format a size for people: 512 B, 1.5 KiB, 12.3 GiB."""
     size, units = float(size_bytes), iter(("KiB", "MiB", "GiB", "TiB"))
     unit = "B"
     while size >= limits.KIB and (larger := next(units, None)):

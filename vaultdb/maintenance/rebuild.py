@@ -1,11 +1,12 @@
-"""A node whose disk is damaged gets its data anew from the others: removed, emptied, added as a learner, promoted.
+"""Rebuilds a node with damaged data: removes it from the cluster, empties it, adds it as a learner, and promotes it.
 
-Each step finds out whether it is done already, so the command, given again after an interruption, goes on. What it has
-to know for that stands beside the data directory, in NODE.rebuild.json, from before the first step to after the last.
+Each step checks whether it is already done, so running the command again resumes an interrupted rebuild. The state
+needed for that is kept next to the data directory, in NODE.rebuild.json, from before the first step until after the
+last.
 
-The damaged data is moved out of the data directory once nothing runs on it and the node is no member. The directory
-itself stays, its lock is held, and it has an identity from before the log goes: whoever starts the node in the middle
-of this, or after it was broken off, finds a node that waits to be told its members, not one that founds a cluster.
+The damaged data is moved out of the data directory once the node is stopped and no longer a member. The directory
+itself stays, its lock is held, and an identity file is written before the log is moved. So if the node is started
+during a rebuild or after an interrupted one, it waits to learn its membership instead of founding a new cluster.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from vaultdb.runtime.failpoints import reach
 from vaultdb.supervisor.ownership import DataLock
 
 STALLED_MS = 120_000
-"""A node that has come no nearer to the leader for this long is not waited for any more."""
+"""A rebuild stops waiting for a node that has made no progress for this long."""
 _STOP_GRACE_MS = 5_000
 _POLL_MS = 200
 _VOTING_ROLES = ("voter", "joining", "leaving")
@@ -45,13 +46,13 @@ Notify = Callable[[str], None]
 
 
 class RemovalCheck(Protocol):
-    """Raises Unavailable if the node of `row` must not be removed; `force`: even if it leads."""
+    """A check that raises Unavailable if the member `row` must not be removed. `force` allows removing the leader."""
 
     def __call__(self, document: Document, row: Document, *, force: bool) -> None: ...
 
 
 class RebuildTarget(Protocol):
-    """The running cluster, as a rebuild needs it."""
+    """The part of the admin client that a rebuild needs."""
 
     def members(self) -> Document: ...
 
@@ -61,12 +62,12 @@ class RebuildTarget(Protocol):
 
 
 class Rebuild:
-    """One node of `config`, or one that joined, while the cluster runs."""
+    """The rebuild of one node, configured or joined, while the rest of the cluster keeps running."""
 
     def __init__(
         self, config: Config, name: str, cluster: RebuildTarget, notify: Notify, check: RemovalCheck | None = None
     ) -> None:
-        """`check` says whether the node can be removed; default: `check_possible`."""
+        """`check` decides whether the node may be removed. The default is `check_possible`."""
         self._config = config
         self._name = name
         self._cluster = cluster
@@ -76,11 +77,11 @@ class Rebuild:
         self._lock_path = config.data_path / f"{name}.rebuild.lock"
 
     def run(self, *, force: bool, discard: bool, progress: Callable[[int], AbstractContextManager[Advance]]) -> None:
-        """Return when the node is caught up and what it was before. `progress` shows how it gets there, out of so many
-        log entries.
+        """Run the whole rebuild, and return once the node has caught up and has its former role.
 
-        Raises Unavailable when the node must not or cannot be rebuilt now, AlreadyOwned when somebody else does it,
-        what the cluster refuses, IoFailed.
+        `progress` is called with the number of log entries to catch up on. Raises Unavailable if the node cannot be
+        rebuilt now, AlreadyOwned if another process is rebuilding it, IoFailed, and any error with which the cluster
+        refuses a change.
         """
         with self._locked():
             plan = self._plan(force=force)
@@ -89,15 +90,18 @@ class Rebuild:
             self._finish(plan, node, progress, discard=discard)
 
     def replace(self) -> None:
-        """The steps before the node starts, for a caller who has stopped it and holds the lock on its data. Raises as
-        `run` does.
+        """Run the steps that precede the node's start. The caller must have stopped the node and hold its data lock.
+
+        Raises the same errors as `run`.
         """
         with self._locked():
             plan = self._plan(force=False)
             self._replace(plan, self._node(plan.me, (plan.me,)))
 
     def rejoin(self, progress: Callable[[int], AbstractContextManager[Advance]]) -> None:
-        """The steps after that, while the node runs; none, if no rebuild was begun. Raises as `run` does."""
+        """Run the steps that follow the node's start, or do nothing if no rebuild is in progress. Raises the same
+        errors as `run`.
+        """
         with self._locked():
             plan = self._plan_file.read()
             if plan is None:
@@ -126,7 +130,7 @@ class Rebuild:
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
-        """Raises AlreadyOwned while somebody else rebuilds the node."""
+        """Hold the rebuild lock during the block. Raises AlreadyOwned if another process is rebuilding the node."""
         lock = DataLock.acquire(self._lock_path)
         try:
             yield
@@ -136,7 +140,7 @@ class Rebuild:
     # The plan.
 
     def _plan(self, *, force: bool) -> RebuildPlan:
-        """The one that was begun, unless it is of no use any more; else a new one."""
+        """Return the plan of an interrupted rebuild. If there is none or it is obsolete, write and return a new one."""
         plan = self._plan_file.read()
         document = self._cluster.members()
         row = find_member(document, self._name)
@@ -154,7 +158,10 @@ class Rebuild:
         return plan
 
     def _prepare_removal(self, document: Document, row: Document, *, force: bool) -> None:
-        """Raises Unavailable when the others cannot do without it, or when it is not this machine's."""
+        """Check that the node can be removed, and transfer the leadership if it leads.
+
+        Raises Unavailable if the others would have no quorum without it, or if it runs on another machine.
+        """
         self._check(document, row, force=force)
         me = _address(row)
         node = self._node(me, (me,))
@@ -165,20 +172,23 @@ class Rebuild:
             self._notify(f"Node {self._cluster.transfer(None)['leader']} leads now, instead of {self._name}.")
 
     def _is_obsolete(self, plan: RebuildPlan, row: Document | None) -> bool:
-        """The cluster knows a later disk of the node than the one to be given up, and it is that one which is damaged
-        now: the plan was left behind, and the node brought to its end by hand.
+        """Return whether the plan was left over from an earlier rebuild that someone finished by hand.
+
+        In that case the cluster knows a newer log of the node than the one in the plan, and it is the newer one that is
+        damaged now.
         """
         if row is None or row["incarnation"] in ("", plan.incarnation):
             return False
         if not plan.moved:
             return True
         if row["connected"] and row["caught_up"]:
-            return False  # well: there is nothing left but to end the plan
+            return False  # the node is healthy, so only the cleanup is left
         if plan.votes:
             return row["role"] in _VOTING_ROLES
         return view.read_node_files(self._node(plan.me, (plan.me,))).failure is not None
 
     def _unused_aside_name(self) -> str:
+        """Return an unused name, with a timestamp, for the directory that will hold the damaged data."""
         stamp = clock.wall_ms() // 1000
         while (self._config.data_path / (name := f"{self._name}.damaged-{stamp}")).exists():
             stamp += 1
@@ -187,19 +197,19 @@ class Rebuild:
     # The steps.
 
     def _stop_and_replace(self, plan: RebuildPlan) -> NodeConfig:
-        """Take the steps during which nothing may run on the data. Returns the node as it must be started
-        afterwards.
-        """
+        """Stop the node, replace its data, and return the configuration with which to start it again."""
         node = self._node(plan.me, (plan.me,))
         if not plan.moved:
             self._stop(node)
         with contextlib.ExitStack() as cleanup:
-            if not plan.moved or not processes.of_node(node):  # it may have been started, before a command broke off
+            if not plan.moved or not processes.of_node(node):  # an interrupted rebuild may have started it already
                 cleanup.callback(DataLock.acquire(node.lock_path, grace_ms=_STOP_GRACE_MS).release)
             return self._replace(plan, node)
 
     def _replace(self, plan: RebuildPlan, node: NodeConfig) -> NodeConfig:
-        """Nothing runs on the data, nor can be started there."""
+        """Remove the node, empty it, and add it again. The caller must ensure that it is stopped and cannot be
+        started.
+        """
         if not plan.moved:
             self._remove_member(plan, node)
         joined = self._add_member(plan)
@@ -210,6 +220,7 @@ class Rebuild:
         return joined
 
     def _remove_member(self, plan: RebuildPlan, node: NodeConfig) -> None:
+        """Remove the node from the cluster, write its identity file, and move its data aside."""
         document = self._wait_until_disconnected()
         row = find_member(document, self._name)
         if row is not None:
@@ -229,7 +240,7 @@ class Rebuild:
             copy_owner(aside, self._config.data_path)
             checkpoint.sync_directory(aside)
             checkpoint.sync_directory(node.data_dir)
-            node.supervisor_status_path.unlink(missing_ok=True)  # why its last life failed is of no interest any more
+            node.supervisor_status_path.unlink(missing_ok=True)  # the recorded failure concerns the old data
         except OSError as error:
             raise IoFailed(f"{node.data_dir} cannot be emptied into {aside}: {error.strerror}") from error
         reach("rebuild.emptied")
@@ -238,7 +249,10 @@ class Rebuild:
         self._notify(f"Its data is in {aside} now.")
 
     def _wait_until_disconnected(self) -> Document:
-        """The members, once the others have no connection to it: it does not run, here or elsewhere."""
+        """Wait until the cluster has no connection to the node, and return the members document.
+
+        This proves that the node is not running on another machine. Raises Unavailable after a timeout.
+        """
         deadline_ns = clock.deadline_after_ms(_STOP_GRACE_MS)
         while True:
             document = self._cluster.members()
@@ -250,7 +264,7 @@ class Rebuild:
             clock.sleep_ms(_POLL_MS)
 
     def _add_member(self, plan: RebuildPlan) -> NodeConfig:
-        """A member, whose identity says under which id."""
+        """Add the node as a learner unless it is a member, write its identity file, and return its configuration."""
         document = self._cluster.members()
         row = find_member(document, self._name)
         if row is None:
@@ -261,7 +275,7 @@ class Rebuild:
 
                 change["public_key"] = credentials.public_key_of(self._config, self._name)
             if not listed:
-                del change["id"]  # the cluster gives another
+                del change["id"]  # the cluster assigns a new id
             document = self._cluster.change(change)
             reach("rebuild.added")
             row = find_member(document, self._name)
@@ -286,7 +300,7 @@ class Rebuild:
             self._notify(f"No launcher keeps {self._name}: start it now, as it was started before; this command waits.")
 
     def _stop(self, node: NodeConfig) -> None:
-        """Clean if it can, else not: what is on its disk is given up in any case."""
+        """Stop the node cleanly, or kill it if that takes too long. Its data is being discarded anyway."""
         living = [identity for identity in processes.of_node(node) if identity.is_alive()]
         if not living:
             return
@@ -304,7 +318,7 @@ class Rebuild:
     def _wait_until_caught_up(
         self, node: NodeConfig, progress: Callable[[int], AbstractContextManager[Advance]]
     ) -> None:
-        """Raises Unavailable when it ends, or comes no nearer for STALLED_MS."""
+        """Wait until the node has caught up. Raises Unavailable if it fails, or makes no progress for STALLED_MS."""
         stall_timer = _StallTimer(self._name)
         reached, received_percent = 0, None
         with progress(_highest_match_index(self._cluster.members())) as advance:
@@ -332,7 +346,11 @@ class Rebuild:
         self._notify(f"{self._name} is a voter.")
 
     def _clean_up(self, aside: Path, *, discard: bool) -> None:
-        """The plan goes first: what of it is left to be done can be done by hand, and must not be done to new data."""
+        """Delete the plan and the lock file and, with `discard`, the damaged data.
+
+        The plan is deleted first: the rest can be done by hand, whereas a leftover plan could be applied to the new
+        data.
+        """
         try:
             self._plan_file.path.unlink()
             checkpoint.sync_directory(self._config.data_path)
@@ -345,13 +363,16 @@ class Rebuild:
                 f"{self._name} is rebuilt, but {error.filename or aside} cannot be deleted: {error.strerror}"
             ) from error
 
-    # Looking at how things stand.
+    # Helpers.
 
     def _node(self, me: NodeAddress, members: tuple[NodeAddress, ...]) -> NodeConfig:
         return NodeConfig(configuration.with_nodes(self._config, members, _SOURCE), me, joins=True)
 
     def _row(self) -> Document | None:
-        """None while there is no leader who knows. Raises ChangeRefused when it is no member any more."""
+        """Return the node's row in the members document, or None while no leader answers.
+
+        Raises ChangeRefused if the node is no longer a member.
+        """
         try:
             document = self._cluster.members()
         except Unavailable:
@@ -363,14 +384,14 @@ class Rebuild:
 
 
 class _StallTimer:
-    """Waiting for something that ought to come."""
+    """A deadline of STALLED_MS for a polling loop. Create a new one whenever there is progress."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._deadline_ns = clock.deadline_after_ms(STALLED_MS)
 
     def wait(self, state: str) -> None:
-        """A moment. Raises Unavailable, saying how things stand, when it took too long."""
+        """Sleep for one poll interval. After the deadline, raise Unavailable with `state` in the message instead."""
         if clock.ms_until(self._deadline_ns) <= 0:
             raise Unavailable(
                 f"{self._name} {state}, for {STALLED_MS // 1000} s; the same command, given again, goes on"
@@ -383,11 +404,13 @@ def find_member(document: Document, name: str) -> Document | None:
 
 
 def check_possible(document: Document, row: Document, *, force: bool) -> None:
-    """Raises Unavailable when the others could not decide without it, and unless `force` when it leads."""
+    """Raise Unavailable if the other voters have no quorum without the member `row`, or if it leads and `force` is
+    false.
+    """
     name = row["name"]
     voters = [member for member in document["members"] if member["role"] in _VOTING_ROLES]
     connected = sum(member["connected"] for member in voters if member["id"] != row["id"])
-    needed = len(voters) // 2 + 1  # of the present voters, for its removal; the vote on its promotion needs no more
+    needed = len(voters) // 2 + 1  # a quorum for the removal; the later promotion needs no larger one
     if connected < needed:
         raise Unavailable(
             f"{name} cannot be rebuilt: {connected} of the other voters are connected, and {needed} are needed to"
@@ -398,7 +421,9 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
 
 
 def _check_disk(node: NodeConfig) -> None:
-    """Raises Unavailable if the data cannot be renamed to where it is to be kept."""
+    """Raise Unavailable if the node's data is on another file system than its parent, and so cannot be moved aside by
+    renaming.
+    """
     parent = node.config.data_path
     if node.data_dir.exists() and node.data_dir.stat().st_dev != parent.stat().st_dev:
         raise Unavailable(
@@ -408,14 +433,16 @@ def _check_disk(node: NodeConfig) -> None:
 
 
 def _unused_path(path: Path) -> Path:
-    """`path`, or one like it where nothing is: somebody may have started the node while half of its data was moved."""
+    """Return `path`, with a suffix if it exists. It can exist if the node was started when only half of its data had
+    been moved.
+    """
     while os.path.lexists(path):
         path = path.with_name(path.name + ".again")
     return path
 
 
 def _highest_match_index(document: Document) -> int:
-    """The last log index that anybody is known to have."""
+    """Return the highest log index that any member is known to have."""
     return max((row["match_index"] or 0 for row in document["members"]), default=0)
 
 

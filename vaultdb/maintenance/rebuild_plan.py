@@ -1,4 +1,4 @@
-"""What a rebuild has to know when it goes on after an interruption, in NODE.rebuild.json."""
+"""Reads and writes NODE.rebuild.json, which has the state needed to resume an interrupted rebuild."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from vaultdb.supervisor.ownership import make_data_dir
 
 @dataclass(frozen=True)
 class RebuildPlan:
-    """The node under repair."""
+    """The node that is being rebuilt, and how far the rebuild has come. The field names are those of the file."""
 
     me: NodeAddress
     aside: str
-    """Name of the directory that the damaged data gets."""
+    """The name of the directory that the damaged data is moved to."""
     votes: bool
-    """It is to be a voter again."""
+    """True if the node was a voter, and must be promoted again."""
     incarnation: str
-    """Of the disk that is given up, as the cluster knows it."""
+    """The id of the damaged log, as shown in /cluster/members."""
     moved: bool = False
-    """The damaged data is in `aside`: what the data directory holds now is the new."""
+    """True once the damaged data is in `aside`. Anything in the data directory is new from then on."""
 
 
 class RebuildPlanFile:
-    """Exists from before the first step to after the last."""
+    """The file with a `RebuildPlan`. It exists from before the first step of a rebuild until after the last."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

@@ -1,12 +1,12 @@
-"""A cluster whose majority is lost goes on as a new one, of one node, with what the best survivor has.
+"""Recovers from the loss of a majority by creating a new single-node cluster from the most up-to-date survivor.
 
-All is made in `.recovering` in the data directory, and nothing else is touched until then: a command that was killed is
-given again, and begins anew. At the end that directory holds the node's new data and a plan, and takes the name
-`.restoring`, with which no node starts. Only then the old data moves aside and the new into its place. Broken off
-there, the same command goes on with the plan.
+The new data is built in `.recovering` in the data directory, and nothing else is touched, so a killed command can
+simply start over. When that directory holds the new data and a plan, it is renamed to `.restoring`, which keeps nodes
+from starting. Only then is the old data moved aside and the new data put in its place. If that is interrupted, running
+the command again resumes from the plan.
 
-Data of other survivors in the same place moves aside, too. Started with it, they would tell new, empty nodes of the old
-cluster, and those would believe that they had lost a disk.
+The data of other survivors in the same directory is moved aside too. If they were started, they would announce the old
+cluster to new, empty nodes, which would then conclude that they had lost their data.
 """
 
 from __future__ import annotations
@@ -33,36 +33,36 @@ from vaultdb.supervisor.ownership import RECOVERY_NAME, DataLock, check_restored
 
 _SOURCE = "recover"
 _STATE = ".state"
-"""No node has such a name."""
+"""The name of the temporary directory for the captured state. It cannot collide with a node's name."""
 
 
 @dataclass(frozen=True)
 class RecoveryResult:
-    """The new cluster."""
+    """The outcome of a recovery. It is also stored as the plan, so the field names are part of that file."""
 
     node: str
     moved: dict[str, str]
-    """How the data directories are called now that belong to the old cluster, by the names of their nodes."""
+    """Maps each node of the old cluster to the new name of its data directory."""
     index: int
     revision: int
-    """Of the new data; the next write gets a higher one."""
+    """The revision of the recovered data. The next write gets a higher one."""
     unconfirmed: int
-    """Entries at its end of which the survivor did not know that they were committed."""
+    """The number of entries at the end of the survivor's log that it did not know to be committed."""
 
 
-# Which survivor is the right one.
+# Choosing the survivor.
 
 
 @dataclass(frozen=True)
 class Survivor:
-    """Another node that is still there."""
+    """Another surviving node, and the end of its log."""
 
     name: str
     end: LogEnd
 
 
 def local_survivors(config: Config, source: Path) -> tuple[list[Survivor], list[str]]:
-    """The nodes of `config` whose data lies on this machine, but for `source`; and a sentence for each that cannot be
+    """Return the nodes with data on this machine, except `source`, and an error message for each one that cannot be
     read.
     """
     found, faults = stopped_node.find_local(config)
@@ -71,19 +71,22 @@ def local_survivors(config: Config, source: Path) -> tuple[list[Survivor], list[
 
 
 def running_survivors(config: Config, mine: LogEnd) -> list[Survivor]:
-    """Those that answer. Raises Unavailable when one serves, for then there is a cluster, and when one does not tell
-    how far it is.
+    """Return the other nodes that are running and answer.
+
+    Raises Unavailable if one of them is ready, because then a working cluster exists, or if one does not report the end
+    of its log.
     """
     found = []
     for observed in discovery.discover(config).nodes:
+        name = observed.node.name
         if observed.serves and observed.cluster_id == mine.cluster_id:
             raise Unavailable(
-                f"{observed.node.name} serves, so the cluster is there, and nothing has to be recovered; `rebuild` gives a"
+                f"{name} serves, so the cluster is there, and nothing has to be recovered; `rebuild` gives a"
                 " damaged node its data anew"
             )
         if observed.serves:
             raise Unavailable(
-                f"{observed.node.name} serves in another cluster of this name: let this node join that without its old"
+                f"{name} serves in another cluster of this name: let this node join that without its old"
                 " data, or, if that is the one without the data you need, stop all its nodes first"
             )
         consensus = (observed.answer or {}).get("consensus") or {}
@@ -91,18 +94,20 @@ def running_survivors(config: Config, mine: LogEnd) -> list[Survivor]:
             continue
         if "last_term" not in consensus:
             raise Unavailable(
-                f"{observed.node.name} runs a release that does not tell the term of its last entry: stop it, and compare"
+                f"{name} runs a release that does not tell the term of its last entry: stop it, and compare"
                 " the two with `log verify`"
             )
         position = {"term": consensus["last_term"], "index": consensus["stable_index"]}
         end = replace(mine, node=observed.node.id, cluster_id=observed.cluster_id, **position)
-        found.append(Survivor(f"{observed.node.name} (running)", end))
+        found.append(Survivor(f"{name} (running)", end))
     return found
 
 
 def check_best(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
-    """Raises Unavailable when one of the others has a newer log, when they are a majority together, and when one is of
-    another cluster, which may have been recovered already.
+    """Check that `source` is the right node to recover from.
+
+    Raises Unavailable if another survivor has a newer log, if the survivors still form a majority, or if one belongs to
+    another cluster, which may be the result of an earlier recovery.
     """
     foreign = next((other for other in others if other.end.cluster_id != mine.cluster_id), None)
     if foreign is not None:
@@ -124,14 +129,15 @@ def check_best(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
         )
 
 
-# Making the new cluster.
+# Creating the new cluster.
 
 
 def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> NodeConfig:
-    """The node that gets the data of `source`: the one called `name`, or else the one whose it was.
+    """Return the node that will get the data of `source`: the one called `name`, or by default the one that the data
+    came from.
 
-    Raises WrongIdentity when the data is of another cluster, or of no node of `config`; Unavailable when something is
-    in its place.
+    Raises WrongIdentity if the data belongs to another cluster or to no node of `config`, and Unavailable if the node's
+    directory cannot be replaced.
     """
     if end.cluster != config.cluster.name:
         raise WrongIdentity(f"{source} belongs to the cluster {end.cluster!r}, not to {config.cluster.name!r}")
@@ -152,11 +158,12 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
 
 
 def recover(config: Config, node: NodeConfig, source: Path, revisions_bump: int, *, is_listed: bool) -> RecoveryResult:
-    """Make `node` a cluster of its own, with all that the data directory `source` holds. `is_listed`: the configuration
-    file has it; it did not join.
+    """Turn `node` into a single-node cluster with all the data of the data directory `source`.
 
-    Raises AlreadyOwned when anything runs on the data, CorruptData when that is damaged, IoFailed. Then the old data is
-    where it was, unless the last steps were begun: those are for `finish`.
+    `is_listed` is true if the node is in the configuration file, and false if it joined later.
+
+    Raises AlreadyOwned if the data is in use, CorruptData if it is damaged, or IoFailed. The old data is then still in
+    place, unless the final renames had begun, in which case `finish` completes them.
     """
     preflight.check_data_free(config)
     check_restored(config.data_path)
@@ -185,7 +192,9 @@ def recover(config: Config, node: NodeConfig, source: Path, revisions_bump: int,
 
 
 def finish(config: Config) -> RecoveryResult | None:
-    """End a recovery that was broken off in its last steps. None: there is none. Raises AlreadyOwned, IoFailed."""
+    """Complete a recovery that was interrupted in its final renames, or return None if there is none. Raises
+    AlreadyOwned or IoFailed.
+    """
     plan = restoring_dir(config.data_path) / RECOVERY_NAME
     if not plan.exists():
         return None
@@ -195,7 +204,7 @@ def finish(config: Config) -> RecoveryResult | None:
         _put_in_place(config, result)
     except OSError as error:
         raise IoFailed(f"{error.filename or plan}: {error.strerror}") from error
-    except (ValueError, TypeError) as error:  # it was written durably
+    except (ValueError, TypeError) as error:  # the plan was written durably, so this is damage
         raise CorruptData(f"{plan} is no plan of a recovery: {error}") from error
     finally:
         lock.release()
@@ -205,7 +214,7 @@ def finish(config: Config) -> RecoveryResult | None:
 def _build_data_dir(
     config: Config, node: NodeConfig, source: Path, revisions_bump: int, work: Path, *, is_listed: bool
 ) -> RecoveryResult:
-    """The node's new data directory, in `work`."""
+    """Build the node's new data directory inside `work`, and return the plan for putting it in place."""
     state = work / _STATE
     captured = stopped_node.capture(source, state, config.storage)
     manifest = captured.manifest
@@ -229,7 +238,7 @@ def _build_data_dir(
 
 
 def _put_in_place(config: Config, result: RecoveryResult) -> None:
-    """Each step finds out whether it is done already."""
+    """Move the old data aside and the new data into its place. Steps that are already done are skipped."""
     staging, work = restoring_dir(config.data_path), _work_dir(config)
     new, place = staging / result.node, config.data_path / result.node
     if new.exists():

@@ -1,13 +1,13 @@
-"""A backup becomes the data of a new cluster, while nothing of it runs.
+"""Creates the data directories of a new cluster from a backup, while none of its nodes is running.
 
-Every node gets its own copy of the database, its revision bumped, and a log that begins at the backup's index with the
-nodes of the configuration as members of a cluster with another id: no node of the old one is listened to. The id
-follows from what is restored, how, and for which nodes, so it is the same wherever the same command is given: on five
-machines, say, each of which then runs its own node.
+Every node gets its own copy of the database with a bumped revision, and a log that begins at the backup's index. The
+configured nodes become the members of a cluster with a new id, so nodes of the old cluster are ignored. The id is
+derived from the backup, the options and the nodes. The same command therefore gives the same id on every machine, and
+each machine can restore its own node.
 
-All is made below `.restoring` in the data directory and renamed from there node by node. As long as that directory is
-there no node starts: part of a restored cluster would be a cluster of its own, with part of the data. A node's
-directory that already exists may be a mount point or a link to another disk, so its data is built inside it instead.
+Everything is built under `.restoring` in the data directory, and then renamed into place node by node. No node starts
+while that directory exists, because a partly restored cluster would have only part of the data. A node directory that
+already exists may be a mount point or a link to another disk, so its data is built inside it instead.
 """
 
 from __future__ import annotations
@@ -38,14 +38,16 @@ from vaultdb.supervisor.ownership import DataLock, check_restored, make_data_dir
 from vaultdb.versions import Versions
 
 REVISIONS_BUMP = 1_000_000_000
-"""At ten thousand writes a second a cluster gives out so many in a day and four hours of writing without a pause."""
+"""The default increase of the revision, so that the old cluster's revisions are not reused. It covers 28 hours at
+10,000 writes per second.
+"""
 _CHUNK_BYTES = 1 << 20
 
 
 class RestoreResult(NamedTuple):
     manifest: Manifest
     revision: int
-    """Of the restored data; the next write gets a higher one."""
+    """The revision of the restored data. The next write gets a higher one."""
 
 
 def restore(
@@ -57,13 +59,14 @@ def restore(
     *,
     only: Sequence[NodeConfig] = (),
 ) -> RestoreResult:
-    """Make the data directories of all nodes, or of `only` some, from the backup in `source`. `on_bytes` is told what
-    has been read. The files are compared with their checksums; that their content was whole when these were made, the
-    caller has seen to (verify.check_state).
+    """Create the data directories of all nodes, or of those in `only`, from the backup in `source`.
 
-    Raises AlreadyOwned when anything runs on the data, Unavailable when there is data already, CorruptData when the
-    backup is damaged, IoFailed. Then nothing is left of it, unless this process was killed, or failed while it put the
-    nodes in their places: then `.restoring` is.
+    `on_bytes` is called with the size of each chunk that is read. The files are verified against their checksums.
+    Checking the database itself is up to the caller (`verify.check_state`).
+
+    Raises AlreadyOwned if the data is in use, Unavailable if there is data already, CorruptData if the backup is
+    damaged, or IoFailed. Nothing is left behind then. Only if this process is killed, or fails during the final
+    renames, does `.restoring` remain.
     """
     nodes = list(only) or [config.node(address.id) for address in config.nodes]
     check_targets(config, nodes)
@@ -115,8 +118,9 @@ def make_nodes(
     revisions_bump: int,
     on_bytes: Callable[[int], None],
 ) -> str:
-    """Make the data directories of `nodes` at `places`, durably. Returns the id of their cluster, of which all
-    nodes of `config` are voters. Raises CorruptData, IoFailed or OSError; something may be left then.
+    """Durably create the data directories of `nodes` at `places`, and return the id of the new cluster.
+
+    All nodes of `config` are its voters. Raises CorruptData, IoFailed or OSError, and may leave partial data behind.
     """
     cluster_id = new_cluster_id(config, manifest, revisions_bump)
     databases = _make_databases(places, nodes)
@@ -134,14 +138,14 @@ def make_nodes(
 
 
 def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int) -> str:
-    """32 hexadecimal digits."""
-    nodes = sorted((address.id, address.name) for address in config.nodes)  # machines may see addresses differently
+    """Derive the restored cluster's id, 32 hexadecimal digits, from the backup and the configuration."""
+    nodes = sorted((address.id, address.name) for address in config.nodes)  # addresses may differ between machines
     inputs = json.dumps([manifest.document(), revisions_bump, config.cluster.name, nodes], sort_keys=True)
     return hashlib.blake2b(inputs.encode(), digest_size=16).hexdigest()
 
 
 def check_targets(config: Config, nodes: Sequence[NodeConfig]) -> None:
-    """Raises AlreadyOwned, WrongIdentity or Unavailable when there is anything in the way."""
+    """Raise AlreadyOwned, WrongIdentity or Unavailable unless the nodes' data directories are unused and empty."""
     preflight.check_data_free(config)
     check_restored(config.data_path)
     taken = [str(node.data_dir) for node in nodes if not disks.is_empty_or_missing(node.data_dir)]
@@ -179,8 +183,9 @@ def _make_databases(places: Sequence[Path], nodes: Sequence[NodeConfig]) -> list
 
 
 def copy_verified(source: Path, manifest: Manifest, targets: list[Path], on_bytes: Callable[[int], None]) -> None:
-    """Each file is read once and written to all. Raises CorruptData that names every file which is not as it should
-    be.
+    """Copy the files of a backup to all `targets`, reading each file once.
+
+    Raises CorruptData, naming every file that is missing, unexpected or damaged.
     """
     there = disks.names_in(source) - {checkpoint.MANIFEST_NAME}
     faults = [f"{name} is not in the manifest" for name in sorted(there - {file.name for file in manifest.files})]
@@ -196,7 +201,7 @@ def copy_verified(source: Path, manifest: Manifest, targets: list[Path], on_byte
 
 
 def _copy(path: Path, file: ManifestFile, targets: list[Path], on_bytes: Callable[[int], None]) -> bool:
-    """False: it is another file than the manifest describes."""
+    """Copy one file to all `targets`, and return whether its size and checksum match the manifest."""
     digest = hashlib.sha256()
     size_bytes = 0
     with contextlib.ExitStack() as files:
@@ -215,9 +220,11 @@ def _copy(path: Path, file: ManifestFile, targets: list[Path], on_bytes: Callabl
 
 
 def _bump_revision(database: Path, config: Config, manifest: Manifest, revisions_bump: int) -> Versions:
-    """Move the revision on and void the tokens of the backup, durably: those that were revoked since must not come
-    back. Returns the formats that the state needs. Raises CorruptData when the database stands elsewhere than the
-    manifest says.
+    """Durably bump the database's revision and delete its tokens, so that tokens revoked since the backup do not come
+    back.
+
+    Return the format versions that the data needs. Raises CorruptData if the database's position differs from the
+    manifest.
     """
     engine = Engine(database, config.storage)
     try:

@@ -1,7 +1,7 @@
-"""The state that one node has without the others: its database, and its log behind that.
+"""Reads the full state of a stopped node without the rest of the cluster: its database, plus the log entries after it.
 
-Entries of which the node did not hear that they were committed are in it. A majority may have had them, and their
-clients an answer; whether it was so, only the others could tell.
+The state includes entries that the node did not know to be committed. A majority may have stored them, and their
+clients may have been answered. Only the other nodes would know.
 """
 
 from __future__ import annotations
@@ -27,15 +27,17 @@ from vaultdb.supervisor.ownership import holder_of
 
 
 class CapturedState(NamedTuple):
+    """A checkpoint made from a stopped node's database and log."""
+
     manifest: Manifest
     term: int
-    """Of the last entry."""
+    """The term of the last log entry."""
     unconfirmed: int
-    """Entries at the end that are not known to be committed."""
+    """The number of entries at the end of the log that are not known to be committed."""
 
 
 class StoppedNode(NamedTuple):
-    """A node whose data lies on this machine."""
+    """A node with data on this machine, and the end of its log."""
 
     node: NodeConfig
     end: LogEnd
@@ -50,7 +52,9 @@ def unconfirmed_text(entries: int) -> str:
 
 
 def find_local(config: Config) -> tuple[list[StoppedNode], list[str]]:
-    """Those of `config`; and a sentence for each that cannot be read."""
+    """Return the nodes of `config` that have a log on this machine, and an error message for each log that cannot be
+    read.
+    """
     found, faults = [], []
     for node in (config.node(address.id) for address in config.nodes):
         if node.log_dir.is_dir():
@@ -62,7 +66,7 @@ def find_local(config: Config) -> tuple[list[StoppedNode], list[str]]:
 
 
 def most_up_to_date(config: Config) -> NodeConfig:
-    """The one that has most. Raises Unavailable when there is none."""
+    """Return the local node with the newest log. Raises Unavailable if no node has a readable one."""
     found, faults = find_local(config)
     if not found:
         message = f"no node has data in {config.data_path} that can be read; see --node."
@@ -71,8 +75,9 @@ def most_up_to_date(config: Config) -> NodeConfig:
 
 
 def read_log_end(node_dir: Path) -> LogEnd:
-    """How far the log in the data directory `node_dir` goes. Raises Unavailable where there is none, or nothing in it,
-    CorruptData, IoFailed.
+    """Return the end of the log in the data directory `node_dir`.
+
+    Raises Unavailable if the log is missing or empty, CorruptData, or IoFailed.
     """
     if not (node_dir / "log").is_dir():
         raise Unavailable(f"{node_dir} is no data directory of a node: it has no log")
@@ -89,14 +94,15 @@ def read_log_end(node_dir: Path) -> LogEnd:
 
 @contextlib.contextmanager
 def locked(node_dir: Path) -> Iterator[None]:
-    """No node runs on `node_dir`, and none can be started there, while the block runs. Raises AlreadyOwned, IoFailed.
+    """Hold a shared lock on `node_dir` during the block, so that no node can run on it. Raises AlreadyOwned or
+    IoFailed.
 
-    Nothing is written, so that a read-only copy will do.
+    Nothing is written, so this also works on a read-only copy.
     """
     lock = node_dir / "lock"
     try:
         fd = os.open(lock, os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError:  # a copy without it
+    except FileNotFoundError:  # a copy of the data without the lock file
         yield
         return
     except OSError as error:
@@ -112,10 +118,10 @@ def locked(node_dir: Path) -> Iterator[None]:
 
 
 def capture(node_dir: Path, target: Path, settings: StorageSettings) -> CapturedState:
-    """Make `target`, a sealed checkpoint of all that the stopped node in `node_dir` has. Its tables may be links to the
-    node's. What else is made, beside `target`, is gone at the end.
+    """Create `target`, a sealed checkpoint of the full state of the stopped node in `node_dir`.
 
-    Raises CorruptData, WrongRelease or IoFailed.
+    Its table files may be hard links to the node's. Temporary files next to `target` are removed at the end. Raises
+    CorruptData, WrongRelease or IoFailed.
     """
     end = read_log_end(node_dir)
     try:

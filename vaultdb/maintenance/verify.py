@@ -1,4 +1,4 @@
-"""Is a backup on disk what it says it is? Nothing of it is changed by finding out."""
+"""Verifies a backup on disk against its manifest, without modifying the backup's files."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from vaultdb.storage.snapshots.inspection import DatabaseSummary
 
 
 def load(directory: Path) -> Manifest:
-    """Raises Unavailable when there is no such directory, CorruptData when it is no whole backup, IoFailed."""
+    """Read a backup's manifest. Raises Unavailable if the directory is missing, CorruptData if the backup is
+    incomplete, or IoFailed.
+    """
     if not directory.is_dir():
         raise Unavailable(f"there is no backup {directory}")
     try:
@@ -25,7 +27,7 @@ def load(directory: Path) -> Manifest:
 
 
 def check_files(directory: Path, manifest: Manifest, on_bytes: Callable[[int], None]) -> None:
-    """Raises CorruptData that names each file which is not as the manifest says, IoFailed."""
+    """Verify the sizes and checksums of all files. Raises CorruptData, naming each file that differs, or IoFailed."""
     try:
         checkpoint.verify(directory, manifest, on_bytes)
     except OSError as error:
@@ -33,7 +35,9 @@ def check_files(directory: Path, manifest: Manifest, on_bytes: Callable[[int], N
 
 
 def check_state(directory: Path, manifest: Manifest, on_keys: Callable[[int], None]) -> DatabaseSummary:
-    """Read the whole database. Raises CorruptData, also when it stands elsewhere than the manifest says, IoFailed."""
+    """Read the whole database. Raises CorruptData if it is damaged or its position differs from the manifest, or
+    IoFailed.
+    """
     found = inspection.inspect(directory, on_keys)
     if found.position != (manifest.index, manifest.revision, manifest.clock_ms):
         raise CorruptData(f"the database of {directory} is at {found.position}; its manifest says something else")
@@ -41,15 +45,19 @@ def check_state(directory: Path, manifest: Manifest, on_keys: Callable[[int], No
 
 
 def read_all(directory: Path, manifest: Manifest) -> DatabaseSummary:
-    """`check_state`, with its progress: what was damaged before the files got their checksums shows only so."""
+    """Run `check_state` with a progress display. Only this finds damage that happened before the checksums were
+    computed.
+    """
     estimate = inspection.keys_estimate(directory)
-    total = estimate if estimate >= progress.FIRST_REPORT else None  # of few keys it is far from the truth
+    total = estimate if estimate >= progress.FIRST_REPORT else None  # small estimates are unreliable
     with progress.display("keys", total, "keys") as advance:
         return check_state(directory, manifest, advance)
 
 
 def mark_verified(directory: Path, manifest: Manifest, target_dir: str) -> None:
-    """For the nodes, if backups are kept in `target_dir` and this is one of them. A failure is none of the backup."""
+    """Record that the backup was verified, if it is in `target_dir`, where the nodes look for backups. A failure is
+    only logged.
+    """
     if target_dir and directory.resolve().parent == Path(target_dir).resolve():
         try:
             verified_backups.record_verified(directory.resolve(), manifest.created)
@@ -58,10 +66,10 @@ def mark_verified(directory: Path, manifest: Manifest, target_dir: str) -> None:
 
 
 def verify_and_describe(directory: Path, manifest: Manifest, target_dir: str) -> str:
-    """`read_all` of a backup that was just made, in words. Raises CorruptData."""
+    """Read all keys of a new backup, mark it as verified, and return a phrase such as "12 keys". Raises CorruptData."""
     try:
         found = read_all(directory, manifest)
         mark_verified(directory, manifest, target_dir)
         return f"{found.keys:,} keys"
-    except (IoFailed, OSError) as error:  # the backup is complete; to look into it needs room in TMPDIR
+    except (IoFailed, OSError) as error:  # the backup is complete, but reading it needs space in TMPDIR
         return f"keys not read ({error}; verify it later)"

@@ -80,7 +80,7 @@ def test_no_answer_at_all_is_not_blamed_on_the_cluster_alone() -> None:
 def test_nodes_that_cannot_check_tokens_without_a_leader_do_answer() -> None:
     """A secure cluster without a quorum, after a minute."""
     why = "this node hears of no leader, so it cannot know which tokens are valid"
-    findings = findings_by_code(*(observed(i, why, is_refusing=True) for i in range(5)))
+    findings = findings_by_code(*(observed(i, why, refuses_status=True) for i in range(5)))
     assert [*findings] == ["no_quorum"]
     assert findings["no_quorum"].message(NOW_MS) == (f"No node says how it is: {why}; clients are refused too")
 
@@ -107,20 +107,20 @@ def test_without_a_token_nothing_is_claimed_of_the_cluster() -> None:
     """Planted: "no quorum" on the page of a monitor whose token was revoked."""
     why = "the token has expired"
     observer = Observer("the monitor", token_file="/etc/vaultdb/keys/token", is_command=False)
-    findings = findings_by_code(*(observed(i, why, wants_token=True) for i in range(5)), observer=observer)
+    findings = findings_by_code(*(observed(i, why, rejects_token=True) for i in range(5)), observer=observer)
     assert [*findings] == ["no_token"]
     assert findings["no_token"].text(NOW_MS) == (
         "The monitor has no valid token: the token has expired; it cannot tell how the cluster is until you put one"
         " with the right `metrics` into /etc/vaultdb/keys/token."
         " Run: vaultdb token create monitor-2027-01-15-0800 --may metrics"
     )
-    assert findings_by_code(*(observed(i, why, wants_token=True) for i in range(5)))["no_token"].advice == "", (
+    assert findings_by_code(*(observed(i, why, rejects_token=True) for i in range(5)))["no_token"].advice == "", (
         "it needs a token too"
     )
 
 
 def test_nothing_is_claimed_before_the_first_answer() -> None:
-    assert findings_by_code(*(observed(i, REFUSED, is_awaited=True) for i in range(5))) == {}
+    assert findings_by_code(*(observed(i, REFUSED, is_pending=True) for i in range(5))) == {}
 
 
 def test_two_clusters_of_one_name() -> None:

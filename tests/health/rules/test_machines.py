@@ -108,7 +108,7 @@ def test_certificates_and_tokens_about_to_end(left_ms: int, told: str | None) ->
 def test_a_certificate_that_callers_refuse(fault: str, told: str) -> None:
     """Promise: who still has a connection to the node says the same as who does not get one any more."""
     connected = observed(1, answer(1, machine={"certificate": {"ends_ms": None, "fault": fault}}))
-    for one in (connected, observed(1, f"its certificate is not accepted: {fault}", distrust=fault)):
+    for one in (connected, observed(1, f"its certificate is not accepted: {fault}", certificate_error=fault)):
         findings = findings_by_code(one)
         assert [*findings] == ["certificate"]
         assert findings["certificate"].message(NOW_MS).startswith(told)

@@ -81,7 +81,7 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
 def test_a_node_that_answers_and_does_not_say_how_it_is(wants_token: bool) -> None:
     """Planted: "does not answer", of a node that says why it cannot check tokens at the moment."""
     findings = findings_by_code(
-        observed(2, "it cannot know which tokens are valid", is_refusing=True, wants_token=wants_token)
+        observed(2, "it cannot know which tokens are valid", refuses_status=True, rejects_token=wants_token)
     )
     assert [*findings] == ["no_report"]
     assert findings["no_report"].message(NOW_MS) == (

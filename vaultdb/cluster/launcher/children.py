@@ -25,19 +25,19 @@ from vaultdb.supervisor.slot import ProcessMain
 MonitorMain = Callable[[Config, SupervisorLink], int]
 Notify = Callable[[str], None]
 KILL_GRACE_MS = 2_000
-"""A supervisor that has not ended this long after its own deadline is killed with its children."""
+"""A supervisor that is still running this long after its stop deadline is killed, together with its children."""
 
 
 @dataclass(frozen=True)
 class EntryPoints:
-    """The programs of the forked processes."""
+    """The main functions of the forked processes: those of a node by process name, and the monitor's."""
 
     mains: Mapping[str, ProcessMain]
     monitor: MonitorMain
 
 
 class LaunchedNode:
-    """One node under this launcher, over all lives of its supervisor."""
+    """One node under this launcher. The object persists across restarts of the node's supervisor."""
 
     def __init__(self, node: NodeConfig, mains: Mapping[str, ProcessMain]) -> None:
         self.node = node
@@ -46,15 +46,15 @@ class LaunchedNode:
         self._mains = mains
         self.pid: int | None = None
         self.exit_code: int | None = None
-        """Of the last supervisor that ended; negative: the signal."""
+        """The exit code of the last supervisor that exited, or the negated number of the signal that killed it."""
         self.stopping = False
         self.restart_request: ControlRequest | None = None
         self.is_left_down = False
-        """It is about to be killed by a command, and is not to be started again."""
+        """True if a command is about to kill the node on purpose, so that it must not be restarted."""
         self.restart_at_ns: int | None = None
-        """It was killed otherwise, and is to be started again at this time."""
+        """When to restart the node after it was killed unexpectedly, or None."""
         self.was_killed = False
-        """That was the last reason for which it was started."""
+        """True if the latest start was such an automatic restart."""
         self._policy = RestartPolicy(node.name, node.config.supervisor)
         self._started_ns = 0
         self._kill_at_ns: int | None = None
@@ -63,17 +63,19 @@ class LaunchedNode:
         self._reason: str | None = None
 
     def start(self, release: Callable[[], None]) -> None:
-        """Fork a supervisor; in it, `release` closes what is the launcher's. Raises IoFailed."""
+        """Fork the node's supervisor. The child calls `release` to close the launcher's descriptors. Raises
+        IoFailed.
+        """
         if self.next_node is not self.node:
             self.node = self.next_node
             self._policy = RestartPolicy(self.node.name, self.node.config.supervisor)
         self._log_offset = logfiles.prepare(self.node.log_file)
-        self.node.supervisor_status_path.unlink(missing_ok=True)  # the last life's failure is not this one's
+        self.node.supervisor_status_path.unlink(missing_ok=True)  # it may hold the failure of the previous run
         launcher_pid = os.getpid()
 
         def in_child() -> int:
             release()
-            os.setsid()  # the terminal's Ctrl-C is for the launcher, which then stops the nodes in order
+            os.setsid()  # Ctrl-C must only reach the launcher, which then stops the nodes cleanly
             logfiles.redirect_to(self.node.log_file)
             logs.configure(self.node.config.logging, node=self.node.name, process="supervisor")
             die_with_parent(signal.SIGTERM)
@@ -82,7 +84,7 @@ class LaunchedNode:
             return supervisor.run(self.node, self._mains, words.write)
 
         words = ExitMessage()
-        # Blocked until the supervisor can take them.
+        # Block stop signals until the supervisor has installed its handlers.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
         try:
             bound: dict[str, str | int] = {"node": self.node.name, "process": "supervisor"}
@@ -97,7 +99,7 @@ class LaunchedNode:
         self._exit_pipe, self._reason = words, None
 
     def stop(self) -> None:
-        """Order a clean stop; `poll` kills what is late."""
+        """Request a clean stop. `poll` kills the node if it misses the deadline."""
         if self.pid is not None and not self.stopping:
             self.stopping = True
             deadline_ms = self.node.config.supervisor.stop_deadline_ms + KILL_GRACE_MS
@@ -105,8 +107,8 @@ class LaunchedNode:
             os.kill(self.pid, signal.SIGTERM)
 
     def kill(self) -> None:
-        """SIGKILL for the supervisor and its children: they are one process group, and the unreaped pid keeps it
-        ours.
+        """Send SIGKILL to the supervisor's process group. The group id cannot have been reused, because the pid is not
+        reaped yet.
         """
         if self.pid is not None:
             os.kill(self.pid, signal.SIGKILL)
@@ -114,7 +116,9 @@ class LaunchedNode:
                 os.killpg(self.pid, signal.SIGKILL)
 
     def poll(self, now_ns: int) -> bool:
-        """Reap, and kill a late one. True when the supervisor has just ended."""
+        """Kill the supervisor if its stop is overdue, and reap it if it has exited. Return True if it was reaped by
+        this call.
+        """
         if self.pid is None:
             return False
         if self._kill_at_ns is not None and now_ns >= self._kill_at_ns:
@@ -129,9 +133,11 @@ class LaunchedNode:
         return True
 
     def schedule_restart(self, now_ns: int) -> bool:
-        """Whether the node, which has just ended, is to be started again at `restart_at_ns`: it was killed, and neither
-        by a command nor again and again. One that ended by itself had a reason that a restart does not cure, unless
-        processes of its last life still had the data.
+        """Decide whether to restart a node that has just exited. If so, set `restart_at_ns` and return True.
+
+        A node is restarted if it was killed, unless a command killed it or this keeps happening. A node that exited by
+        itself had a reason that a restart would not fix, except when processes of its previous run still held the data
+        lock.
         """
         if self.is_left_down or self.exit_code is None:
             return False
@@ -144,7 +150,9 @@ class LaunchedNode:
         return True
 
     def _record_failure_reason(self) -> None:
-        """Why the supervisor failed: what it told, or else what its log says; for the operator and for `status`."""
+        """Find out why the supervisor failed, from its exit message or else its log, and record that for `vaultdb
+        status`.
+        """
         words, self._exit_pipe = self._exit_pipe, None
         if self.exit_code is not None and self.exit_code > 0:
             reported = words.read() if words is not None else None
@@ -156,12 +164,14 @@ class LaunchedNode:
 
     @property
     def has_ended(self) -> bool:
-        """By itself, and for good: a command may start one again that was killed."""
+        """Whether the node has exited by itself and for good. A killed node does not count, because a command may
+        restart it.
+        """
         return self.pid is None and self.restart_at_ns is None and (self.exit_code or 0) >= 0
 
     @property
     def failed(self) -> bool:
-        """It ended by itself, and not well."""
+        """Whether the node has exited with an error code."""
         return self.pid is None and self.exit_code is not None and self.exit_code > 0
 
     def describe_exit(self) -> str:
@@ -171,7 +181,9 @@ class LaunchedNode:
 
 
 class LaunchedMonitor:
-    """Keeps the monitor running; gives up on it, and only on it, when the policy does."""
+    """Runs the monitor and restarts it. If the restart policy gives up, the monitor stays down and the nodes keep
+    running.
+    """
 
     def __init__(self, config: Config, main: MonitorMain, notify: Notify) -> None:
         self._config = config
@@ -188,7 +200,9 @@ class LaunchedMonitor:
         return self._child is not None
 
     def poll(self, now_ns: int, release: Callable[[], None]) -> None:
-        """Reap, kill when silent, start when due."""
+        """Reap the monitor if it has exited, kill it if its heartbeats have stopped, and start it when a start is
+        due.
+        """
         child = self._child
         if child is not None:
             child.read_heartbeats(now_ns)
@@ -239,7 +253,7 @@ class LaunchedMonitor:
             os.close(self._child.heartbeat_fd)
 
     def stop(self) -> None:
-        """Order it to stop, and do not restart it."""
+        """Request a clean stop, and cancel any restart."""
         self.restart_at_ns = None
         self._kill_at_ns = monotonic_ns() + self._config.supervisor.stop_deadline_ms * NS_PER_MS
         if self._child is not None:
@@ -249,7 +263,7 @@ class LaunchedMonitor:
         self._kill_at_ns = 0
 
     def poll_stopping(self, now_ns: int) -> None:
-        """After `stop`: reap, and kill a late one."""
+        """Reap the monitor after `stop`, or kill it if it has missed the deadline."""
         if self._child is None:
             return
         if now_ns >= self._kill_at_ns:

@@ -1,4 +1,4 @@
-"""Reads the configuration again for a node that `restart` starts under a running launcher."""
+"""Reloads the configuration when `vaultdb restart` restarts a node under a running launcher."""
 
 from __future__ import annotations
 
@@ -16,11 +16,15 @@ from vaultdb.net import tokens
 from vaultdb.supervisor import memory
 
 _PER_NODE_SECURITY = ("audit_writes", "cut_off_ms", "token_file")
-"""The node has to agree with the launcher, the monitor and the other nodes on all other fields of [security]."""
+"""The fields of [security] that may change for one node. All others must match the launcher, the monitor and the other
+nodes.
+"""
 
 
 def settings_of_command(path: str | None, overrides: Sequence[str]) -> dict[str, Any]:
-    """Return the options and variables of this command, for `ConfigSource.reload` in the launcher."""
+    """Return this command's configuration options and environment variables, to be sent to the launcher for
+    `ConfigSource.reload`.
+    """
     variables = {
         name: value
         for name, value in os.environ.items()
@@ -62,6 +66,7 @@ class ConfigSource:
 
 
 def _cluster_wide_changes(old: Config, new: Config) -> list[str]:
+    """Return the names of the changed settings that cannot be applied to a single node."""
     before = asdict(old.security)
     changed = [
         f"security.{field}"
@@ -75,7 +80,7 @@ def _cluster_wide_changes(old: Config, new: Config) -> list[str]:
 
 
 def deferred_changes(running: Config, loaded: Config) -> list[str]:
-    """Return the changes that do not concern the restarted node, and wait for the next `start`."""
+    """Return the changes that a node's restart does not apply. They take effect at the next `vaultdb start`."""
     changes = ["[monitor]"] if loaded.monitor != running.monitor else []
     if loaded.security.token_file != running.security.token_file:
         changes.append("security.token_file for the monitor")

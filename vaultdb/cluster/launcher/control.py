@@ -1,8 +1,9 @@
-"""Orders to the running launcher: one JSON line each way on a Unix stream socket in the private runtime directory.
+"""The launcher's control socket: a Unix stream socket in its private runtime directory, with one JSON line each way.
 
-Requests: {"command": "stop"}, and {"command": "restart" | "leave_down", "node": name}: a node that is left down is not
-started again when it is killed. A restart with "settings" reads the configuration again (config_reload.py).
-Answers: {"ok": true | false, "text": sentence}.
+Requests are {"command": "stop"} and {"command": "restart" | "leave_down", "node": name}. After "leave_down", the node
+is not restarted when it is killed. A restart with "settings" reloads the configuration (see config_reload.py).
+
+The reply is {"ok": true | false, "text": message}.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def socket_path(config: Config) -> Path:
 
 
 class ControlRequest:
-    """One order; whoever carries it out calls `reply` once."""
+    """One request on the control socket. Its handler must call `reply` exactly once."""
 
     def __init__(self, connection: socket.socket, body: dict[str, Any]) -> None:
         self._connection = connection
@@ -46,7 +47,9 @@ class ControlRequest:
 
 
 class ControlServer:
-    """The launcher's end. The directory is private and its owner is locked, so a path that stands is a dead
+    """The launcher's listening socket.
+
+    An existing socket file is removed: the directory is private and the launcher holds a lock, so it can only be a dead
     launcher's.
     """
 
@@ -66,7 +69,7 @@ class ControlServer:
         return self._listener.fileno()
 
     def accept(self) -> ControlRequest | None:
-        """The next request, or None when nobody waits or what came is no request. Waits for a slow client at most a
+        """Return the next request, or None if no client is waiting or its data is invalid. Reads time out after a
         second.
         """
         try:
@@ -82,7 +85,7 @@ class ControlServer:
         return ControlRequest(connection, body if isinstance(body, dict) else {})
 
     def close(self) -> None:
-        """In the launcher and in its forked children alike: only the descriptor goes."""
+        """Close the descriptor but keep the socket file, so that forked children can call this too."""
         self._listener.close()
 
     def remove(self) -> None:
@@ -93,8 +96,9 @@ class ControlServer:
 def send_command(
     config: Config, command: str, *, timeout_ms: int, node: str | None = None, settings: dict[str, Any] | None = None
 ) -> str:
-    """Send one order to the launcher; returns its sentence. Raises Unavailable when it refuses, is not there or does
-    not answer.
+    """Send a command to the launcher, and return the text of its reply.
+
+    Raises Unavailable if the launcher refuses, is not running or does not answer.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
         connection.settimeout(timeout_ms / 1000)

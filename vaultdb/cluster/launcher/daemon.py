@@ -1,4 +1,4 @@
-"""Going into the background, with the outcome of the start still told in the foreground."""
+"""Runs the launcher as a daemon, while the foreground command waits to report whether the start succeeded."""
 
 from __future__ import annotations
 
@@ -16,13 +16,16 @@ from vaultdb.supervisor.processes import ExitMessage, exit_with_outcome_of
 
 
 class StartupPipe:
-    """The daemon's end of the pipe to the command that waits in the foreground. Speaks once."""
+    """The daemon's end of the pipe to the command that waits in the foreground. Only the first message is sent."""
 
     def __init__(self, fd: int) -> None:
         self._fd: int | None = fd
 
     def send_started(self, serves: bool) -> None:
-        """Raises Unavailable when the command is gone: a start that was broken off leaves nothing running."""
+        """Report that the cluster has started, and whether it serves yet.
+
+        Raises Unavailable if the command is gone, so that an interrupted start leaves nothing running.
+        """
         try:
             self._send({"serves": serves})
         except BrokenPipeError as error:
@@ -33,7 +36,7 @@ class StartupPipe:
             self._send({"error": message})
 
     def close_in_child(self) -> None:
-        """A forked child that kept the pipe open would hide from the foreground that the daemon is dead."""
+        """Close the pipe in a forked child. Otherwise the foreground command would not notice if the daemon died."""
         if self._fd is not None:
             os.close(self._fd)
 
@@ -45,9 +48,9 @@ class StartupPipe:
 
 
 def run_detached(main: Callable[[StartupPipe], int], log_path: Path, logging: LoggingSettings) -> bool:
-    """Run `main` in a daemon whose output goes to `log_path`; returns what it reported: True, the cluster serves.
+    """Run `main` in a daemon that logs to `log_path`, wait for its report, and return whether the cluster serves.
 
-    Raises a VaultError with the daemon's sentence when it ended without such a report.
+    Raises VaultError with the daemon's error message if it exits without reporting a start.
     """
     logfiles.prepare(log_path)
     words = ExitMessage()
@@ -56,7 +59,7 @@ def run_detached(main: Callable[[StartupPipe], int], log_path: Path, logging: Lo
     if child == 0:
         os.close(read_fd)
         os.setsid()
-        if os.fork():  # the session's leader ends, so that the daemon never gets a terminal
+        if os.fork():  # the session leader exits, so that the daemon can never acquire a terminal
             os._exit(ExitCode.CLEAN)
         report = StartupPipe(write_fd)
         exit_with_outcome_of(lambda: _daemon(main, log_path, report), words, logging, {"process": "launcher"})

@@ -1,4 +1,4 @@
-"""Failures for trying: nodes and processes of a running cluster are killed, and nodes started again."""
+"""Implements `vaultdb kill` and `vaultdb restart`, with which users test how a running cluster handles failures."""
 
 from __future__ import annotations
 
@@ -18,19 +18,20 @@ from vaultdb.supervisor.identity import ProcessIdentity
 KILL_DEADLINE_MS = 5_000
 CONTROL_TIMEOUT_MS = 2_000
 STOP_GRACE_MS = 10_000
-"""An order to the launcher may take this long beyond the configured stop deadline."""
+"""The time that the launcher gets for a restart, in addition to the configured stop deadline."""
 _POLL_MS = 50
 
 
 def kill(node: NodeConfig, process: str | None = None) -> list[ProcessIdentity]:
-    """SIGKILL a node, or one of its processes, and wait until all of it is gone. Returns what ran. Raises Unavailable
-    when nothing did.
+    """Send SIGKILL to a node or one of its processes, wait for the exit, and return the killed processes.
+
+    Raises Unavailable if none was running, or if one survives.
     """
     killed = [identity for identity in processes.of_node(node, process) if identity.is_alive()]
     if killed and process in (None, "supervisor"):
         leave_down(node)
     for identity in killed:
-        identity.signal(signal.SIGKILL)  # a child may be dead by now, of its supervisor's death
+        identity.signal(signal.SIGKILL)  # a child may already have exited with its supervisor
     what = f"{process} of {node.name}" if process else node.name
     if not killed:
         raise Unavailable(f"{what} is not running")
@@ -41,17 +42,18 @@ def kill(node: NodeConfig, process: str | None = None) -> list[ProcessIdentity]:
 
 
 def leave_down(node: NodeConfig) -> None:
-    """Tell the launcher not to start the node again when it is killed."""
-    with contextlib.suppress(Unavailable):  # there may be no launcher, or one that leaves every killed node down
+    """Ask the launcher not to restart the node when it is killed."""
+    with contextlib.suppress(Unavailable):  # there may be no launcher, or one that never restarts killed nodes
         control.send_command(node.config, "leave_down", node=node.name, timeout_ms=CONTROL_TIMEOUT_MS)
 
 
 def restart(
     configuration: Config, node: NodeConfig, settings: dict[str, Any] | None = None, warn: Callable[[str], None] = print
 ) -> str:
-    """Have the launcher start a node again, and wait until it serves; returns its role. Raises Unavailable.
+    """Ask the launcher to restart a node, wait until it is ready, and return its role. Raises Unavailable.
 
-    With `settings`, the launcher reads the configuration again, and `warn` gets the changes that it does not apply.
+    With `settings`, the launcher reloads the configuration, and `warn` is called with the changes that it does not
+    apply.
     """
     timeout_ms = configuration.supervisor.stop_deadline_ms + STOP_GRACE_MS
     answer = control.send_command(configuration, "restart", node=node.name, settings=settings, timeout_ms=timeout_ms)

@@ -1,9 +1,9 @@
-"""The launcher's main loop: all nodes and the monitor of one machine, forked from one warm image and kept by one
-thread. The image has imported everything before it forks, so the twenty processes of five nodes share most of their
-memory.
+"""The launcher's main loop, which runs all nodes of one machine and the monitor from a single thread.
 
-Read from the top: `run` owns the data, checks, forks, waits until the cluster serves, reports, and then turns until
-it is told to stop.
+The launcher imports everything before it forks, so the twenty processes of five nodes share most of their memory.
+
+Start reading at `ClusterRunner.run`: it locks the data, runs the preflight checks, forks the nodes, waits until the
+cluster serves, reports that, and then loops until it is asked to stop.
 """
 
 from __future__ import annotations
@@ -27,9 +27,11 @@ from vaultdb.supervisor.ownership import DataLock, empty_dir, make_private_dir, 
 from vaultdb.supervisor.signals import SignalInbox
 
 START_DEADLINE_MS = 15_000
-"""The nodes start in well under a second; a long log to replay, or a busy machine, may take longer."""
+"""How long a start waits for the nodes. They usually need under a second, but a long log or a busy machine slows them
+down.
+"""
 QUORUM_DEADLINE_MS = 3_000
-"""A start waits no longer while fewer voters are up than must agree: the others were not started."""
+"""How long a start waits while less than a quorum of voters is up. The missing ones have probably not been started."""
 _START_POLL_MS = 50
 _START_HTTP_TIMEOUT_S = 0.3
 _TICK_MS = 1_000
@@ -46,8 +48,11 @@ class ClusterRunner:
         notify: Notify,
         cluster: expansion.MembershipChanger,
     ) -> None:
-        """`notify` gets a sentence for the operator whenever something happened. `cluster`: the one that is started; it
-        answers or fails within growth.CHANGE_TIMEOUT_S, for this thread has children to look after.
+        """`notify` is called with messages for the operator. `cluster` is an admin client for the cluster being
+        started.
+
+        Its calls must return or fail within `expansion.CHANGE_TIMEOUT_S`, because this thread also has to watch the
+        children.
         """
         self._config = config
         self._source = source
@@ -56,16 +61,16 @@ class ClusterRunner:
         self._monitor = LaunchedMonitor(config, entry_points.monitor, notify)
         self._expansion = expansion.ClusterExpansion([member.node for member in self._members], cluster, notify)
         self._is_settled = False
-        """All nodes serve as members, as far as was seen since one was started."""
+        """True once all running nodes have been seen as ready members. Starting a node resets it."""
         self._private_fds: list[int] = []
-        """Descriptors that children close."""
+        """The launcher's file descriptors, which forked children must close."""
 
     def run(self, report: Callable[[bool], None], release: Callable[[], None] = lambda: None) -> int:
-        """Run the cluster until SIGTERM, Ctrl-C or a `stop` order; returns the launcher's exit status.
+        """Run the cluster until SIGTERM, Ctrl-C or a `stop` command, and return the launcher's exit status.
 
-        `report` is called once when all is started: True, a leader and a quorum serve; False, not yet. `release` closes
-        in each forked process what the caller does not share. Raises a VaultError when the cluster cannot be started;
-        then nothing of it runs.
+        `report` is called once after the start, with whether the cluster serves yet. `release` is called in each forked
+        process, to close the caller's descriptors. Raises VaultError if the cluster cannot be started; nothing is left
+        running then.
         """
         setproctitle.setproctitle("vaultdb launcher")
         self._release_callers = release
@@ -83,7 +88,9 @@ class ClusterRunner:
             return self._run_until_stopped()
 
     def _acquire_resources(self, cleanup: contextlib.ExitStack) -> None:
-        """Take what only one launcher may have; check what its nodes will need."""
+        """Run the preflight checks, then take the lock and create the runtime directory, control socket and
+        cluster.json.
+        """
         preflight.check(self._config)
         lock = DataLock.acquire(record.lock_path(self._config))
         cleanup.callback(lock.release)
@@ -109,10 +116,10 @@ class ClusterRunner:
     # ------------------------------------------------------------------ starting
 
     def _wait_until_serving(self) -> bool:
-        """Whether the cluster serves, once every node does or START_DEADLINE_MS has passed. Raises when a node failed.
+        """Wait until every node is ready or START_DEADLINE_MS has passed, and return whether the cluster serves.
 
-        A quorum is not enough: a node that is about to fail must not be overlooked. But nodes whose own data is damaged
-        do not keep the others down, as long as these are a majority.
+        Waiting for a quorum would not be enough, because a node that is about to fail would go unnoticed. Raises
+        Unavailable if a node fails. Nodes with damaged data are the exception, as long as the others form a majority.
         """
         deadline_ns = clock.deadline_after_ms(START_DEADLINE_MS)
         quorum_deadline_ns = clock.deadline_after_ms(QUORUM_DEADLINE_MS)
@@ -136,11 +143,11 @@ class ClusterRunner:
         return False
 
     def _probe_nodes(self) -> view.ClusterView:
-        """See how the nodes are, and take those into the cluster that wait for it."""
+        """Probe all nodes, advance the expansion by one step, and update `_is_settled`."""
         observed = view.probe_cluster(self._config, _START_HTTP_TIMEOUT_S)
         running = {member.node.id for member in self._members if member.pid is not None}
         self._expansion.step(observed)
-        # A node that has not said what its log holds may be about to wait for the cluster.
+        # A node that has not reported a role yet may turn out to be waiting to join.
         all_reported = all(node.has_role for node in observed.nodes if node.node.id in running)
         missing = {node.node.id for node in observed.nodes} - running
         self._is_settled = (
@@ -198,7 +205,9 @@ class ClusterRunner:
             self._begin_restart(member, request)
 
     def _begin_restart(self, member: LaunchedNode, request: ControlRequest) -> None:
-        """Check the new configuration first: a running node is not stopped for one that cannot be used."""
+        """Reload the configuration and stop the node. The reload comes first, so that an invalid one leaves the node
+        running.
+        """
         if request.settings is not None:
             try:
                 member.next_node = self._source.reload(self._config, member.node.name, request.settings)
@@ -212,7 +221,7 @@ class ClusterRunner:
             member.stop()
 
     def _restart(self, member: LaunchedNode) -> None:
-        """Carry out the member's restart request: its supervisor has ended."""
+        """Start a node whose supervisor has exited, and reply to the pending restart request."""
         request = member.restart_request
         assert request is not None
         member.was_killed = False
@@ -225,7 +234,7 @@ class ClusterRunner:
         member.restart_request = None
 
     def _start_again(self, member: LaunchedNode) -> tuple[bool, str]:
-        """Returns whether it was started, and says so."""
+        """Start the node and notify the operator. Return whether that succeeded, and the message."""
         self._is_settled, member.restart_at_ns = False, None
         try:
             member.start(self._release_in_child)
@@ -239,7 +248,7 @@ class ClusterRunner:
     # ------------------------------------------------------------------ stopping
 
     def _stop_all(self) -> None:
-        """All nodes at once, each in its own order; a further stop request kills them."""
+        """Stop all nodes in parallel and wait for them. Another stop request during the wait kills them."""
         earlier_requests = self._signals.stop_requests
         self._monitor.stop()
         for member in self._members:
@@ -260,11 +269,11 @@ class ClusterRunner:
         self._monitor.kill()
 
     def _clear_runtime_dir(self) -> None:
-        """Delete what killed nodes left, and the cluster's own files."""
+        """Delete the launcher's runtime files, and those that killed nodes left behind."""
         for member in self._members:
             directory = member.node.runtime_dir
             if directory.is_dir():
                 remove_private_dir(directory)
         empty_dir(self._config.runtime_dir)
-        with contextlib.suppress(OSError):  # a node that is not this launcher's may have its place there
+        with contextlib.suppress(OSError):  # a node that another process runs may still use it
             self._config.runtime_dir.rmdir()

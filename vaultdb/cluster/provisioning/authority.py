@@ -1,6 +1,6 @@
-"""The cluster's own certificate authority: a certificate that every caller believes, and the key that signs others.
+"""The cluster's own certificate authority (CA): a certificate that all clients trust, and the key that signs others.
 
-Commands write these files, never nodes: the key stays with who administers the cluster.
+Only commands write these files, never nodes, so the CA key can stay with the administrator.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from vaultdb.errors import ConfigInvalid
 
 CERTIFICATE_DAYS = 825
-"""The longest that all browsers take."""
+"""The longest certificate lifetime that all browsers accept."""
 _AUTHORITY_DAYS = 3650
 _CLOCK_SKEW = datetime.timedelta(hours=1)
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 
 
 class CertificateAuthority:
-    """Signs certificates."""
+    """A CA certificate and its private key, which together issue certificates."""
 
     def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         self._certificate = certificate
@@ -35,12 +35,16 @@ class CertificateAuthority:
 
     @classmethod
     def read(cls, ca_file: Path) -> CertificateAuthority:
-        """The one whose certificate is the last of `ca_file`; its key lies beside it. Raises ConfigInvalid."""
+        """Load the last CA certificate in `ca_file`, and its key from the `.key` file next to it. Raises
+        ConfigInvalid.
+        """
         return cls(*_read(ca_file, ca_file.with_suffix(".key")))
 
     @classmethod
     def create(cls, ca_file: Path, cluster: str) -> CertificateAuthority:
-        """A new one. Those that are in the file are still believed. Raises ConfigInvalid."""
+        """Create a CA and append its certificate to `ca_file`, so that earlier CAs stay trusted. Raises
+        ConfigInvalid.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(f"VaultDB {cluster}")
         constraints = x509.BasicConstraints(ca=True, path_length=0)
@@ -56,8 +60,8 @@ class CertificateAuthority:
     def issue(
         self, cert_file: Path, key_file: Path, name: str, hosts: Sequence[str], *, days: float = CERTIFICATE_DAYS
     ) -> None:
-        """A new certificate and key for `name`, which is reached at `hosts`, and from its own machine. Files that are
-        there are replaced.
+        """Write a new certificate and key for `name`, valid for `hosts` and for loopback. Existing files are
+        replaced.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         alternatives = x509.SubjectAlternativeName(
@@ -79,7 +83,7 @@ class CertificateAuthority:
 
 
 def write_secret(path: Path, data: bytes) -> None:
-    """For its owner alone, from the first moment on."""
+    """Write a file that only its owner can read, even while it is being written."""
     _write(path, data, 0o600)
 
 
@@ -88,7 +92,7 @@ def write_public(path: Path, data: bytes) -> None:
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
-    """In one step: whoever reads the file finds the old one or the new one. Raises ConfigInvalid."""
+    """Replace a file atomically, so that readers see either the old or the new content. Raises ConfigInvalid."""
     draft = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Makes the files that the [security] section of a configuration names: certificates, and the nodes' keys."""
+"""Creates the files named in the [security] section of a configuration: certificates, and the nodes' peer keys."""
 
 from __future__ import annotations
 
@@ -17,14 +17,19 @@ from vaultdb.errors import ConfigInvalid
 from vaultdb.net.tls import CALLER, MONITOR
 
 _KEYS_MAX = 8
-"""Of each node. It may run with any of them: nobody here knows with which it was started last. What the membership has
-retired does not count for standing here, and it remembers the last ones of all nodes (peers/roster.py, RETIRED_MAX).
+"""How many public keys are kept for each node in the peers file.
+
+Old keys are kept because it is unknown here which one the node was last started with. A key that the membership has
+retired stays invalid even if it is in the file; the membership remembers the latest retired keys of all nodes
+(`RETIRED_MAX` in the roster).
 """
 
 
 def generate(config: Config, names: Sequence[str] = (), host: str | None = None) -> None:
-    """New certificates and keys for `names`, by default for every node, the monitor and the clients. An authority is
-    made where there is none. `host`: that of a node which the configuration does not list. Raises ConfigInvalid.
+    """Generate new certificates and keys for `names`, by default for every node, the monitor and the clients.
+
+    A CA is created if there is none. `host` is the host of a node that is not in the configuration. Raises
+    ConfigInvalid.
     """
     security = config.security
     if not security.has_tls or not security.ca_file or not security.peers_file:
@@ -53,9 +58,10 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
 
 
 def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[str, Any]]) -> str:
-    """The public key of the node `name`, which is to join. Its secret key is made where it has none, and the public
-    keys of all are put into its own file as far as they lack there. `members`: the rows of the members document.
-    Raises ConfigInvalid.
+    """Prepare the peer keys of the node `name`, which is about to join, and return its public key.
+
+    Its secret key is generated if it has none, and missing public keys are added to its peers file. `members` are the
+    rows of /cluster/members. Raises ConfigInvalid.
     """
     path, secret_path = Path(config.security.peers_file), Path(config.security.peer_key_of(name))
     if not secret_path.exists():
@@ -73,7 +79,7 @@ def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[st
 
 
 def public_key_of(config: Config, name: str) -> str:
-    """That of the node's secret key. Raises ConfigInvalid."""
+    """Return the public key that belongs to the node's secret key file, in base64. Raises ConfigInvalid."""
     path = Path(config.security.peer_key_of(name))
     try:
         secret = X25519PrivateKey.from_private_bytes(base64.b64decode(path.read_bytes()))
@@ -98,7 +104,7 @@ def find_public_key(config: Config, name: str) -> str:
 
 
 def add_authority(config: Config) -> Path:
-    """Another authority, for the certificates that are made from now on. The former ones are still believed."""
+    """Create another CA, which signs all certificates from now on, and return the CA file. Earlier CAs stay trusted."""
     if not config.security.ca_file:
         raise ConfigInvalid("security", ["the configuration has no ca_file"])
     path = Path(config.security.ca_file)
@@ -107,7 +113,7 @@ def add_authority(config: Config) -> Path:
 
 
 def _generate_peer_keys(config: Config, names: Sequence[str]) -> None:
-    """In the file of public keys the new one stands behind the earlier ones of the same node, which count as well."""
+    """Generate a new peer key for each node, and append the public key to the peers file. Earlier keys stay valid."""
     path = Path(config.security.peers_file)
     lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else [_HEADER]
     for name in names:

@@ -1,4 +1,4 @@
-"""Commented configuration files to start from, made of those that come with the package."""
+"""Generates commented configuration files for `vaultdb config init`, based on those shipped with the package."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ _PORTS = {"http_port": 11000, "peer_port": 12000, "native_port": 13000}
 
 
 def for_this_machine(data_dir: Path) -> str:
-    """Every field with its default, five nodes, and their data in `data_dir`."""
+    """Return a configuration of five local nodes with their data in `data_dir`. It lists every setting with its
+    default.
+    """
     text = defaults.LOCAL.read_text(encoding="utf-8")
     setting = f"data_dir = {_toml(str(data_dir))}    # with a directory for each node"
     return re.sub(r"^data_dir = .*$", lambda _: setting, text, count=1, flags=re.MULTILINE)
@@ -36,7 +38,7 @@ root_token_sha256 = "TOKEN"
 token_file = "keys/token"           # for the commands and the monitor on this machine
 
 """
-"""As `credentials.make` fills it."""
+"""The [security] section, with the paths of the files that `credentials.generate` creates."""
 
 
 _NO_SECURITY_COMMENT = r"#\n# `vaultdb config init --hosts A,B,C --secure`.*?(?=\n\n)"
@@ -44,17 +46,17 @@ _NO_SECURITY_COMMENT = r"#\n# `vaultdb config init --hosts A,B,C --secure`.*?(?=
 
 
 def secured(text: str, root_token_sha256: str) -> str:
-    """The configuration `text`, which has no such section, with encryption and tokens."""
+    """Return the configuration `text` with a [security] section for TLS and tokens. `text` must not have one yet."""
     settings, heading, nodes = text.partition("[[node]]")
     settings = re.sub(_NO_SECURITY_COMMENT, "", settings, flags=re.DOTALL)
     paragraphs = settings.rstrip().split("\n\n")
-    place = len(paragraphs) - paragraphs[-1].startswith("#")  # that is about the nodes
+    place = len(paragraphs) - paragraphs[-1].startswith("#")  # keep a trailing comment with the nodes
     paragraphs.insert(place, SECURITY.rstrip().replace("TOKEN", root_token_sha256))
     return "\n\n".join([*paragraphs, heading + nodes])
 
 
 def for_hosts(hosts: Sequence[str]) -> tuple[str, list[NodeAddress]]:
-    """Production's settings, with one node on each of `hosts`. Raises ConfigInvalid when they cannot be that."""
+    """Return the production configuration with one node on each of `hosts`, and those nodes. Raises ConfigInvalid."""
     nodes = [
         config.node_address({"id": i, "name": f"node{i}", "host": host, **_PORTS}, f"--hosts: {host!r}")
         for i, host in enumerate(hosts)
@@ -70,12 +72,12 @@ def _table(node: NodeAddress) -> str:
 
 
 def _toml(value: str | int) -> str:
-    """JSON's strings and numbers are TOML's, too, but for DEL, which TOML wants escaped."""
+    """Format a value as TOML. JSON's syntax is valid TOML, except that TOML requires DEL to be escaped."""
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
 def write(path: Path, text: str, *, overwrite: bool) -> None:
-    """Raises ConfigInvalid when there is such a file that is not to be overwritten."""
+    """Write a configuration file. Raises ConfigInvalid if it exists and `overwrite` is false."""
     path.parent.mkdir(parents=True, exist_ok=True)
     try:
         with open(path, "w" if overwrite else "x", encoding="utf-8") as file:

@@ -1,0 +1,8 @@
+"""The health checks. A rule is a function that takes observations and yields findings.
+
+    availability   rules about the whole cluster: quorum, leader, diverged data
+    members        rules about one node: down, not ready, behind, restarting
+    machines       rules about a node's environment: disk, links, clock, certificates, tokens, backups
+
+A rule runs once it is listed in its module's `RULES`.
+"""

@@ -1,4 +1,4 @@
-"""Rules about the whole cluster: whether it serves, and how far it is from not serving."""
+"""Rules about the whole cluster: whether it is available, and how close it is to an outage."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ RELEASES_DIFFER = "releases_differ"
 
 _NO_SERVICE = "writes and linearizable reads are refused, stale reads continue"
 RELEASES_DIFFER_S = 24 * 3600
-"""An upgrade takes less."""
+"""Mixed releases are only reported after this time, because a rolling upgrade takes less."""
 
 
 def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Report that the nodes reject the observer's token."""
     if cluster.rejects_token:
         observer = cluster.observer
         place = observer.token_file or "its place"
@@ -39,6 +40,7 @@ def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def split(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Report nodes that have the same cluster name but different cluster ids."""
     if len(cluster.clusters) > 1:
         reported = "; ".join(f"{', '.join(names)} (id {one})" for one, names in cluster.clusters.items())
         smallest = min(cluster.clusters.values(), key=len)
@@ -56,7 +58,7 @@ def split(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def states_differ(cluster: ClusterObservation) -> Iterator[Finding]:
-    """At the newest log index for which several nodes have a hash."""
+    """Report nodes whose state hashes differ, at the newest log index for which several nodes have a hash."""
     reported: dict[int, dict[str, list[str]]] = {}
     for node_id, status in cluster.statuses.items():
         for index, digest in status.state_hashes:
@@ -80,6 +82,7 @@ def states_differ(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Report that fewer than a majority of the voters are up."""
     if cluster.rejects_token or cluster.is_starting or len(cluster.reachable_voters) >= cluster.quorum:
         return
     missing = _missing_voters(cluster)
@@ -99,11 +102,12 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
             order=remedy,
         )
         return
+    up = len(cluster.reachable_voters)
     yield Finding(
         code=NO_QUORUM,
         severity=Severity.CRITICAL,
         what="There is no quorum",
-        why=f"only {len(cluster.reachable_voters)} of {len(cluster.voters)} voters are up, and {cluster.quorum} are needed",
+        why=f"only {up} of {len(cluster.voters)} voters are up, and {cluster.quorum} are needed",
         effect=_NO_SERVICE,
         since_ms=_unavailable_since_ms(cluster),
         order=remedy,
@@ -111,6 +115,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def no_leader(cluster: ClusterObservation) -> Iterator[Finding]:
+    """Report that a quorum is up but has no leader."""
     if cluster.statuses and cluster.leader is None and len(cluster.reachable_voters) >= cluster.quorum:
         first = next(node for node in cluster.nodes if node.status is not None)
         yield Finding(
@@ -124,7 +129,10 @@ def no_leader(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def quorum_at_risk(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Clusters of one or two voters can never lose any, and are not blamed for that."""
+    """Report that the loss of one more voter would end the quorum.
+
+    A cluster of one or two voters can never tolerate a loss, so it is not reported.
+    """
     up, voters = len(cluster.reachable_voters), len(cluster.voters)
     if cluster.leader is not None and up == cluster.quorum < voters:
         missing = _missing_voters(cluster)
@@ -142,7 +150,7 @@ def quorum_at_risk(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def releases_differ(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Since the last node was started; before that, the releases were others."""
+    """Report nodes that have run different releases for RELEASES_DIFFER_S, counted from the latest start of a node."""
     releases: dict[str, list[NodeObservation]] = {}
     uptimes_s: list[float] = []
     for node in cluster.nodes:
@@ -168,13 +176,16 @@ RULES = (no_token, split, states_differ, no_quorum, no_leader, quorum_at_risk, r
 
 
 def _missing_voters(cluster: ClusterObservation) -> list[NodeObservation]:
-    """Voters that are not up. Those that do not answer either come first."""
+    """Return the voters that are unreachable. Those that did not answer the observer either come first."""
     absent = [node for node in cluster.nodes if node.address.id in cluster.voters - cluster.reachable_voters]
     return sorted(absent, key=lambda node: node.status is not None)
 
 
 def _unavailable_since_ms(cluster: ClusterObservation) -> int | None:
-    """All nodes stop to serve then: the last of them, since one may have had a reason of its own before."""
+    """Return when the cluster stopped serving, or None if that is unknown.
+
+    This is when the last node became unready, since another may have been unready earlier for a reason of its own.
+    """
     reported = [status.not_ready_ms for status in cluster.statuses.values() if status.not_ready_reason is not None]
     unready_ms = min(reported, default=0)
     return cluster.now_ms - unready_ms if unready_ms else None

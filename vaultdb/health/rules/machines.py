@@ -1,4 +1,6 @@
-"""Rules about what a node needs: its disk, its links to the others, its clock, and what is valid until a time."""
+"""Rules about a node's environment: its disk, network links and clock, and the expiry of certificates, tokens and
+backups.
+"""
 
 from __future__ import annotations
 
@@ -23,16 +25,16 @@ TOKEN_ENDS = "token_ends"
 NO_BACKUP = "no_backup"
 
 CLOCK_DIFFERENCE_MS = 5_000
-"""Less is normal while clocks are being set."""
+"""The largest clock difference that is not reported. Smaller ones are normal while clocks are being synchronized."""
 LOST_PERCENT_MIN = 1
-"""A link that loses less is not slow because of that."""
+"""A bad link is blamed on packet loss from this percentage on, and otherwise on its latency."""
 SLOW_WRITES_MS = 70_000
-"""For how long they must have been slow."""
+"""How long writes must have been slow before that is reported."""
 DAYS_LEFT_MIN = 30
 _DAY_MS = 24 * 3600 * 1000
 _ENDED = "has ended"
 _EXPIRED = "certificate has expired"
-"""As OpenSSL says it."""
+"""OpenSSL's error message for an expired certificate."""
 
 
 def slow_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
@@ -51,7 +53,9 @@ def slow_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
 
 
 def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Not those of an election, which are over after a minute."""
+    """Report a high p99 write latency. The delay skips slow writes caused by an election, which leave the statistics
+    after a minute.
+    """
     reported = None if node.status is None else node.status.machine.slow_writes
     if reported is not None and cluster.now_ms - _to_observer_ms(node, reported[1]) >= SLOW_WRITES_MS:
         yield Finding(
@@ -95,7 +99,7 @@ def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
 
 
 def bad_links(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Links between nodes of one machine cross no network, so they do not count."""
+    """Report slow or lossy links to other nodes. Loopback links are skipped, because they cross no network."""
     for link in () if node.status is None or not node.host else node.status.peers:
         if link.bad_ms is not None:
             peer = next((one for one in cluster.nodes if one.address.id == link.id), None)
@@ -120,7 +124,9 @@ def _describe_link_fault(link: PeerLink) -> str:
 
 
 def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Compared with most of the nodes, or, where only two answer, with the observer."""
+    """Report a clock that differs from the median of all nodes or, if at most two answered, from the observer's
+    clock.
+    """
     if node.status is None:
         return
     answered = [one.clock_ahead_ms for one in cluster.nodes if one.status is not None]
@@ -141,7 +147,11 @@ def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
 
 
 def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """A node may not know yet what callers do: it judges its certificate itself, and they do so at every connection."""
+    """Report a certificate that is invalid or expires soon.
+
+    Both the node's own check and the observer's TLS handshake count, because the node may not have noticed a problem
+    yet.
+    """
     machine = None if node.status is None else node.status.machine
     fault = node.certificate_error or (None if machine is None else machine.certificate_fault)
     ends_ms = None if machine is None else machine.certificate_ends_ms
@@ -165,7 +175,7 @@ def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
 
 
 def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Every node knows all tokens, so each is one finding of the cluster."""
+    """Report tokens that expire soon. Every node knows all tokens, so each is one finding for the whole cluster."""
     ending = {
         token.name: left
         for status in cluster.statuses.values()
@@ -186,7 +196,9 @@ def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def backups(cluster: ClusterObservation) -> Iterator[Finding]:
-    """A backup is one of the whole cluster, so the newest that any node sees counts."""
+    """Report that the newest verified backup is too old or missing. A backup covers the whole cluster, so any node's
+    counts.
+    """
     reported = [
         (info.created_ms, info, node.status.time_ms or 0, node)
         for node in cluster.nodes
@@ -218,7 +230,9 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
-    """By the clock of the node that says so."""
+    """Return "ends in ..." or "has ended" by the node's own clock, or an empty string if `ends_ms` is still far
+    away.
+    """
     left_ms = ends_ms - (status.time_ms or 0)
     if status.time_ms is None or left_ms > DAYS_LEFT_MIN * _DAY_MS:
         return ""
@@ -226,12 +240,12 @@ def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
 
 
 def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:
-    """A time of the node's clock, by the observer's."""
+    """Convert a time from the node's clock to the observer's."""
     return node_ms - node.clock_ahead_ms
 
 
 def _approximate_duration(seconds: float) -> str:
-    """In the largest unit of which there are two or more."""
+    """Format a duration in the largest unit that fits at least twice, such as "3 days"."""
     for unit_s, unit in ((24 * 3600, "days"), (3600, "hours"), (60, "minutes")):
         if seconds >= 2 * unit_s:
             return f"{seconds / unit_s:.0f} {unit}"

@@ -1,4 +1,4 @@
-"""Rules about single nodes: whether each runs, serves and keeps up."""
+"""Rules about single nodes: whether each is running, ready and caught up."""
 
 from __future__ import annotations
 
@@ -25,24 +25,28 @@ WRONG_ADDRESS = "wrong_address"
 _ABSENCE = "absence"
 
 BEHIND_ENTRIES = 5_000
-"""A follower that keeps up lacks what was committed since the leader was asked."""
+"""The lag from which a follower is reported. Even a healthy one seems to lag, because the nodes are polled at different
+moments.
+"""
 STARTS_MAX = 2
-"""In an hour: a restart on purpose and the one that takes it back."""
+"""The most starts per hour that are not reported: one deliberate restart, and one to undo it."""
 RECENTLY_S = 600
-"""For so long a process that runs again is spoken of."""
+"""How long the restart of a process is still reported after it has happened."""
 _DELIBERATE_STOP = "stopped"
-"""As supervisor/starts.py calls that end."""
+"""The supervisor's name for a deliberate stop, in `StartCounts.last_end`."""
 _USE_ANOTHER_NODE = "its clients have to use another node"
 _REBUILD_PROCESS = "rebuild"
-"""It runs only while the node is rebuilt without an operator (vaultdb/supervisor/rebuild.py)."""
+"""The name of the process that runs only during an automatic rebuild of the node."""
 _WITHOUT_PROCESS = "requests to this node may fail until it runs again"
 
 
 def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """A node that did not answer. What the others know of it tells a dead node from one that only this observer does
-    not reach.
+    """Report a node that gave no status.
+
+    The other nodes' connections distinguish a dead node from one that only this observer cannot reach.
     """
-    if node.status is not None or node.is_pending or node.certificate_error:  # machines.certificate speaks of the last
+    # machines.certificate reports the last case
+    if node.status is not None or node.is_pending or node.certificate_error:
         return
     if _rebuild_process(node) is not None:
         return
@@ -51,7 +55,7 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
             yield _lost_data(cluster, node, "its data is lost")
         elif node.awaits_cluster:
             yield _not_a_member(cluster, node)
-        elif cluster.statuses:  # else none does, and that is one finding
+        elif cluster.statuses:  # if no node gives a status, there is one finding for the cluster instead
             yield Finding(
                 code=NO_REPORT,
                 severity=Severity.WARNING,
@@ -83,7 +87,7 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
 
 
 def recovery_remedy(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Return the command for a node that does not take part in the cluster."""
+    """Return the remedy for a node that does not take part in the cluster."""
     if node.has_lost_data or (node.status is not None and node.status.has_lost_data):
         return remedies.rebuild(cluster, node)
     if node.certificate_error or node.refuses_status or (node.status is not None and node.status.consensus_serves):
@@ -92,7 +96,7 @@ def recovery_remedy(cluster: ClusterObservation, node: NodeObservation) -> Remed
 
 
 def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """A node that replaces its damaged data, or would if it could."""
+    """Report a node that is being rebuilt automatically, or whose automatic rebuild is blocked."""
     if (process := _rebuild_process(node)) is None:
         return
     if process.exit_reason is None:
@@ -127,7 +131,7 @@ def _processes_of(node: NodeObservation) -> tuple[ProcessInfo, ...]:
 
 
 def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """A node that answers, and is no member, or does not serve, or is far behind."""
+    """Report a node that answers, but is not a member, is not ready, or is far behind."""
     status = node.status
     if status is None or _rebuild_process(node) is not None:
         return
@@ -159,7 +163,7 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
         )
     elif status.not_ready_reason is not None:
         if cluster.leader is None:
-            return  # none of them can, and that is one finding
+            return  # no node is ready without a leader, which is one finding for the cluster
         missing = _lag(cluster, status)
         yield Finding(
             code=NOT_SERVING,
@@ -208,13 +212,15 @@ def _not_a_member(cluster: ClusterObservation, node: NodeObservation) -> Finding
 
 
 def _lag(cluster: ClusterObservation, status: NodeStatus) -> int:
-    """Entries that the leader has committed and this node has not applied."""
+    """Return the number of entries that the leader has committed and this node has not applied, or 0 if that is
+    unknown.
+    """
     newest = None if cluster.leader_status is None else cluster.leader_status.commit_index
     return 0 if newest is None or status.applied_index is None else newest - status.applied_index
 
 
 def flapping(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Not a node that was last stopped on purpose."""
+    """Report a node that keeps restarting, unless it was last stopped on purpose."""
     starts = None if node.status is None else node.status.starts
     if starts is not None and starts.last_hour > STARTS_MAX and starts.last_end != _DELIBERATE_STOP:
         yield Finding(
@@ -230,7 +236,7 @@ def flapping(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fin
 
 
 def processes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Processes that hang, or that ended and are not running again, or have not been for long."""
+    """Report processes that hang, are waiting to be restarted, or were restarted recently."""
     for process in _processes_of(node):
         if process.name != _REBUILD_PROCESS and (description := _describe_exit(process)) is not None:
             severity, what, effect = description
@@ -248,7 +254,7 @@ def processes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
 
 
 def _describe_exit(process: ProcessInfo) -> tuple[Severity, str, str] | None:
-    """The severity, what happened, and what clients notice."""
+    """Return (severity, what happened, effect on clients) for a process with a problem, or None for a healthy one."""
     if process.state == "waiting":
         return Severity.WARNING, "exited and will be restarted", _WITHOUT_PROCESS
     if process.state == "hangs":
