@@ -1,4 +1,4 @@
-"""All examples use this: the option --nodes, and a client whose values are text."""
+"""The parts that all examples share: the option --nodes, and a client whose values are text."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def arguments(description: str | None) -> argparse.ArgumentParser:
 
 
 def client_of(nodes: str | Client[str] | vault.Vault | None) -> Client[str]:
-    """For nodes, as of the option. A client is taken as it is; programs that were written before there was one pass a
-    Vault.
+    """Return a client for the value of --nodes. A Client is returned unchanged, and a `Vault`, which older programs
+    pass, is replaced by an equivalent Client.
     """
     if isinstance(nodes, Client):
         return nodes
@@ -36,7 +36,7 @@ def client_of(nodes: str | Client[str] | vault.Vault | None) -> Client[str]:
 
 
 class _InPlaceOfVault(Client[str]):
-    """Raises what such programs catch."""
+    """A Client that raises the errors of `Vault`, which older programs catch."""
 
     def _run(self, steps: Any) -> Any:
         with _translated():

@@ -1,4 +1,4 @@
-"""Frames of pandas in and out, with their types. See docs/recipes.md."""
+"""Writes and reads pandas data frames, keeping their types. See docs/recipes.md."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from vaultdb import Client
 from vaultdb.client import Entry
 
 ROWS = 1_000
-"""The rows of one request, which can have 4 MiB."""
+"""The number of rows in one request, which is limited to 4 MiB."""
 
 
 def write(client: Client[str], frame: pd.DataFrame) -> None:
-    """Put each row as a JSON object. The index has the keys."""
+    """Store each row as a JSON object, with the frame's index as the key."""
     if not frame.index.is_unique:
         raise ValueError(f"several rows have the same key: {frame.index[frame.index.duplicated()][0]}")
     for first in range(0, len(frame), ROWS):
@@ -27,7 +27,7 @@ def write(client: Client[str], frame: pd.DataFrame) -> None:
 
 
 def read(entries: Iterable[Entry[str]], types: Mapping[str, Any]) -> pd.DataFrame:
-    """Make a frame of what a scan finds. `types` has the columns, each with its dtype or Decimal."""
+    """Build a frame from the entries of a scan. `types` maps each column to its dtype or to Decimal."""
     keys, columns = list[str](), {name: list[Any]() for name in types}
     for entry in entries:
         keys.append(entry.key)

@@ -23,17 +23,19 @@ SYMBOLS = ("AAPL", "AMZN", "GOOG", "JPM", "MSFT", "NVDA", "TSLA", "XOM")
 class Board(NamedTuple):
     revision: int
     quotes: dict[str, str]
-    """By symbol: all that hold at `revision`."""
+    """The latest quote of each symbol at `revision`."""
     changed: frozenset[str]
 
 
 def publish(vault: Client[str], quotes: dict[str, str]) -> int:
-    """All of them in one revision: a reader sees the whole tick or nothing of it."""
+    """Write all quotes in one revision, so that a reader sees the whole tick or none of it."""
     return client_of(vault).put_many({PREFIX + symbol: quote for symbol, quote in quotes.items()})
 
 
 def boards(vault: Client[str]) -> Iterator[Board]:
-    """The board as it is, then as it changes. Whoever takes them slowly skips states, never the last one."""
+    """Yield the current board, and then the board after each change. A slow consumer skips states, but never the
+    last.
+    """
     client = client_of(vault)
     while True:
         revision, quotes = client.snapshot(PREFIX)
@@ -51,7 +53,7 @@ def _board(revision: int, quotes: Mapping[str, str], changed: Iterable[str]) -> 
 
 
 def walk(seed: int) -> Iterator[dict[str, str]]:
-    """Ticks without end: some symbols move by some cents."""
+    """Generate an endless random walk, in which each tick moves some symbols by a few cents."""
     generator = random.Random(seed)
     cents = {symbol: generator.randrange(5_000, 50_000) for symbol in SYMBOLS}
     while True:

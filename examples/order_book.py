@@ -49,10 +49,10 @@ class Order:
     state: State = State.NEW
     filled: int = 0
     worker: str = ""
-    """The program that sent it, and asks the exchange what became of it after a crash."""
+    """The worker that sent the order. After a crash, it must ask the exchange what became of it."""
 
     def moved(self, state: State, **changes: Any) -> Order:
-        """This order in its next state. Raises NotPossible."""
+        """Return a copy of the order in the new state. Raises NotPossible if that transition is not allowed."""
         if state not in NEXT[self.state]:
             raise NotPossible(f"order {self.id} is {self.state} and cannot become {state}")
         return replace(self, state=state, **changes)
@@ -62,14 +62,15 @@ class Order:
 
 
 class OrderBook:
-    """Any number of these, in any number of processes, work on the same orders."""
+    """The orders in the store. Any number of instances, in any number of processes, can work on the same orders."""
 
     def __init__(self, vault: Client[str]) -> None:
         self._client = client_of(vault)
 
     def place(self, order: Order) -> Order:
-        """Write a new order, once for its id: a second call, by anyone at any time, changes nothing. The order as it is
-        then. Raises NotPossible when another order has this id.
+        """Store a new order unless its id exists, and return the stored order.
+
+        Placing the same order again changes nothing. Raises NotPossible if a different order has this id.
         """
         try:
             self._client.put(_key(order.id), order.text(), if_revision=0)
@@ -81,7 +82,7 @@ class OrderBook:
         return there
 
     def read(self, order_id: str) -> tuple[Order, int]:
-        """The order, and the revision that a change of it has to name."""
+        """Return the order and its revision, which a compare-and-set of it needs."""
         entry = self._client.entry(_key(order_id))
         if entry.value is None:
             raise NotPossible(f"there is no order {order_id}")
@@ -89,15 +90,17 @@ class OrderBook:
         return Order(**{**fields, "state": State(fields["state"])}), entry.revision
 
     def claim(self, order_id: str, worker: str) -> bool:
-        """NEW → SENT. True for one worker only, and that one alone sends the order to the exchange, after this."""
+        """Move the order from NEW to SENT. This returns True for only one worker, which then sends it to the
+        exchange.
+        """
         order, revision = self.read(order_id)
         return order.state is State.NEW and self._change(order.moved(State.SENT, worker=worker), revision)
 
     def fill(self, order_id: str, execution_id: str, quantity: int) -> Order:
-        """Record an execution that the exchange reports, once however often it does. The order as it is then.
+        """Record an execution exactly once, however often the exchange reports it, and return the updated order.
 
-        The record and the order change together, so the record's existence proves that its quantity was counted.
-        Raises NotPossible for more than what is open.
+        The record and the order change together, so the record's existence proves that its quantity was counted. Raises
+        NotPossible if `quantity` exceeds the open quantity.
         """
         record = f"execution/{order_id}/{execution_id}"
         while True:
@@ -113,7 +116,7 @@ class OrderBook:
                 return changed
 
     def cancel(self, order_id: str) -> Order:
-        """The rest of the order. Raises NotPossible when it is filled or cancelled."""
+        """Cancel the unfilled part of the order. Raises NotPossible if it is already filled or cancelled."""
         while True:
             order, revision = self.read(order_id)
             changed = order.moved(State.CANCELLED)
@@ -121,7 +124,7 @@ class OrderBook:
                 return changed
 
     def _change(self, order: Order, revision: int, *others: Any) -> bool:
-        """Whether the order was still at `revision`; only then everything is written."""
+        """Write the order and `others` atomically if the order is still at `revision`, and return whether it was."""
         key = Key(_key(order.id))
         return bool(self._client.txn(key.revision == revision, then=[key.put(order.text()), *others]))
 
@@ -131,14 +134,16 @@ def _key(order_id: str) -> str:
 
 
 class Exchange:
-    """Fills orders, and tells twice of each fill as real ones do after a reconnection. Counts what it was sent."""
+    """A simulated exchange. It reports each fill twice, as real ones do after a reconnection, and records its
+    orders.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.received: list[str] = []
 
     def execute(self, order: Order) -> list[tuple[str, int]]:
-        """The executions as (id, quantity), some of them reported again."""
+        """Fill the order and return its executions as (id, quantity), including duplicates."""
         with self._lock:
             self.received.append(order.id)
             number = len(self.received)
@@ -148,7 +153,7 @@ class Exchange:
 
 
 def work(book: OrderBook, exchange: Exchange, order_ids: list[str], worker: str) -> int:
-    """Send what nobody else has sent, and record what the exchange says. The number of orders that this worker sent."""
+    """Send the orders that no other worker has claimed, record their fills, and return how many were sent."""
     sent = 0
     for order_id in order_ids:
         if book.claim(order_id, worker):

@@ -17,15 +17,15 @@ from vaultdb.errors import OutOfRange
 
 
 class OverLimit(Exception):
-    """The fill would take the position over its limit. Neither of them was changed."""
+    """The fill would take the position over its limit. Nothing was written."""
 
 
 class Account(NamedTuple):
     revision: int
     positions: dict[str, int]
-    """By symbol."""
+    """The position in each symbol."""
     fills: dict[str, int]
-    """Sums of the fills, by symbol: the same numbers, if all is well."""
+    """The sum of the fills in each symbol, which should equal its position."""
 
 
 class Positions:
@@ -37,9 +37,9 @@ class Positions:
         self._limit = limit
 
     def book(self, symbol: str, fill_id: str, quantity: int) -> int:
-        """Record a fill (sold: negative) and move the position, both or neither; the position afterwards.
+        """Atomically record a fill (negative for a sale) and update the position. Return the new position.
 
-        A fill that is there already is not booked again, whoever asks and however late. Raises OverLimit.
+        A fill that is already recorded is not booked again, however late it is repeated. Raises OverLimit.
         """
         fill, position = Key(f"{self._root}/fill/{symbol}/{fill_id}"), Key(self._position(symbol))
         move = position.increment(quantity, min=-self._limit, max=self._limit)
@@ -50,15 +50,17 @@ class Positions:
         return int(done.results[1] if done else done.results[0].value)
 
     def position(self, symbol: str) -> int:
-        """As of every fill that was acknowledged before."""
+        """Return the position, including every fill that was acknowledged before this call."""
         return int(self._client.get(self._position(symbol)) or 0)
 
     def glance(self, symbol: str, *, max_staleness_ms: int = 500) -> int:
-        """The same without asking the leader, for a display: at most so old, from whichever node is near."""
+        """Return the position for a display: from any node, without asking the leader, and at most `max_staleness_ms`
+        old.
+        """
         return int(self._client.get(self._position(symbol), read=Bounded(max_staleness_ms)) or 0)
 
     def audit(self) -> Account:
-        """Positions and fills of one and the same revision, while others go on booking."""
+        """Return the positions and fills at one revision, while other programs continue to book."""
         revision, values = self._client.snapshot(f"{self._root}/")
         sums = {"position": Counter[str](), "fill": Counter[str]()}
         for key, number in values.items():

@@ -1,6 +1,6 @@
-"""Exactly once: a counter that is right whatever fails, and nothing in the program about it. See docs/recipes.md.
+"""A counter that stays exact through failures, without any retry logic in the program. See docs/recipes.md.
 
-python -m examples.sessions 1000        # so many increments; kill nodes meanwhile: the number is exact
+python -m examples.sessions 1000        # makes 1000 increments; kill nodes meanwhile
 """
 
 from __future__ import annotations

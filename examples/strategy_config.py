@@ -1,4 +1,4 @@
-"""The configuration of a strategy: changed as a whole, followed by many, never seen half. See docs/recipes.md.
+"""A strategy's configuration, which changes atomically while many programs follow it. See docs/recipes.md.
 
 python -m examples.strategy_config follow meanrev
 python -m examples.strategy_config set meanrev threshold=1.5 window=20      # in another terminal
@@ -16,12 +16,12 @@ from vaultdb.client import Key
 from vaultdb.errors import Compacted
 
 VERSION = "version"
-"""A key of every strategy, counted up by each change."""
+"""The key in each strategy that every change increments."""
 
 
 class Config(NamedTuple):
     revision: int
-    """It is the whole truth as of this revision."""
+    """The revision at which `values` was the complete configuration."""
     values: dict[str, str]
 
     @property
@@ -39,8 +39,9 @@ class Strategy:
         return self._config(found.revision, found.values)
 
     def change(self, base: Config, values: dict[str, str | None]) -> bool:
-        """Set all `values` (None: delete) in one revision, if `base` is still what is there. False: somebody else was
-        first; look at what there is now and decide again.
+        """Set all `values` in one revision (None deletes a key), provided that the configuration is still `base`.
+
+        Return False if another change came first. The caller should then load the configuration and decide again.
         """
         version = Key(self._prefix + VERSION)
         unchanged = version.value == str(base.version) if base.version else version.missing
@@ -49,10 +50,10 @@ class Strategy:
         return bool(self._client.txn(unchanged, then=[*writes, version.increment()]))
 
     def follow(self) -> Iterator[Config]:
-        """The configuration as it is, and again after every change of it, for ever; each of them was there as a whole.
+        """Yield the current configuration, and then the new one after every change.
 
-        A reader that was away for so long that the history does not reach back goes on with what there is then: it
-        misses states in between, and `version` shows that; it never sees a mixture.
+        A reader that falls behind the history continues with the current state. It then misses some versions, which
+        `version` shows, but it never sees a mixture of two.
         """
         while True:
             revision, values = self._client.snapshot(self._prefix)

@@ -8,7 +8,7 @@ from vaultdb import Client
 from vaultdb.client import Key
 
 LIMIT = 10**30
-"""The largest number, and with a minus sign the smallest."""
+"""The largest absolute value that can be ranked."""
 
 
 def put(client: Client[str], ranking: str, name: str, number: int | None) -> None:

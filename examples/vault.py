@@ -1,8 +1,7 @@
-"""A small blocking client of VaultDB's HTTP API on the standard library alone, for the examples beside it.
+"""A small blocking client for VaultDB's HTTP API that uses only the standard library.
 
-What it is there to show: a node that does not answer is no reason to give up, and no reason to do a thing twice. Every
-write carries an `Idempotency-Key`, so it can be sent again, to any node, until one of them tells how it ended. Values
-are text. One object serves one thread.
+It shows how to survive a node's failure without executing a write twice. Every write carries an `Idempotency-Key`, so
+it can be retried on any node until one of them reports its outcome. Values are text. An instance is not thread-safe.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ Document = dict[str, Any]
 _PAUSE_MIN_S = 0.02
 _PAUSE_MAX_S = 0.5
 _WATCH_SILENCE_S = 15.0
-"""A node says something at least every 5 s."""
+"""The read timeout of a watch. A node sends an event at least every 5 s."""
 
 
 class Refused(Exception):
-    """A node said no: nothing happened, and asking again would not help. `code` is made for programs."""
+    """A node rejected the request. It had no effect, and retrying would not help. `code` is machine-readable."""
 
     def __init__(self, status: int, problem: Document) -> None:
         self.status = status
@@ -41,31 +40,33 @@ class Refused(Exception):
 
 
 class Undecided(Exception):
-    """No node told in time how it ended. A write may have happened, or may happen yet."""
+    """No node reported the outcome in time. A write may have happened, or may still happen."""
 
 
 class Compacted(Exception):
-    """The changes that a watch wants to go on from are no longer kept: scan again, and watch from there."""
+    """The changes that a watch needs to resume are no longer kept. Scan again, and watch from that revision."""
 
 
 class Value(NamedTuple):
     text: str
     revision: int
-    """Of the write that set it."""
+    """The revision of the write that set the value."""
 
 
 class Snapshot(NamedTuple):
     revision: int
     values: dict[str, Value]
-    """By key: all that the range held at `revision`."""
+    """All keys of the range at `revision`, with their values."""
 
 
 class Event(NamedTuple):
     revision: int
     changes: dict[str, str | None]
-    """By key, all that one revision did in the range; None: deleted. Empty: a mark, all up to `revision` was told."""
+    """The new value of each key that the revision changed, or None if it was deleted. An event without changes reports
+    progress: everything up to `revision` has been sent.
+    """
     previous: int
-    """The revision of the last event with changes in this watch, or where the watch began: how a gap would show."""
+    """The revision of the watch's previous event with changes, or its start. A mismatch reveals a gap."""
 
 
 class Vault:
@@ -78,9 +79,11 @@ class Vault:
         cacert: str | None = None,
         token: str | None = None,
     ) -> None:
-        """`nodes`: host:port, the first is asked until it fails. `patience_s`: for one call, with all its tries.
-        `answer_s`: for one try; a node answers within its `api.request_timeout_ms` (5 s). `cacert`: the file with the
-        cluster's authority; None: the nodes speak no TLS. `token`: None where the nodes ask for none.
+        """Create a client for `nodes`, each as host:port. The first is used until it fails.
+
+        `patience_s` is the timeout of a call with all its retries, and `answer_s` that of one attempt; a node responds
+        within its `api.request_timeout_ms` (5 s). `cacert` is the cluster's CA file, or None without TLS. `token` is
+        None if the nodes require none.
         """
         self.cacert, self.token = cacert, token
         self._tls = None if cacert is None else ssl.create_default_context(cafile=cacert)
@@ -109,7 +112,9 @@ class Vault:
         return Value(json.loads(body)[key], int(headers["etag"].strip('"')))
 
     def put(self, key: str, text: str, *, once: str | None = None, **conditions: str) -> int:
-        """The revision. `conditions`: headers such as `If_Match='"7"'`; unmet, Refused with precondition_failed."""
+        """Set the key and return the revision. `conditions` are headers such as `If_Match='"7"'`; if one does not hold,
+        this raises Refused with the code precondition_failed.
+        """
         headers = {name.replace("_", "-"): value for name, value in conditions.items()}
         return int(self._write("PUT", f"/key/{_quoted(key)}", text.encode(), headers, once)["revision"])
 
@@ -118,35 +123,39 @@ class Vault:
         return int(self.call("POST", "/key", pairs)["revision"])
 
     def txn(self, compare: list[Document], then: list[Document], otherwise: Sequence[Document] = ()) -> Document:
-        """{"revision", "succeeded", "results"}: all of `then` if every compare holds, else all of `otherwise`."""
+        """Execute `then` if every comparison holds, or else `otherwise`. Return {"revision", "succeeded",
+        "results"}.
+        """
         return self.call("POST", "/txn", {"compare": compare, "then": then, "else": list(otherwise)})
 
     def call(self, method: str, path: str, document: object = None, *, once: str | None = None) -> Document:
-        """Make a write and return its answer.
+        """Send a write and return its response.
 
-        `once` names this write: whoever sends the same name gets the answer of the first, and nothing more happens. A
-        name of its own is drawn when none is given, so that this call happens once, however often it is sent.
+        `once` is the idempotency key: a later request with the same key gets the first response and has no effect. By
+        default a random key is used, so that retries never execute the write twice.
         """
         return self._write(method, path, None if document is None else json.dumps(document).encode(), {}, once)
 
     def repeat(self, method: str, path: str) -> None:
-        """Make a write that may as well happen twice, such as a keep-alive: it needs no name, which would be kept."""
+        """Send a write that is safe to repeat, such as a keep-alive, without an idempotency key for the cluster to
+        store.
+        """
         self._request(method, path, None, {})
 
     # Ranges.
 
     def scan(self, **span: str) -> Snapshot:
-        """A range (`prefix=`, or `key=`) as it was at one revision, however many pages it takes. What `watch` tells
-        from the next revision on is all that happened since.
+        """Read a range (`prefix=` or `key=`) at one revision, over as many pages as it takes. A watch from the next
+        revision then reports every later change.
         """
         while True:
             with contextlib.suppress(_Restart):
                 return self._scan(_bounds(span))
 
     def watch(self, from_revision: int, *, conflate: bool = False, **span: str) -> Iterator[Event]:
-        """Every change in a range (`prefix=`, or `key=`) from `from_revision` on, in order, without a gap, for ever.
+        """Yield every change in a range (`prefix=` or `key=`) from `from_revision` on, in order and without gaps.
 
-        Goes to the next node when one fails. Raises Compacted, and Undecided when no node answers.
+        This fails over to the next node. It raises Compacted, or Undecided if no node responds.
         """
         last_revision = from_revision - 1
         backoff = _Backoff(self.patience_s)
@@ -156,7 +165,7 @@ class Vault:
             with contextlib.suppress(_NextNode):
                 for event in self._stream(_path("/watch", parameters)):
                     if event.previous != previous:
-                        break  # something is missing in between
+                        break  # an event is missing, so resume on the next node
                     if event.changes:
                         previous = event.revision
                     last_revision = event.revision
@@ -165,7 +174,7 @@ class Vault:
             self._node_index += 1
             backoff.pause("no node serves the watch")
 
-    # How it is done.
+    # Implementation.
 
     def _scan(self, bounds: dict[str, str]) -> Snapshot:
         values: dict[str, Value] = {}
@@ -174,7 +183,7 @@ class Vault:
             try:
                 page = json.loads(self._request("GET", _path("/keys", parameters), None, {})[1])
             except Refused as refused:
-                if refused.code == "cursor_expired":  # pages of one view come from one node, and soon
+                if refused.code == "cursor_expired":  # a cursor is valid only briefly, and only on its own node
                     raise _Restart from refused
                 raise
             values |= {row["key"]: Value(row["value"], row["revision"]) for row in page["keys"]}
@@ -187,13 +196,13 @@ class Vault:
         return answer
 
     def _name(self, once: str | None) -> dict[str, str]:
-        """The header that says which write this is, the same for each of its tries."""
+        """Return the header that identifies a write. It is the same for all its retries."""
         return {"Idempotency-Key": once or str(uuid.uuid4())}
 
     def _request(
         self, method: str, path: str, body: bytes | None, headers: dict[str, str]
     ) -> tuple[dict[str, str], bytes]:
-        """Headers and body of the answer that tells the outcome: the same request goes from node to node until then."""
+        """Send the request to one node after another until one reports the outcome. Return its headers and body."""
         backoff = _Backoff(self.patience_s)
         while True:
             try:
@@ -230,7 +239,9 @@ class Vault:
         return self.nodes[self._node_index % len(self.nodes)]
 
     def _stream(self, path: str) -> Iterator[Event]:
-        """The Server-Sent Events of one connection. Ends, or raises _NextNode, when the node does not go on."""
+        """Yield the Server-Sent Events of one connection. This ends, or raises _NextNode, when the node stops
+        sending.
+        """
         connection = self._connected(_WATCH_SILENCE_S)
         try:
             connection.request("GET", path, headers=self._token)
@@ -259,11 +270,12 @@ class Vault:
 
 
 class SessionVault(Vault):
-    """The same for a client that lives long and writes much: a session numbers its writes, one after the other.
+    """A client for long-lived programs that write much. It numbers its writes in a session, instead of using
+    idempotency keys.
 
-    Beside what a name does: once the next write is under way, a late try of the one before is refused, wherever it
-    was stuck. Raises Refused with `session_not_found` when nothing was written for `ttl_ms`: what was Undecided then
-    stays so, and a new session is needed.
+    A session also rejects a delayed attempt of a write once the next write has been sent. After `ttl_ms` without a
+    write, calls raise Refused with `session_not_found`. The outcome of an Undecided write then stays unknown, and a new
+    session is needed.
     """
 
     def __init__(self, nodes: Sequence[str] = NODES, *, ttl_ms: int = 60_000) -> None:
@@ -273,7 +285,7 @@ class SessionVault(Vault):
         self._session = self.call("POST", "/session", {"ttl_ms": ttl_ms})["session"]
 
     def end(self) -> None:
-        """The cluster forgets the session now, instead of after `ttl_ms`. Writes go on by names of their own."""
+        """End the session now instead of after `ttl_ms`. Later writes use idempotency keys."""
         session, self._session = self._session, ""
         try:
             self.repeat("DELETE", f"/session/{session}")
@@ -284,7 +296,7 @@ class SessionVault(Vault):
     def _name(self, once: str | None) -> dict[str, str]:
         if once is not None or not self._session:
             return super()._name(once)
-        self._sequence += 1  # the answers to all before are here, or given up
+        self._sequence += 1  # all earlier writes have been answered or abandoned
         return {"Vaultdb-Session": f"{self._session}; seq={self._sequence}; lowest={self._sequence}"}
 
 
@@ -297,14 +309,14 @@ class _Restart(Exception):
 
 
 class _Backoff:
-    """Pauses that grow, until patience ends."""
+    """Exponential backoff with an overall timeout."""
 
     def __init__(self, patience_s: float) -> None:
         self._ends = time.monotonic() + patience_s
         self._pause_s = _PAUSE_MIN_S
 
     def pause(self, message: str) -> None:
-        """Raises Undecided with the sentence when the time is over."""
+        """Sleep before the next attempt, or raise Undecided with `message` if the timeout would pass."""
         if time.monotonic() + self._pause_s > self._ends:
             raise Undecided(message)
         time.sleep(self._pause_s)
@@ -312,7 +324,7 @@ class _Backoff:
 
 
 def _event(fields: dict[str, str]) -> Event | None:
-    """None: the node ended the watch, which can go on elsewhere. Raises Compacted."""
+    """Parse an event. Return None if the node ended the watch, which can resume on another. Raises Compacted."""
     data = json.loads(fields["data"])
     if fields["event"] == "compacted":
         raise Compacted(f"revisions from {data['oldest_revision']} on are kept: {data['reason']}")
@@ -323,7 +335,7 @@ def _event(fields: dict[str, str]) -> Event | None:
 
 
 def _bounds(span: dict[str, str]) -> dict[str, str]:
-    """A range that is one key ends before the key that comes next."""
+    """Return the query parameters of a range. A single key becomes the range from it to its successor."""
     return {"start": span["key"], "end": span["key"] + "\0"} if "key" in span else span
 
 
@@ -336,7 +348,7 @@ def _path(path: str, parameters: dict[str, Any]) -> str:
 
 
 def arguments(description: str | None) -> argparse.ArgumentParser:
-    """A command line that knows where the nodes are: `vault_of` its result."""
+    """Return a parser with the options --nodes and --cacert. Pass its result to `vault_of`."""
     parser = argparse.ArgumentParser(description=(description or "").partition("\n")[0])
     parser.add_argument("--nodes", default=",".join(NODES), metavar="HOST:PORT,…", help="default: %(default)s")
     cacert = os.environ.get("VAULTDB_CACERT")

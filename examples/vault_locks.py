@@ -1,6 +1,7 @@
-"""A lock and a leader election as any language makes them over HTTP: a lease, a transaction, and the revision as token.
+"""A lock and a leader election over plain HTTP, as any language can build them: from a lease and a transaction, with
+the revision as fencing token.
 
-In Python the client has both: examples/locks.py.
+The Python client has both built in; see examples/locks.py.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from examples.vault import Compacted, Refused, Value, Vault
 
 
 class Lost(Exception):
-    """The lock is not held, or not any more: whatever was guarded by it did not happen."""
+    """The lock is not held, or no longer held. The operation that it guarded did not happen."""
 
 
 class Lock:
@@ -23,14 +24,14 @@ class Lock:
         self.key = f"lock/{name}"
         self.owner = owner
         self.token = 0
-        """Greater than that of every holder before; 0: never held."""
+        """The fencing token, which is greater than that of every earlier holder, or 0 if the lock was never held."""
         self._vault = vault
         self._ttl_ms = ttl_ms
         self._lease = ""
         self._sure_until = 0.0
 
     def acquire(self, *, within_s: float = 60.0) -> int:
-        """Wait until the lock is free, take it, and return the token. Raises TimeoutError, seconds late at most."""
+        """Wait for the lock, take it, and return the fencing token. Raises TimeoutError, at most a few seconds late."""
         ends = time.monotonic() + within_s
         while not self.try_acquire():
             if not self._wait_until_free(ends):
@@ -38,7 +39,7 @@ class Lock:
         return self.token
 
     def try_acquire(self) -> bool:
-        """Whether nobody held it. The key is made only if there is none, and goes when its lease does."""
+        """Take the lock if it is free, and return whether it was. Its key is deleted when the lease ends."""
         if self._vault.get(self.key) is not None:
             return False
         begun = time.monotonic()
@@ -49,7 +50,7 @@ class Lock:
                 [{"put": self.key, "value": self.owner, "lease": lease}],
             )
         except Refused as refused:
-            if refused.code == "lease_not_found":  # it took us longer than the lease lived
+            if refused.code == "lease_not_found":  # the lease expired before the transaction arrived
                 return False
             raise
         if not answer["succeeded"]:
@@ -60,13 +61,14 @@ class Lock:
 
     @property
     def is_sure(self) -> bool:
-        """Nobody else can hold it now, as far as this machine's clock goes at the pace of the leader's. Between this
-        answer and what is done upon it any time may pass: only the token makes the deed itself safe.
+        """Whether the lease is certainly still valid, assuming that this machine's clock runs at the leader's rate.
+
+        Any amount of time may pass after this check, so only the fencing token makes an operation safe.
         """
         return time.monotonic() < self._sure_until
 
     def keep_alive(self) -> None:
-        """Begin the lease's time anew; every third of `ttl_ms` is a good rhythm. Raises Lost."""
+        """Renew the lease. Call this about every third of `ttl_ms`. Raises Lost."""
         begun = time.monotonic()
         try:
             self._vault.repeat("POST", f"/lease/{self._lease}/keepalive")
@@ -75,14 +77,16 @@ class Lock:
         self._sure_until = begun + self._ttl_ms / 1000
 
     def put(self, key: str, text: str) -> int:
-        """Write as the holder: in one transaction with the proof that the lock is still this holder's. Raises Lost."""
+        """Set a key in a transaction that checks that this owner still holds the lock. Raises Lost."""
         answer = self._vault.txn([{"key": self.key, "revision": self.token}], [{"put": key, "value": text}])
         if not answer["succeeded"]:
             raise Lost(f"{self.key}: token {self.token} of {self.owner} is not the holder's any more")
         return int(answer["revision"])
 
     def release(self) -> None:
-        """Free at once for the next. Nothing happens when it is another's by now: only this lease's key goes."""
+        """Release the lock at once. This only revokes the owner's lease, so it is harmless if another owner holds the
+        lock.
+        """
         self._sure_until = 0.0
         if self._lease:
             self._revoke(self._lease)
@@ -95,28 +99,30 @@ class Lock:
                 raise
 
     def _wait_until_free(self, ends: float) -> bool:
-        """Until the key is gone; False when the time is over. It is read, and watched from there: no gap between."""
+        """Wait until the lock's key is deleted, or return False at the time `ends`. The watch starts at the revision of
+        the read, so it misses nothing.
+        """
         snapshot = self._vault.scan(key=self.key)
         if self.key not in snapshot.values:
             return True
-        with contextlib.suppress(Compacted):  # out of sight for very long: look again
+        with contextlib.suppress(Compacted):  # the watch fell too far behind, so let the caller try again
             for event in self._vault.watch(snapshot.revision + 1, key=self.key):
                 if event.changes.get(self.key, "held") is None:
                     return True
-                if time.monotonic() > ends:  # looked at with every mark, 5 s apart at most
+                if time.monotonic() > ends:  # checked at every progress event, at least every 5 s
                     return False
         return True
 
 
 class FencedResource:
-    """Something outside VaultDB, such as a file or a device: all it has to do is to remember the greatest token."""
+    """A resource outside VaultDB, such as a file or a device. It only has to remember the greatest fencing token."""
 
     def __init__(self) -> None:
         self.token = 0
         self.lines: list[str] = []
 
     def write(self, token: int, line: str) -> None:
-        """Raises Lost when a later holder has been here."""
+        """Append the line, or raise Lost if a later holder has already written."""
         if token < self.token:
             raise Lost(f"token {token} came after {self.token}")
         self.token = token
@@ -124,18 +130,18 @@ class FencedResource:
 
 
 class Election:
-    """A lock whose value says who leads. Everybody can ask, or watch."""
+    """A leader election: a lock whose value names the leader. Anyone can read or watch it."""
 
     def __init__(self, vault: Vault, name: str, candidate: str, *, ttl_ms: int = 10_000) -> None:
         self.lock = Lock(vault, f"election/{name}", candidate, ttl_ms=ttl_ms)
         self._vault = vault
 
     def leader(self) -> Value | None:
-        """Its name, and as the revision its token: the term of its leadership. None: there is no leader now."""
+        """Return the leader's name, with its fencing token as the revision, or None if there is no leader."""
         return self._vault.get(self.lock.key)
 
     def follow(self) -> Iterator[tuple[str | None, int]]:
-        """The present leader (None: nobody) and since which revision; then every change."""
+        """Yield the current leader (or None) and the revision since which it leads, and then every change."""
         key = self.lock.key
         while True:
             snapshot = self._vault.scan(key=key)

@@ -23,8 +23,10 @@ def add(client: Client[str], queue: str, name: str, text: str) -> None:
 def work(
     client: Client[str], queue: str, worker: str, do: Callable[[str, str], object], *, ttl_s: float = 10.0
 ) -> None:
-    """Do one job after the other, and wait for more, for ever. Others get the job `ttl_s` after this process has ended,
-    or at once if `do` raises an error, which ends this call. Raises LeaseNotFound if that has happened meanwhile.
+    """Process jobs one after another, and wait for more indefinitely.
+
+    Another worker gets the current job `ttl_s` after this process dies, or at once if `do` raises an error, which ends
+    this call. Raises LeaseNotFound if this worker's lease has expired.
     """
     with client.watch(f"queue/{queue}/", conflate=True) as changes, client.lease(ttl_s) as lease:
         while True:
@@ -33,7 +35,7 @@ def work(
 
 
 def do_next(client: Client[str], queue: str, worker: str, do: Callable[[str, str], object], lease: Lease) -> bool:
-    """Do the first job that nobody has claimed. Returns whether there was one."""
+    """Claim and process the first unclaimed job. Return whether there was one."""
     jobs, claims = f"queue/{queue}/jobs/", f"queue/{queue}/claims/"
     taken = {claim.key.removeprefix(claims) for claim in client.scan(claims, keys_only=True)}
     for job in client.scan(jobs):
@@ -41,7 +43,7 @@ def do_next(client: Client[str], queue: str, worker: str, do: Callable[[str, str
         if name in taken:
             continue
         claim = Key(claims + name)
-        is_same = Key(job.key).revision == job.revision  # not another job that has got the name since
+        is_same = Key(job.key).revision == job.revision  # the job has not been replaced by another of the same name
         claimed = client.txn(is_same, claim.missing, then=claim.put(worker, lease=lease))
         if claimed:
             do(name, job.value or "")

@@ -14,12 +14,12 @@ from vaultdb.net.tls_listener import TlsListener
 
 
 class WebServer(uvicorn.Server):
-    """Signals belong to the supervision."""
+    """A uvicorn server that uses TlsListener for TLS, and leaves signal handling to the SupervisorLink."""
 
     def __init__(
         self, config: uvicorn.Config, certificates: ServerCertificates | None, plaintext_reply: Callable[[], bytes]
     ) -> None:
-        """`certificates`: None to speak no TLS. `plaintext_reply`: as TlsListener has it."""
+        """TLS is off if `certificates` is None. `plaintext_reply` is passed on to TlsListener."""
         super().__init__(config)
         self.certificates = certificates
         self.tls_listeners: list[TlsListener] = []

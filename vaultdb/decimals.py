@@ -11,5 +11,5 @@ _NUMBER = re.compile(rb"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1
 
 
 def parse(value: bytes) -> Decimal | None:
-    """The number that `value` spells, such as 12, -0.5 or 1e-07, or None if it spells none."""
+    """Parse a decimal number such as 12, -0.5 or 1e-07. Return None if `value` is not one."""
     return Decimal(value.decode()) if len(value) <= BYTES_MAX and _NUMBER.fullmatch(value) else None

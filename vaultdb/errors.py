@@ -1,54 +1,55 @@
-"""Every error that VaultDB raises on purpose, in one tree.
+"""The hierarchy of all errors that VaultDB raises deliberately.
 
 ::
 
     VaultError
-    ├── Rejected              nothing happened, and nothing will
-    │   ├── BadRequest        400  the request is malformed; the sentence names the field
-    │   ├── Unauthorized      401  the node takes requests with a token only, and there is none, or it is not valid
-    │   ├── Forbidden         403  the token may not do this, or a page of another site sends this write
+    ├── Rejected              the request had no effect, and never will
+    │   ├── BadRequest        400  the request is malformed; the message names the field
+    │   ├── Unauthorized      401  a token is required, and it is missing or invalid
+    │   ├── Forbidden         403  the token lacks the right, or the write is a cross-site request
     │   ├── NotFound          404  no such key or route
     │   ├── MethodNotAllowed  405  the route exists, the method does not
     │   ├── NotAcceptable     406  the stored value has no such representation
     │   ├── BodyTimeout       408  the request did not arrive in time
-    │   ├── ChangeRefused     409  a change of members or leader that cannot be made now; the sentence says why
-    │   ├── Conflict          409  the state does not allow the command (each leaf has a code of its own)
+    │   ├── ChangeRefused     409  a membership change or leadership transfer is not possible now
+    │   ├── Conflict          409  the current state does not allow the command (each subclass has its own code)
     │   │   ├── OutOfRange, NotANumber, LeaseExists, LeaseFull, SessionExists, SequenceNotOpen
-    │   │   └── Taken, Lost   ---  of the client: a lock is another's, or is not held any more
+    │   │   └── Taken, Lost   ---  client only: another owner holds the lock, or it is no longer held
     │   ├── LeaseNotFound     404  no such lease, or it has expired
-    │   ├── Gone              410  what the request goes on from is there no more
+    │   ├── Gone              410  the session, cursor or revision that the request refers to no longer exists
     │   │   └── SessionNotFound, CursorExpired, Compacted
     │   ├── PreconditionFailed 412  If-Match, If-None-Match or if_revision does not hold
-    │   ├── TooLarge          413  over a limit of limits.py; the sentence names it
-    │   │   └── AnswerTooLarge 413  what a transaction reads is more than one answer may hold
-    │   ├── UnsupportedMedia  415  the body is encoded in a way that is not understood
-    │   ├── IdempotencyMismatch 422  the same Idempotency-Key or sequence came with another command before
+    │   ├── TooLarge          413  a limit of limits.py is exceeded; the message names it
+    │   │   └── AnswerTooLarge 413  a transaction reads more than one response may hold
+    │   ├── UnsupportedMedia  415  the encoding of the body is not supported
+    │   ├── IdempotencyMismatch 422  the Idempotency-Key or sequence number was used for another command
     │   ├── Busy              429  a bounded queue is full; try again later
-    │   │   └── TooMany       429  a bound on what the cluster keeps is reached
+    │   │   └── TooMany       429  the cluster holds the maximum number of such objects
     │   ├── HeadersTooLarge   431  request line and headers are over their limit
-    │   ├── InsufficientStorage 507  the disk is full, here or on too many nodes; reads go on
-    │   ├── NotImplementedYet 501  a method or condition of HTTP that this release does not know
+    │   ├── InsufficientStorage 507  the disk is full, here or on too many nodes; reads still work
+    │   ├── NotImplementedYet 501  this release does not support the HTTP method or condition
     │   ├── Unavailable       503  no leader, no quorum, or a process is restarting
-    │   │   ├── NotLeader     503  this core is not the leader (the driver forwards or waits)
-    │   │   ├── TooStale      503  this node has not heard of a leader for longer than the read allows
-    │   │   └── TooMuchAtOnce 503  the writes that came at the same time read or remove too much together
-    │   └── ConfigInvalid     ---  the configuration has faults, all of them listed
-    ├── Unreadable            ---  of the client: a value was not written with its codec
+    │   │   ├── NotLeader     503  this Raft node is not the leader (the driver forwards or waits)
+    │   │   ├── TooStale      503  this node has not heard from a leader for longer than the read allows
+    │   │   └── TooMuchAtOnce 503  the writes of one log entry together read or delete too much
+    │   └── ConfigInvalid     ---  the configuration has errors, all of which are listed
+    ├── Unreadable            ---  client only: its codec cannot decode a value
     ├── Unknown               504  the write may or may not have happened
-    │   └── Undecided         ---  the same of a client that has asked for as long as it was given
-    └── Fatal                 ---  this process must end; carries an exit code
-        ├── BrokenInvariant    70  a bug: the message holds the numbers
+    │   └── Undecided         ---  client only: the outcome is still unknown after all retries
+    └── Fatal                 ---  this process must exit; the class has an exit code
+        ├── BrokenInvariant    70  a bug; the message has the values involved
         ├── AddressTaken       71  a port or socket path is in use
         ├── AlreadyOwned       73  another running process owns the data directory
         ├── IoFailed           74  a disk operation failed; a restart re-reads the disk
-        ├── CorruptData        65  durable data is damaged or unreadable; a restart cannot cure it
+        ├── CorruptData        65  durable data is damaged or unreadable; a restart cannot repair it
         ├── WrongIdentity      78  the data directory belongs to another node or cluster
-        └── WrongRelease       78  the cluster, or the data, uses formats that this program does not know
+        └── WrongRelease       78  the cluster, or the data, uses formats that this release does not know
 
-Foreign exceptions are translated in the one module that imports their library. `http_status` is what the
-API answers; `retry_after_s` becomes Retry-After; `code` is the stable, machine-readable name; `about` goes beside the
-sentence, for programs. `revision` and `replayed` belong to errors that the state machine answered: the store's revision
-then, and whether it is a stored answer.
+The exceptions of a library are translated in the one module that imports it.
+
+`http_status` is the status of the response, `retry_after_s` becomes its Retry-After header, `code` is the stable,
+machine-readable name, and `about` has machine-readable details. An error from the state machine also has `revision`,
+the store's revision at that time, and `replayed`, which is true if it is the stored result of an earlier attempt.
 """
 
 from __future__ import annotations
@@ -62,28 +63,30 @@ from typing import Any, Self
 
 _SHOWN_CHARACTERS = 60
 _DETAIL_CHARACTERS_MAX = 4_096
-"""As many as the longest key may have."""
+"""The maximum length of a string in `VaultError.about`. It is that of the longest key."""
 
 
 class ExitCode(IntEnum):
-    """How a VaultDB process ended (numbers after sysexits.h). The supervisor's policy is a table over these."""
+    """The exit codes of VaultDB's processes, which follow sysexits.h. The supervisor's restart policy depends on
+    them.
+    """
 
     CLEAN = 0
     USAGE = 64
     CORRUPT_DATA = 65
     UNAVAILABLE = 69
-    """Its work cannot be done now."""
+    """The process cannot do its work at present."""
     BROKEN_INVARIANT = 70
     ADDRESS_TAKEN = 71
     ALREADY_OWNED = 73
     IO_FAILED = 74
     CONFIG = 78
     ORPHANED = 79
-    """The supervisor disappeared; the child ended itself."""
+    """The process exited because its supervisor disappeared."""
 
 
 class VaultError(Exception):
-    """Root of the tree. `str(error)` is one sentence for a human."""
+    """The base class of all errors. `str(error)` is a one-line message for people."""
 
     code = "error"
     http_status = 500
@@ -91,16 +94,16 @@ class VaultError(Exception):
     revision: int | None = None
     replayed = False
     is_answer = False
-    """A node has said so; what a client says of a node that it did not hear is none."""
+    """True if a node sent this error, and false if the client raised it without a response."""
     about: Mapping[str, Any] = MappingProxyType({})
-    """The things named in the sentence, for programs: `operation`, the place among many, `key`, `field` and so on."""
+    """Machine-readable details of the message, such as `key`, `field`, or `operation` (the index in a batch)."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Some classes make their sentence of other arguments than `args`."""
+        """Pickle without calling `__init__`, whose parameters differ from `args` in some subclasses."""
         return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]
 
     def naming(self, **about: Any) -> Self:
-        """The same error, which is about these too; what is longer than any name is cut."""
+        """Add details to `about`, truncating very long strings, and return this error."""
         cut = {
             name: detail[:_DETAIL_CHARACTERS_MAX] if isinstance(detail, str) else detail
             for name, detail in about.items()
@@ -110,12 +113,12 @@ class VaultError(Exception):
 
     @property
     def title(self) -> str:
-        """The class of the error in words, the same for every instance."""
+        """A readable form of `code`, which is the same for all errors of a class."""
         return self.code.replace("_", " ")
 
 
 class Rejected(VaultError):
-    """Nothing happened and nothing will: the request may safely be sent again."""
+    """The request had no effect and never will, so it is safe to send it again."""
 
     code = "rejected"
     http_status = 400
@@ -142,7 +145,7 @@ class NotFound(Rejected):
 
 
 class MethodNotAllowed(Rejected):
-    """`allowed` lists the methods of the route, as the Allow header wants them."""
+    """The route does not support the method. `allowed` is the value of the response's Allow header."""
 
     code = "method_not_allowed"
     http_status = 405
@@ -168,7 +171,7 @@ class ChangeRefused(Rejected):
 
 
 class ChangeNotYet(ChangeRefused):
-    """It may be possible in a moment: whoever passes it on may try again first."""
+    """The change may become possible shortly, so the caller may retry before it reports the error."""
 
 
 class Conflict(Rejected):
@@ -201,13 +204,13 @@ class SequenceNotOpen(Conflict):
 
 
 class Taken(Conflict):
-    """Raised by the client: another one holds the lock, for longer than was to be waited."""
+    """Raised by the client when another owner still holds a lock at the end of the waiting time."""
 
     code = "taken"
 
 
 class Lost(Conflict):
-    """Raised by the client: a lease, a lock or a leadership is not held, or not any more."""
+    """Raised by the client when a lease, lock or leadership is not held, or no longer held."""
 
     code = "lost"
 
@@ -231,13 +234,13 @@ class CursorExpired(Gone):
 
 
 class Compacted(Gone):
-    """What a watch would go on with, or what a revision had, is no longer kept."""
+    """The revision that a watch or a historical read needs is no longer kept."""
 
     code = "compacted"
 
 
 class PreconditionFailed(Rejected):
-    """`key_revision` is the revision of the key's value; 0 without one."""
+    """A condition of the write does not hold. `key_revision` is the key's revision, or 0 if it does not exist."""
 
     code = "precondition_failed"
     http_status = 412
@@ -299,8 +302,8 @@ class Unavailable(Rejected):
 
 
 class Untrusted(Unavailable):
-    """Caller and node did not come to speak TLS, or what answers is no node. That stays so until somebody changes a
-    certificate or an address.
+    """The TLS handshake failed, or the server is not a VaultDB node. Retrying does not help until a certificate or an
+    address is changed.
     """
 
 
@@ -317,7 +320,7 @@ class TooMuchAtOnce(Unavailable):
 
 
 class ConfigInvalid(Rejected):
-    """The configuration cannot be used. `faults` lists every fault found, one sentence each."""
+    """The configuration cannot be used. `faults` has a message for every error found."""
 
     code = "config_invalid"
 
@@ -328,7 +331,7 @@ class ConfigInvalid(Rejected):
 
 
 class Unreadable(VaultError):
-    """Raised by the client, whose codec cannot read a value. It says nothing about writes: what was asked was done."""
+    """Raised by the client when its codec cannot decode a value. The request itself, including any write, succeeded."""
 
     code = "unreadable"
     result: Any = None
@@ -344,11 +347,11 @@ class Unknown(VaultError):
 
 
 class Undecided(Unknown):
-    """Raised by the client. It may also happen yet."""
+    """Raised by the client when a write's outcome is still unknown after all retries. It may yet take effect."""
 
 
 class Fatal(VaultError):
-    """This process cannot go on. Its main loop logs the sentence and exits with `exit_code`."""
+    """The process cannot continue. Its main loop logs the message and exits with `exit_code`."""
 
     code = "fatal"
     exit_code = ExitCode.BROKEN_INVARIANT
@@ -380,7 +383,7 @@ class CorruptData(Fatal):
 
 
 class NotRebuilt(Fatal):
-    """The node is not rebuilt by itself for now."""
+    """The node needs a rebuild, but may not be rebuilt automatically at present."""
 
     code = "not_rebuilt"
     exit_code = ExitCode.UNAVAILABLE
@@ -413,7 +416,7 @@ REJECTIONS: dict[str, type[Rejected]] = {
         TooStale,
     )
 }
-"""For errors that crossed a process boundary as (code, sentence)."""
+"""The classes by their codes, to restore errors that another process sent as (code, message)."""
 
 FAILURES: dict[str, type[Rejected]] = {
     leaf.code: leaf
@@ -432,10 +435,10 @@ FAILURES: dict[str, type[Rejected]] = {
         TooMuchAtOnce,
     )
 }
-"""For what the state machine answers as FAILED: [code, sentence, {name: what it is about}]."""
+"""The classes by their codes, for the state machine's FAILED results: [code, message, details]."""
 
 
 def shown(name: str | bytes) -> str:
-    """A piece of a request, short and printable, as it may stand in a sentence."""
+    """Quote and truncate a string from a request, so that it can be included in an error message."""
     text = name if isinstance(name, str) else name[: 5 * _SHOWN_CHARACTERS].decode(errors="replace")
     return json.dumps(text if len(text) <= _SHOWN_CHARACTERS else text[: _SHOWN_CHARACTERS - 3] + "...")

@@ -1,6 +1,6 @@
-"""Every limit of the product, in one place. Over a limit a request is refused at the door, never later.
+"""All limits of the product. A request that exceeds one is refused when it arrives, before it has any effect.
 
-Units are last in the name. The relations between limits are checked when this module is loaded.
+Each name ends with its unit. The relations between the limits are checked when this module is imported.
 """
 
 from __future__ import annotations
@@ -12,167 +12,181 @@ GIB = 1024 * MIB
 # Requests of clients.
 KEY_BYTES_MAX = 4 * KIB
 KEYS_END = b"\xff" * (KEY_BYTES_MAX + 1)
-"""Behind every key that a client can name: it is longer than those. No range that a client names reaches it, so what
-begins with it is the cluster's own.
+"""A key that sorts after every key of a client, because it is longer than any. No range of a client reaches it, so it
+serves as the prefix of the cluster's internal keys.
 """
 TOKENS_KEY = KEYS_END + b"tokens"
-"""Of the tokens (api/auth/token_table.py)."""
+"""The internal key that holds all tokens and roles."""
 ANSWER_KEY = KEYS_END + b"answer"
-"""Never there: a transaction whose answer is to be kept sets, reads and deletes it (api/resp/txn/attempt.py)."""
+"""A scratch key that is never stored. A Redis transaction whose reply must be kept for retries sets, reads and deletes
+it.
+"""
 RETENTION_KEY = KEYS_END + b"retention"
-"""Of the rules of retention (kv/retention.py)."""
+"""The internal key that holds the retention rules (kv/retention.py)."""
 PURGE_KEY = KEYS_END + b"purge"
-"""The key whose past was purged last. Writing it is what purges (storage/db/purge.py)."""
+"""The internal key whose value names the key that was purged last. Writing it starts the purge."""
 MESSAGE_PREFIX = b"\x00message\x00"
-"""A published message is a write under this prefix (api/resp/pubsub/broker.py). Only subscribers see it."""
+"""The prefix under which published messages are written. Only subscribers see these writes."""
 VALUE_BYTES_MAX = 1 * MIB
 COMMAND_BYTES_MAX = 4 * MIB
-"""Keys and values of one atomic command, in sum."""
+"""The total size of the keys and values of one atomic command."""
 COMMAND_OPERATIONS_MAX = 10_000
 HTTP_HEADER_BYTES_MAX = 32 * KIB
-"""Request line and headers. A key percent-encoded is three times its size."""
+"""The size of the request line and headers. Percent-encoding can triple the size of a key."""
 HTTP_BODY_BYTES_MAX = 8 * MIB
-"""Twice COMMAND_BYTES_MAX, for the escapes of JSON. A control character takes six bytes there: a command whose JSON
-is larger than this must be sent as several smaller ones, or its values by PUT.
+"""The size of a request body: twice COMMAND_BYTES_MAX, to allow for JSON escapes. A control character takes six bytes
+in JSON, so a command with many of them must be split, or its values sent with PUT.
 """
 ADMIN_BODY_BYTES_MAX = 64 * KIB
-"""Body of a request to /cluster/…: a handful of changes of members."""
+"""The body of a request to /cluster/…, which holds a few membership changes at most."""
 SMALL_BODY_BYTES_MAX = 4 * KIB
-"""Body of a request that takes a few numbers."""
+"""The body of a request that has only a few numbers."""
 BATCH_OPERATIONS_MAX = 1_000
 """Independent operations in one POST /batch."""
 RETENTION_RULES_MAX = 100
 TOKENS_MAX = 1_000
 ROLES_MAX = 100
 TOKEN_RULES_MAX = 100
-"""Prefixes that one token may read, and the same for writing."""
+"""The number of prefixes that one token may read, and likewise that it may write."""
 BATCH_ANSWER_BYTES_MAX = 8 * MIB
-"""Of the values that one answer to POST /batch holds; a get that would go beyond it is told so."""
+"""The total size of the values in one response to POST /batch. A get that would exceed it fails with an error."""
 
 REDIS_REQUEST_BYTES_MAX = 8 * MIB
-"""One command of the Redis protocol as it comes over the wire."""
+"""The encoded size of one Redis command."""
 REDIS_ARGUMENTS_MAX = 99_999
-"""Of one command, with its name."""
+"""The number of arguments of one Redis command, including its name."""
 REDIS_INLINE_BYTES_MAX = 64 * KIB
-"""A command that somebody types, without lengths."""
+"""The size of an inline command, which is a plain line of text as typed into telnet."""
 REDIS_UNAUTHENTICATED_BYTES_MAX = 64 * KIB
-"""Of a command from a client that has shown no token, where one is needed."""
+"""The size of a command from a client that has not authenticated yet, if tokens are required."""
 REDIS_READ_AHEAD_BYTES = 1 * MIB
-"""Commands of one connection that wait for their turn. Beyond it nothing more is read until they were answered."""
+"""The size of the queued commands of one connection. Beyond it, the node stops reading until it has replied."""
 REDIS_UNREAD_BYTES_MAX = 8 * MIB
-"""Messages that a subscriber has not taken yet. With more it is hung up on."""
+"""The size of the messages that a subscriber has not read yet. Beyond it, the subscriber is disconnected."""
 REDIS_ANSWER_BYTES_MAX = 32 * MIB
-"""Values in the answer to one command."""
+"""The total size of the values in the reply to one command."""
 SCRIPTS_MAX = 500
 SCRIPTS_BYTES_MAX = 16 * MIB
-"""Texts that a cluster keeps. The oldest are forgotten first."""
+"""The total size of the Lua scripts that a cluster stores. The oldest are evicted first."""
 SCRIPT_CPU_MS = 500
 """The processor time of one script."""
 SCRIPT_MEMORY_BYTES_MAX = 64 * MIB
-"""Lua values of one script."""
+"""The memory for the Lua values of one script."""
 SCRIPT_PROCESS_BYTES_MAX = 512 * MIB
-"""What the process of scripts may allocate in sum."""
+"""The total memory that the process which runs scripts may allocate."""
 SCRIPT_JOB_BYTES_MAX = 64 * MIB
-"""A script with its arguments and keys, and what comes back."""
+"""The size of a script with its arguments and keys, and likewise of its result."""
 
-# The state machine. These decide what a command does: replicas must not differ in any of these.
+# The state machine. These limits affect the results of commands, so they must be equal on all replicas.
 TTL_MS_MAX = 10 * 366 * 24 * 3_600_000
 SESSION_BYTES_MAX = 64
 SESSION_TTL_MS_MIN = 10_000
 SESSION_TTL_MS_MAX = 24 * 3_600_000
 SESSIONS_MAX = 100_000
 SESSION_WINDOW = 1_000
-"""Sequence numbers of one session that may be open: from the lowest unacknowledged one on."""
+"""The number of sequence numbers that a session may have in flight, counted from the lowest unacknowledged one."""
 IDEMPOTENCY_KEY_BYTES_MAX = 255
 IDEMPOTENCY_TTL_MS = 24 * 3_600_000
 IDEMPOTENCY_KEYS_MAX = 1_000_000
-"""When there are so many, the oldest thousandth goes."""
+"""The number of stored idempotency keys. When it is reached, the oldest 0.1 % are evicted."""
 FINGERPRINT_BYTES = 16
 CLOCK_OFFSETS_MAX = 10_000
-"""Rows that say by how much log time was behind the wall clock. There are a few for each leader."""
+"""The number of stored offsets between log time and the wall clock. Each leader adds a few."""
 LEASES_MAX = 100_000
 LEASE_KEYS_MAX = 10_000
-"""Removed together when the lease ends. Their names have COMMAND_BYTES_MAX at most."""
+"""The number of keys of one lease, which are deleted together when it ends. Their names total at most
+COMMAND_BYTES_MAX.
+"""
 LEASE_VALUE_BYTES_MAX = 256 * MIB
-"""Of its keys. They are read when the lease ends."""
+"""The total size of the values of one lease's keys, which are all read when it ends."""
 EXPIRIES_PER_ENTRY = 1_000
-"""Rows that one entry expires at most, unless a single lease or session has more."""
+"""The number of rows that one log entry expires, unless a single lease or session has more."""
 EXPIRED_BYTES_PER_ENTRY = 16 * MIB
-"""The same for their values, unless a single one is larger."""
+"""The total size of the values that one log entry expires, unless a single one is larger."""
 ENTRY_REMOVALS_MAX = 20_000
-"""Keys that the ranges and leases removed by the commands of one entry have."""
+"""The number of keys that the commands of one log entry delete through ranges and leases."""
 ENTRY_READ_BYTES_MAX = 16 * MIB
-"""Values that the commands of one entry read and return."""
+"""The total size of the values that the commands of one log entry read and return."""
 TXN_READ_BYTES_MAX = 4 * MIB
-"""Values that the reads of one transaction return."""
+"""The total size of the values that one transaction returns."""
 ANSWER_BYTES_MAX = 64 * KIB
-"""The same for a transaction whose answer is kept, for a retry."""
+"""The total size of the values that a transaction returns if its result is stored for retries."""
 
 # Messages between processes and nodes.
 BATCH_BYTES_MAX = 5 * MIB
-"""Commands that one api message carries: at least one command always fits."""
+"""The size of the commands in one message from the api process. Any single command fits."""
 ENTRY_BATCH_BYTES = 1 * MIB
-"""The leader stops adding proposals to an entry past this; an entry holds at least one proposal."""
+"""The size at which the leader stops adding proposals to a log entry. An entry holds at least one proposal."""
 MESSAGE_BYTES_MAX = 16 * MIB
 """ZeroMQ MAXMSGSIZE: a peer that sends more is disconnected."""
 APPEND_BYTES_MAX = 1 * MIB
-"""Payload in one Append message, unless a single entry is larger."""
+"""The payload of one Append message, unless a single entry is larger."""
 INFLIGHT_BYTES_MAX = 8 * MIB
-"""Sent to one follower and not yet acknowledged."""
+"""The size of the entries that have been sent to one follower and not yet acknowledged."""
 INFLIGHT_APPENDS_MAX = 256
 SNAPSHOT_PIECE_BYTES = 32 * KIB
-"""Of a file, in one message on a bulk connection. On a slow link nothing else is heard while one arrives."""
+"""The size of the file chunk in one snapshot message. It is small because a slow link carries nothing else while a
+chunk arrives.
+"""
 SNAPSHOT_WINDOW_PIECES = 64
-"""Asked for by one receiver and not yet there."""
+"""The number of chunks that one receiver has requested and not yet received."""
 SNAPSHOT_PIECES_MAX = 512
-"""Asked for by all receivers and not yet sent."""
+"""The number of chunks that all receivers together have requested and that are not yet sent."""
 APPLY_WINDOW_BYTES = 8 * MIB
-"""Streamed from consensus to storage and not yet applied."""
+"""The size of the entries that consensus has sent to storage and that are not yet applied."""
 
 # Memory, descriptors and queues of a process.
 UNCOMMITTED_BYTES_MAX = 64 * MIB
-"""Appended by the leader and not yet committed; above it proposals are refused as busy."""
+"""The size of the leader's uncommitted entries. Above it, proposals are refused as busy."""
 PARKED_BYTES_MAX = 32 * MIB
-"""Waiting in a consensus process for a leader."""
+"""The size of the proposals that wait in a consensus process for a leader."""
 QUEUED_BYTES_MAX = 4 * MIB
-"""Uncommitted commands answered early (ack=queued); above it they wait for the commit instead."""
+"""The size of the uncommitted commands that were acknowledged early (ack=queued). Above it, they wait for the
+commit.
+"""
 READS_WAITING_MAX = 10_000
-"""Batches of reads that wait for an index in one process."""
+"""The number of read batches in one process that wait for a read index."""
 API_REQUESTS_MAX = 20_000
-"""Operations that one api process has under way."""
+"""The number of operations in flight in one api process."""
 API_ADMITTED_REQUESTS_MIN = 1_000
-"""So many it takes however long they wait."""
+"""The number of operations in flight that are always admitted, however high the latency is."""
 API_ADMITTED_BYTES_MIN = 8 * MIB
-"""The same for the bytes of writes."""
+"""The size of the writes in flight that are always admitted, however high the latency is."""
 API_WAIT_MS = 500
-"""Where a write takes longer, no more is under way than ends in this time. The rest is refused at once."""
+"""The latency target of admission control. While writes take longer, only as many are admitted as complete within this
+time, and the rest are refused at once.
+"""
 API_OUTBOX_BYTES_MAX = 64 * MIB
-"""Held by one api process while its consensus or storage process restarts."""
+"""The size of the messages that an api process buffers while its consensus or storage process restarts."""
 VIEWS_MAX = 64
-"""States of the store that one storage process keeps for scans."""
+"""The number of RocksDB snapshots that one storage process keeps open for scans."""
 WATCHES_MAX = 3_072
-"""Of one api process, out of HTTP_CONNECTIONS_MAX connections."""
+"""The number of watches of one api process. They count towards HTTP_CONNECTIONS_MAX."""
 WATCH_TEXT_BYTES_MAX = 32 * MIB
-"""Serialised changes that one api process keeps or sends, over all watches. One that is larger is sent alone."""
+"""The size of the serialised events that one api process caches or is sending, for all watches together. A larger event
+is sent alone.
+"""
 BACKUP_RATE_BYTES_MIN = 1 * MIB
-"""A second, on average, from the second minute on. A client that takes less would keep on the disk, almost for ever,
-what RocksDB has compacted away. A link that is slower than this cannot carry backups of any size.
+"""The average bytes per second at which a client must download a backup, from the second minute on. A slower client
+would keep files on the disk almost indefinitely after RocksDB has compacted them away, and its link could not carry a
+backup of realistic size.
 """
 HTTP_CONNECTIONS_MAX = 4096
 SOCKET_HWM_MESSAGES = 4096
 DNS_NAMES_MAX = 256
-"""Host names of which a process remembers the addresses."""
+"""The number of host names whose addresses a process caches."""
 DNS_LOOKUPS_MAX = 16
-"""Of host names at the same time, each in a thread."""
+"""The number of concurrent DNS lookups. Each takes a thread."""
 DRAIN_MESSAGES_MAX = 512
-"""Messages taken from one socket before the loop acts."""
+"""The number of messages that an event loop reads from one socket before it processes them."""
 
 # Names.
 IPC_PATH_BYTES_MAX = 107
 """sun_path of Linux without its terminating NUL."""
 
 assert KEY_BYTES_MAX + VALUE_BYTES_MAX <= COMMAND_BYTES_MAX < BATCH_BYTES_MAX
-assert COMMAND_BYTES_MAX + BATCH_OPERATIONS_MAX * KIB // 2 < BATCH_BYTES_MAX  # with the name of each
+# with the idempotency key of each operation
+assert COMMAND_BYTES_MAX + BATCH_OPERATIONS_MAX * KIB // 2 < BATCH_BYTES_MAX
 assert 2 * COMMAND_BYTES_MAX <= HTTP_BODY_BYTES_MAX
 assert 2 * COMMAND_BYTES_MAX <= REDIS_REQUEST_BYTES_MAX
 assert 2 * COMMAND_OPERATIONS_MAX < REDIS_ARGUMENTS_MAX

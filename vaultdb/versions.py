@@ -1,19 +1,19 @@
-"""The formats that nodes share, with their versions: what this program understands, and what is in use.
+"""The versions of the formats that nodes share: which ones this release supports, and which are in use.
 
-A program understands of each format the versions from OLDEST to NEWEST. A cluster uses one of each, the same on all
-nodes, and goes on to a newer one only when `vaultdb cluster upgrade` says so (consensus/members/upgrade.py). Until then
-a node reads what is newer and writes nothing of it, so that the release before can take its place again.
+A release supports the versions from OLDEST to NEWEST of each format. A cluster uses one version of each on all nodes,
+and switches to a newer one only at `vaultdb cluster upgrade` (consensus/members/upgrade.py). Until then, a node can
+read the newer version but never writes it, so that it can be replaced by the previous release.
 
-What is in use stands in the roster of the cluster (consensus/peers/roster.py), and whoever writes a format asks there:
+The versions in use are stored in the cluster's roster (consensus/peers/roster.py). Each writer looks them up:
 
-    peers      consensus/peers/format.py   `Sender.version`
-    log        consensus/log/format.py    each new segment is of the version that its membership names
-    database   storage/db/layout.py          `State.in_use` (kv/state.py), from the very entry on that switched it on
-    commands   kv/commands.py             the same; commands that are not in use yet are refused (kv/validation.py)
+    peers      consensus/peers/format.py   the version of the sender
+    log        consensus/log/format.py     each new segment has the version that its membership names
+    database   storage/db/layout.py        the state (kv/state.py), starting with the entry that made the switch
+    commands   kv/commands.py              likewise; commands of a version that is not in use yet are refused
 
-A format gets a new version in three steps: the number is raised in NEWEST, its readers take both versions, and its
-writers ask which one is in use. What else nodes hand to each other (fields of the roster, manifests, promises) changes
-only with one of these four.
+To add a version, raise the number in NEWEST, make the readers accept both versions, and make the writers check which
+one is in use. Everything else that nodes exchange (fields of the roster, manifests, lease promises) changes only
+together with one of these four formats.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from vaultdb.errors import WrongRelease
 
 
 class Versions(NamedTuple):
-    """One of each format."""
+    """A version number for each format."""
 
     peers: int
     log: int
@@ -34,39 +34,40 @@ class Versions(NamedTuple):
 
 
 FIRST = Versions(peers=3, log=2, database=2, commands=2)
-"""The versions of a program that names none, and of a cluster that uses nothing newer."""
+"""The versions that are assumed for a node or cluster that announces none."""
 OLDEST = FIRST
 NEWEST = FIRST._replace(peers=4, commands=5)
 
 PEERS_WITH_KEYS = 4
-"""From this version of `peers` on the roster has the members' public keys, and nodes tell each other theirs."""
+"""From this version of `peers` on, the roster holds the members' public keys, and nodes exchange them."""
 
 COMMANDS_WITH_TIME = 3
-"""From this version of `commands` on entries may say how far log time is behind the wall clock."""
+"""From this version of `commands` on, entries can record how far log time is behind the wall clock."""
 COMMANDS_WITH_AUTHORS = 4
-"""From this version of `commands` on the history has who made each revision (kv/store.py), and renewing a ttl is no
-change.
+"""From this version of `commands` on, the history records the author of each revision (kv/store.py), and renewing a TTL
+does not count as a change.
 """
 
 COMMANDS_WITH_RETENTION = 4
-"""From this version of `commands` on storage keeps what the rules of retention name, and purges keys."""
+"""From this version of `commands` on, storage applies retention rules and purges keys."""
 
 COMMANDS_WITH_NUMBERS = 5
 """From this version of `commands` on, transactions can compare values as decimal numbers."""
 COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
 COMMANDS_WITH_REMOVED_RULES = 5
-"""From this version of `commands` on, removing a rule of retention never shortens the past of other keys."""
+"""From this version of `commands` on, removing a retention rule never shortens the history of other keys."""
 
 
 def to_dict(versions: Versions) -> dict[str, int]:
-    """Those above FIRST, by name: what older programs need not know of is not told."""
+    """Return the versions that differ from FIRST, by name. The others are omitted, so older releases never see them."""
     return {name: version for name, version in versions._asdict().items() if version != getattr(FIRST, name)}
 
 
 def in_use(newer: object) -> Versions:
-    """The versions in use, from what `to_dict` made of them. Raises WrongRelease if this program lacks one of them, and
-    ValueError for what is nothing of the kind.
+    """Return the versions in use, given the output of `to_dict`.
+
+    Raises WrongRelease if this release does not support one of them, and ValueError if `newer` is malformed.
     """
     if not isinstance(newer, dict) or not all(type(version) is int for version in newer.values()):
         raise ValueError(f"{newer!r} are no versions of formats")
@@ -85,21 +86,23 @@ def in_use(newer: object) -> Versions:
 
 
 def understood(named_versions: Mapping[str, int]) -> Versions:
-    """The versions that another program understands. Formats that this one has never heard of are passed over."""
+    """Return the versions that another node supports, ignoring formats that this release does not know."""
     return FIRST._replace(**{name: number for name, number in named_versions.items() if name in Versions._fields})
 
 
 def describe_unsupported(understood: Versions, required: Versions) -> str:
-    """Those of `required` that are newer than what is understood, in words; empty: none."""
+    """List the required versions that are newer than the supported ones, or return an empty string if there are
+    none.
+    """
     newer = [name for name in Versions._fields if getattr(required, name) > getattr(understood, name)]
     return ", ".join(f"{name} {getattr(required, name)}" for name in newer)
 
 
 def newest_of(many: Iterable[Versions]) -> Versions:
-    """The newest of each."""
+    """Return the highest version of each format."""
     return Versions(*map(max, zip(*many, strict=True)))
 
 
 def oldest_of(many: Iterable[Versions]) -> Versions:
-    """The oldest of each."""
+    """Return the lowest version of each format."""
     return Versions(*map(min, zip(*many, strict=True)))

@@ -1,10 +1,13 @@
-"""The configuration: TOML, environment and flags become one tree of frozen dataclasses.
+"""Loads the configuration from TOML, the environment and flags into one tree of frozen dataclasses.
 
-Later sources win: defaults, the file, `VAULTDB_SECTION__FIELD` variables, `section.field=value` flags. Every fault
-is reported, with its field and value, in one `ConfigInvalid`. Types are strict: "20" is not a number, and neither is
-true. A relative `…_dir` or `…_file` in the file counts from the file's directory, elsewhere from the working one.
-Nothing else in VaultDB reads configuration files or the environment, but for cluster/defaults.py and
-cluster/discovery.py, which look up where a user's data and cache belong, and client/environment.py for the nodes.
+Later sources override earlier ones: defaults, the file, `VAULTDB_SECTION__FIELD` variables, `section.field=value`
+flags. All errors are reported together in one `ConfigInvalid`, each with its field and value. Types are strict: neither
+"20" nor true is a number. A relative `…_dir` or `…_file` is resolved against the file's directory if it is set in the
+file, and otherwise against the working directory.
+
+Other modules do not read settings from files or the environment. The exceptions are cluster/defaults.py and
+cluster/discovery.py, which locate a user's data and cache directories, and client/environment.py, which finds the
+nodes.
 """
 
 from vaultdb.config.alerts import PAGERDUTY_URL, HeartbeatSettings, MailSettings, WebhookSettings

@@ -1,4 +1,4 @@
-"""The receivers of alerts, which are set in the file only."""
+"""The settings for the receivers of alerts. They can be set only in the file."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ PAGERDUTY_URL = "https://events.pagerduty.com/v2/enqueue"
 
 @dataclass(frozen=True, config=STRICT)
 class WebhookSettings:
-    """A service that the monitor tells of findings."""
+    """A webhook to which the monitor sends alerts."""
 
     format: Literal["json", "slack", "pagerduty"] = "json"
     url: Url | None = None
     url_file: FileName = ""
-    """Has the URL, if that is a secret."""
+    """A file that contains the URL, for URLs that are secret."""
     key_file: FileName = ""
-    """Has the routing key of PagerDuty."""
+    """A file that contains the PagerDuty routing key."""
     severity: AlertSeverity = "warning"
 
     @model_validator(mode="after")
@@ -38,16 +38,16 @@ class WebhookSettings:
 
 @dataclass(frozen=True, config=STRICT)
 class MailSettings:
-    """The mail server that sends what the monitor finds."""
+    """The SMTP server and the recipients for alerts by mail."""
 
     to: tuple[MailAddress, ...] = ()
-    """Empty: no mail is sent."""
+    """The recipients. If there are none, no mail is sent."""
     sender: MailAddress | None = None
     host: Host = "127.0.0.1"
     port: Port = 587
     encryption: Literal["starttls", "tls", "none"] = "starttls"
     user: str = ""
-    """Empty: the server wants no login."""
+    """The user name for SMTP authentication, or an empty string to send without it."""
     password_file: FileName = ""
     severity: AlertSeverity = "warning"
 
@@ -69,7 +69,7 @@ class HeartbeatSettings:
 
     url: Url | None = None
     url_file: FileName = ""
-    """Has the URL, if that is a secret."""
+    """A file that contains the URL, for URLs that are secret."""
     interval_ms: Ms = 60_000
 
     @model_validator(mode="after")

@@ -1,4 +1,4 @@
-"""The whole configuration, and what one member sees of it."""
+"""The configuration of a whole cluster, and the view of it that one node has."""
 
 from __future__ import annotations
 
@@ -66,14 +66,14 @@ class Config:
     monitor: MonitorSettings = field(default_factory=MonitorSettings)
     logging: LoggingSettings = field(default_factory=LoggingSettings)
     listen: dict[str, Host] = field(default_factory=dict)
-    """`listen` of the [[node]] tables, by name: where a node listens for clients and peers, if not at its host. It
-    concerns nobody else, so it is no part of a member's address.
+    """The `listen` values of the [[node]] tables, by node name: the address on which a node listens if that differs
+    from its host. Other nodes do not need it, so it is not part of NodeAddress.
     """
     security: SecuritySettings = field(default_factory=SecuritySettings)
     backup: BackupSettings = field(default_factory=BackupSettings)
 
     def node(self, node_id: int, *, joins: bool = False) -> NodeConfig:
-        """One member's view. Raises ConfigInvalid when there is no such id."""
+        """Return the configuration as the node `node_id` sees it. Raises ConfigInvalid if there is no such node."""
         for address in self.nodes:
             if address.id == node_id:
                 return NodeConfig(self, address, joins=joins)
@@ -89,12 +89,12 @@ class Config:
 
     @property
     def history_path(self) -> Path:
-        """Where the monitor keeps what outlives it."""
+        """The directory in which the monitor stores its history."""
         return Path(self.monitor.history_dir or self.data_path / "monitor.history").resolve()
 
     @property
     def exposure(self) -> str | None:
-        """A sentence if whoever reaches the nodes may do everything, and others than this machine can."""
+        """A warning if the nodes are reachable from other machines without authentication, or else None."""
         places = [self.listen.get(node.name, node.host) for node in self.nodes]
         if self.security.tokens or all(map(hosts.is_loopback, places)):
             return None
@@ -109,9 +109,10 @@ class Config:
 
     @property
     def runtime_dir(self) -> Path:
-        """Short, private directory for sockets, pid and status files of all nodes on this data directory.
+        """The short, private directory for the sockets, pid files and status files of all nodes on this data directory.
 
-        Its name is a digest of the data directory: the same data is always run from the same place, whoever starts it.
+        Its name is a hash of the data directory's path, so every command that uses the same data finds the same
+        directory.
         """
         digest = hashlib.blake2b(str(self.data_path).encode(), digest_size=6).hexdigest()
         return Path(tempfile.gettempdir()) / f"vaultdb-{os.getuid()}" / digest
@@ -121,7 +122,9 @@ class NodeConfig:
     """The configuration as one member sees it, and the paths derived from it."""
 
     def __init__(self, config: Config, address: NodeAddress, *, joins: bool = False) -> None:
-        """`joins`: `config.nodes` are the members that it knew of when it was started, not those it began with."""
+        """If `joins` is true, `config.nodes` are the members that the node learned of when it joined, not the
+        founders.
+        """
         self.config = config
         self.me = address
         self._joins = joins
@@ -134,13 +137,15 @@ class NodeConfig:
         self.log_dir = self.data_dir / "log"
         self.database_dir = self.data_dir / "db"
         self.checkpoints_dir = self.data_dir / "checkpoints"
-        """States made here: `checkpoints_dir/name` is complete once it has that name."""
+        """The checkpoints that this node makes. A subdirectory gets its final name only when it is complete."""
         self.received_dir = self.data_dir / "received"
-        """States that come from a peer."""
+        """The snapshots that this node receives from peers."""
         self.lock_path = self.data_dir / "lock"
         self.identity_path = self.data_dir / "identity.json"
         self.rebuild_path = config.data_path / f"{address.name}.rebuild.json"
-        """Exists from before the first step of a rebuild to after the last."""
+        """The file that records the progress of a rebuild. It exists from before the first step until after the
+        last.
+        """
         self.log_file = self.data_dir / f"{address.name}.log"
         self.runtime_dir = config.runtime_dir / address.name
         self.supervisor_status_path = self.runtime_dir / "supervisor.json"
@@ -153,18 +158,20 @@ class NodeConfig:
 
     @property
     def joins(self) -> bool:
-        """It was not there when the cluster began, so its log begins without a membership and waits to be told one. A
-        node of the configuration that was rebuilt is such a node, and has the identity of one.
+        """Whether the node joined an existing cluster, so that its log starts without a membership and gets one from
+        the leader. This includes a configured node that was rebuilt, which has an identity file.
         """
         return self._joins or self.identity_path.exists()
 
     @property
     def has_file(self) -> bool:
-        """`config.nodes` are those of its configuration file, as with every node that did not join by `--join`."""
+        """Whether `config.nodes` come from the node's configuration file, which is so unless it was started with
+        `--join`.
+        """
         return not self._joins
 
     def listening_at(self, address: str) -> NodeConfig:
-        """The same node, which knows where its host is now."""
+        """Return a copy that listens on the resolved IP address `address`."""
         found = copy.copy(self)
         found.listen_host = address
         return found

@@ -1,4 +1,4 @@
-"""The types of the fields, with the sentences for values that do not fit."""
+"""The types of the configuration's fields, with their validators and error messages."""
 
 from __future__ import annotations
 
@@ -57,21 +57,21 @@ def _path(text: str) -> str:
 
 
 def _field_error(message: str) -> PydanticCustomError:
-    """The sentence of a fault: pydantic puts words of its own before that of a ValueError."""
+    """Return a validation error with exactly this message. Pydantic would add a prefix to that of a ValueError."""
     return PydanticCustomError("fault", "{sentence}", {"sentence": message})
 
 
 FileName = Annotated[str, AfterValidator(_path)]
 Name = Annotated[str, AfterValidator(_name)]
 Host = Annotated[str, AfterValidator(_host)]
-"""A host name or an IP address, in the one spelling of hosts.canonical."""
+"""A host name or an IP address, in the form that `hosts.canonical` returns."""
 Digest = Annotated[str, AfterValidator(_digest)]
 Url = Annotated[str, AfterValidator(_url)]
-"""Of a service that takes requests. It may hold a secret, so no message shows it."""
+"""An HTTP or HTTPS URL. It may contain a secret, so error messages never show it."""
 MailAddress = Annotated[str, AfterValidator(_mail_address)]
 LogLevel = Literal["debug", "info", "warning", "error"]
 AlertSeverity = Literal["critical", "warning", "info"]
-"""The least severe findings that a receiver is told of."""
+"""The lowest severity of the findings that are sent to a receiver."""
 
 STRICT = ConfigDict(extra="forbid", strict=True)
 
@@ -79,7 +79,9 @@ T = TypeVar("T")
 
 
 def without_faults(value: T, faults: list[str]) -> T:
-    """`value` when there are no faults, else one ValueError with all of them (pydantic adds the section's name)."""
+    """Return `value` if `faults` is empty, or else raise one ValueError that lists them. Pydantic adds the section
+    name.
+    """
     if faults:
         raise ValueError("; ".join(faults))
     return value

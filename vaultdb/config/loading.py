@@ -1,4 +1,4 @@
-"""Reads the configuration from its sources, and names everything that is wrong with it."""
+"""Reads the configuration from its sources, and reports all errors in it at once."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ ENVIRONMENT_PREFIX = "VAULTDB_"
 _KUBERNETES_VARIABLE = re.compile(
     r"VAULTDB_(\w*[A-Z0-9]_)?(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_[A-Z]+(_PROTO|_PORT|_ADDR)?=|PORT=\w+://)"
 )
-"""Kubernetes puts such variables into every container, for each Service: these for one called vaultdb or vaultdb-…."""
+"""Matches the variables that Kubernetes sets in every container for a Service called vaultdb or vaultdb-…."""
 _CLIENT_VARIABLES = ("VAULTDB_NODES", "VAULTDB_CACERT", "VAULTDB_CERT", "VAULTDB_TOKEN", "VAULTDB_TOKEN_FILE")
-"""The client reads these (client/environment.py), and they may be set for all programs of a machine."""
+"""The variables of the client (client/environment.py). They may be set machine-wide, and are not settings of a node."""
 
 _CONFIG: TypeAdapter[Config] = TypeAdapter(Config)
 
 
 def node_address(fields: Mapping[str, Any], source: str) -> NodeAddress:
-    """One member from a table like [[node]]. Raises ConfigInvalid, naming `source`, with every fault found."""
+    """Validate a table like [[node]]. Raises ConfigInvalid, which names `source` and lists every error."""
     try:
         return NodeAddress(**fields)
     except ValidationError as error:
@@ -42,7 +42,9 @@ def node_address(fields: Mapping[str, Any], source: str) -> NodeAddress:
 
 
 def with_nodes(config: Config, nodes: Sequence[NodeAddress], source: str) -> Config:
-    """`config` with other members. Raises ConfigInvalid, naming `source`, with every fault found."""
+    """Return a copy of `config` with other members. Raises ConfigInvalid, which names `source` and lists every
+    error.
+    """
     try:
         changed = dataclasses.replace(config, nodes=tuple(nodes))
     except ValidationError as error:
@@ -62,10 +64,10 @@ def load(
     nodes_max: int | None = None,
     data_dir: str | None = None,
 ) -> Config:
-    """Read `path`, apply the environment and then `overrides` (each `section.field=value`), keep the first
-    `nodes_max` nodes. `data_dir` takes the place of any other, as it stands.
+    """Read the file `path`, then apply the environment and `overrides` (each `section.field=value`).
 
-    Raises ConfigInvalid with every fault found.
+    Only the first `nodes_max` nodes are kept. `data_dir`, if given, overrides all other sources and is used literally.
+    Raises ConfigInvalid, which lists every error.
     """
     source = str(path)
     tree = _read(Path(path))
@@ -89,10 +91,10 @@ def load(
         api.setdefault("cache_percent", 0)
     if data_dir is not None:
         tree["data_dir"], origins["data_dir"] = data_dir, "--data"
-    if not _is_unicode(tree["data_dir"]):  # the database takes no such path
+    if not _is_unicode(tree["data_dir"]):  # RocksDB accepts only UTF-8 paths
         raise ConfigInvalid(source, [*faults, f"data_dir: must be a path in UTF-8 (value {tree['data_dir']!r})"])
     try:
-        # As JSON, because there strict validation takes an array for a tuple and an object for a dataclass.
+        # Strict validation accepts an array for a tuple and an object for a dataclass only in JSON mode.
         config = _CONFIG.validate_json(json.dumps(tree, default=_not_json))
     except ValidationError as error:
         faults += [_format_error(fault["loc"], fault["msg"], fault["input"], origins) for fault in error.errors()]
@@ -104,7 +106,7 @@ def load(
 
 
 def _read(path: Path) -> dict[str, Any]:
-    """The file's tables, with relative names of files and directories counted from the file's directory."""
+    """Parse the file, and resolve its relative paths against its directory."""
     try:
         text = _text_of(path)
         tree = tomllib.loads(text)
@@ -151,14 +153,15 @@ def _exists(directory: Path, name: str) -> bool:
 
 
 def _listen_of(nodes: object) -> dict[str, object]:
-    """Take `listen` out of the tables, by their names."""
+    """Remove `listen` from the [[node]] tables, and return its values by node name."""
     tables = [table for table in nodes if isinstance(table, dict)] if isinstance(nodes, list) else []
     return {str(table.get("name")): table.pop("listen") for table in tables if "listen" in table}
 
 
 def _text_of(path: Path) -> str:
-    """The file as text, whatever its line ends, with or without a byte order mark. Raises OSError, or ConfigInvalid for
-    another encoding than UTF-8.
+    """Read the file as UTF-8, accepting any line endings and a byte order mark.
+
+    Raises OSError, or ConfigInvalid if the file has another encoding.
     """
     data = path.read_bytes()
     encoding = json.detect_encoding(data)
@@ -180,11 +183,11 @@ _TYPOS = (
     (re.compile(r"^\s*[\w.-]+\s*:"), "a value is set with =, not with :"),
     (re.compile(r"=\s*(?i:true|false)\b"), "true and false are written in small letters"),
 )
-"""Slips of people and their editors that make a line no TOML."""
+"""Common mistakes of people and editors that make a line invalid TOML, each with a hint."""
 
 
 def _typo_hint(text: str, fault: str) -> str:
-    """The line of which the parser's `fault` tells, and what is probably wrong with it."""
+    """Return the line that the parser's error `fault` refers to, with a hint at its probable mistake."""
     place = re.search(r"at line (\d+)", fault)
     if place is None:
         return ""
@@ -195,10 +198,11 @@ def _typo_hint(text: str, fault: str) -> str:
 
 
 def _assignments(environment: Mapping[str, str], overrides: Sequence[str]) -> list[tuple[str, str, str]]:
-    """(origin, section.field, text), the later ones win."""
+    """Return the overrides as (origin, section.field, text). Later ones take precedence."""
     found = [
         (name, name.removeprefix(ENVIRONMENT_PREFIX).lower().replace("__", "."), value.removesuffix("\r"))
-        for name, value in sorted(environment.items())  # a \r is the rest of a line end in a file of variables
+        # a trailing \r comes from an environment file with CRLF line endings
+        for name, value in sorted(environment.items())
         if name.startswith(ENVIRONMENT_PREFIX)
         and name not in _CLIENT_VARIABLES
         and not _KUBERNETES_VARIABLE.match(f"{name}={value}")
@@ -210,8 +214,9 @@ def _assignments(environment: Mapping[str, str], overrides: Sequence[str]) -> li
 
 
 def _assign(tree: dict[str, Any], origin: str, names: list[str], value: str) -> list[str]:
-    """Put a textual override into the tree; TOML decides whether it is a number, a boolean or a string, but for fields
-    that take a string only.
+    """Apply one override to `tree`, and return its errors.
+
+    The text is parsed as a TOML value, unless the field is a string.
     """
     if origin.startswith("--set") and "=" not in origin:
         return [f"{origin}: is not section.field=value"]
@@ -233,14 +238,14 @@ def _assign(tree: dict[str, Any], origin: str, names: list[str], value: str) -> 
 
 
 def _is_unicode(value: object) -> bool:
-    """False for a text in which Python has put surrogates for bytes that are not UTF-8, as it does in arguments, paths
-    and the environment.
+    """Return False if `value` is a string with surrogates, which Python uses for bytes that are not UTF-8 in arguments,
+    paths and the environment.
     """
     return not isinstance(value, str) or not re.search("[\ud800-\udfff]", value)
 
 
 def _takes_string(names: Sequence[str]) -> bool:
-    """Whether the field `names`, of sections one in the other, is a string."""
+    """Return whether the field at the path `names` is a string."""
     kind: Any = Config
     for name in names:
         kind = get_type_hints(kind).get(name) if dataclasses.is_dataclass(kind) else None
@@ -256,7 +261,7 @@ def _value_of(text: str) -> Any:
 
 
 def _not_json(value: object) -> dict[str, str]:
-    """TOML's dates and times: no field takes one, so they become a thing that no field takes either."""
+    """Encode a TOML date or time as an object, so that validation rejects it. No field accepts one."""
     return {"date or time": str(value)}
 
 
@@ -266,7 +271,7 @@ def _format_error(where: tuple[int | str, ...], message: str, value: object, ori
     if message == "Unexpected keyword argument":
         message = "unknown field"
     message = message.replace("Input should be an object", "is not a section").replace("Input should be", "must be")
-    is_hidden = isinstance(value, dict | list | tuple) or where[-1:] == ("url",)  # which may have a secret
+    is_hidden = isinstance(value, dict | list | tuple) or where[-1:] == ("url",)  # a URL may contain a secret
     shown = "" if is_hidden else f" (value {value!r})"
     origin = f", from {origins[dotted]}" if dotted in origins else ""
     named = f"node{dotted.removeprefix('nodes')}" if where[:1] == ("nodes",) else dotted
@@ -274,7 +279,7 @@ def _format_error(where: tuple[int | str, ...], message: str, value: object, ori
 
 
 def _check_across_sections(config: Config) -> list[str]:
-    """Faults between sections."""
+    """Return the errors that involve more than one section."""
     faults = []
     monitor = (config.monitor.host, config.monitor.port)
     for node in config.nodes:

@@ -28,7 +28,7 @@ from vaultdb.net import hosts
 
 @dataclass(frozen=True, config=STRICT)
 class NodeAddress:
-    """One member: where it listens. `id` is its number in Raft and must never be reused for another machine."""
+    """The identity and addresses of one member. `id` is its Raft id, and must never be reused for another machine."""
 
     id: MemberId
     name: Name
@@ -39,7 +39,7 @@ class NodeAddress:
 
     @property
     def http_url(self) -> str:
-        """Where no TLS is spoken; `Config.url_of` knows."""
+        """The node's URL without TLS. `Config.url_of` takes TLS into account."""
         return f"http://{self.http_address}"
 
     @property
@@ -54,18 +54,18 @@ class NodeAddress:
 @dataclass(frozen=True, config=STRICT)
 class ClusterSettings:
     name: Name = "local"
-    """Nodes of clusters with different names never talk to each other, and never open each other's data."""
+    """The cluster's name. Nodes with different names never talk to each other, and never open each other's data."""
     founding_timeout_ms: Ms = 10_000
-    """Nodes without data found a cluster once all answer each other; a majority does so after waiting this long for the
-    others.
+    """How long nodes without data wait for all others before they bootstrap a cluster. After that, a majority
+    suffices.
     """
     self_healing: bool = True
-    """Leadership leaves a node whose disk is slow, whose links lose packets or which is started again and again, if
-    another is known to do better. The launcher starts nodes again that were killed.
+    """Whether a leader hands over to a healthier node when its disk is slow, its links lose packets or it keeps
+    restarting. It also makes the launcher restart nodes that were killed.
     """
     auto_rebuild: bool = False
-    """A node whose data is damaged or lost is rebuilt from the others without an operator, once a day at most and only
-    while all other members are well (maintenance/auto_rebuild.py).
+    """Whether a node whose data is damaged or lost is rebuilt from the others without an operator. This happens at most
+    once a day, and only while all other members are healthy (maintenance/auto_rebuild.py).
     """
 
 
@@ -76,17 +76,21 @@ class RaftSettings:
     election_timeout_min_ms: Ms = 300
     election_timeout_max_ms: Ms = 600
     unreachable_delay_max_ms: Ms = 80
-    """A follower whose connection to the leader broke starts a pre-vote within this."""
+    """The longest delay before a follower starts a pre-vote after its connection to the leader has broken."""
     pre_vote: bool = True
-    """Ask before standing, so that a node that was cut off deposes nobody. Off only to measure what it is good for."""
+    """Whether candidates hold a pre-vote, so that a node returning from a partition does not depose the leader. Turn it
+    off only to measure its effect.
+    """
     leases: bool = True
-    """A leader answers reads without asking its followers, while their promises last. Bounds how fast clocks may drift
-    apart (raft/state.py, CLOCK_DRIFT_PERCENT).
+    """Whether the leader serves reads without contacting its followers while it holds a lease. This assumes a bound on
+    clock drift (CLOCK_DRIFT_PERCENT in raft/state.py).
     """
     lease_promise_ms: Ms = 90
-    """While reads come in, followers promise to support no other leader for this long: so much later a dead leader is
-    replaced. Heartbeats then come every third of it. To set `election_timeout_min_ms` below what this was, restart all
-    nodes with a shorter promise first: a node that starts is bound for the former only.
+    """How long followers promise to vote for no other leader while reads are arriving. It can delay the replacement of
+    a dead leader by this much, and heartbeats are then sent at a third of it.
+
+    To lower `election_timeout_min_ms` below this value, first restart all nodes with a shorter promise: after a
+    restart, a node withholds its vote only for `election_timeout_min_ms`.
     """
 
     @model_validator(mode="after")
@@ -115,17 +119,21 @@ class RaftSettings:
 @dataclass(frozen=True, config=STRICT)
 class LogSettings:
     segment_bytes: Annotated[int, Field(ge=64 * limits.KIB, le=limits.GIB)] = 64 * limits.MIB
-    """Recovery reads one file at a time into memory, whole."""
+    """The size of one log file. Recovery reads one whole file at a time into memory."""
     memory_bytes: Bytes = 16 * limits.MIB
     """Recent entries kept in memory by the consensus process."""
     retain_bytes: Bytes = 256 * limits.MIB
-    """So much is kept for members that lack it, however long they are away; who lacks more is brought a snapshot."""
+    """The size of the log that is kept for lagging members, however long they are away. A member that is further behind
+    gets a snapshot.
+    """
     disk_bytes_max: Bytes = 2 * limits.GIB
-    """A leader keeps at most this for members that are catching up. More only while RocksDB cannot be flushed."""
+    """The maximum size of the log that a leader keeps for members that are catching up. It is exceeded only while
+    RocksDB cannot be flushed.
+    """
     stall_timeout_ms: Ms = 5_000
-    """A consensus process whose disk keeps one write waiting for longer ends, so that another node leads."""
+    """The consensus process exits if one write to its disk takes longer than this, so that another node can lead."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """Older files of the log are read again at this rate, once in an hour, to find damage early; 0 turns it off."""
+    """The rate at which older log files are read again, once an hour, to find damage early; 0 turns this off."""
 
     @model_validator(mode="after")
     def _sizes_fit(self) -> Self:
@@ -147,51 +155,53 @@ class SnapshotSettings:
 @dataclass(frozen=True, config=STRICT)
 class DiskSettings:
     reserve_bytes: Bytes = 64 * limits.MIB
-    """With less than this free where the data lies, writes are refused, and nothing but the log is written any more.
-    The database is compacted only while so much stays free beside what a compaction writes.
+    """Writes are refused while the data's disk has less free space than this, and only the log is still written. The
+    database is compacted only if this much stays free in addition to the compaction's output.
     """
 
 
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 64 * limits.MIB
-    """Caches the values that transactions read. If the api has no cache, it also holds those that clients read."""
+    """The size of the cache for values that transactions read. If the api has no cache, it also holds those that
+    clients read.
+    """
     block_cache_bytes: Bytes = 32 * limits.MIB
     memtable_bytes: Bytes = 32 * limits.MIB
     flush_interval_ms: Ms = 10_000
-    """RocksDB is flushed at least this often while it is written to: bounds the replay after a crash. While the disk
-    has no room to compact, only memtables that are full are flushed.
+    """RocksDB is flushed at least this often while it is written to, which bounds the replay after a crash. While the
+    disk has no room for compaction, only full memtables are flushed.
     """
     bloom_bits_per_key: Annotated[int, Field(ge=1, le=64)] = 10
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """All keys and values are read again at this rate, to find damage early, from the disk where no cache holds them; 0
-    turns it off.
+    """The rate at which all keys and values are read again to find damage early; 0 turns this off. Cached blocks are
+    not read from disk.
     """
     history_revisions: Annotated[int, Field(ge=1, le=1 << 32)] = 100_000
-    """The changes of at most so many revisions are kept, for watches that go on where they were interrupted."""
+    """The number of revisions whose changes are kept, so that interrupted watches can resume."""
     history_bytes: Bytes = 64 * limits.MIB
-    """And at most so many bytes of changes, on disk; before they are compacted."""
+    """The maximum size of those changes on disk, before compaction."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class ApiSettings:
     request_timeout_ms: Ms = 5_000
-    """A request is answered within this: done, rejected or unknown."""
+    """Every request gets a response within this time: done, rejected or unknown."""
     leader_wait_ms: Ms = 1_500
     """A request waits this long for a leader before it is refused with 503."""
     body_timeout_ms: Ms = 10_000
-    """Headers, and then the body, must have arrived within this."""
+    """The time allowed for receiving a request's headers, and again for its body."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """Of values that this process answers without asking storage; 0: it always asks. If you do not set it, this is
-    the minimum, and `cache_percent` applies.
+    """The size of the api process's read cache; 0 turns it off. If you do not set it, the default is the minimum, and
+    `cache_percent` applies.
     """
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
     """The caches of the nodes that are started together share this much of the machine's memory, or of their cgroup's
     limit. That gives each at most 512 MiB. A configuration that sets only `cache_bytes` gets exactly that size.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
-    """HTTP requests that take at least as long are logged, with the time of each stage; 0: none is."""
+    """HTTP requests that take at least this long are logged, with the time of each stage; 0 turns this off."""
     idle_timeout_ms: Ms = 400_000
     """An HTTP connection without a request is closed after this time. Load balancers keep theirs for up to 350 s by
     default, and lose a request that they send just as a node closes the connection.
@@ -201,17 +211,17 @@ class ApiSettings:
 @dataclass(frozen=True, config=STRICT)
 class SupervisorSettings:
     silence_timeout_ms: Ms = 5_000
-    """A process that did not beat for this long is killed and restarted."""
+    """A process that sends no heartbeat for this long is killed and restarted."""
     backoff_min_ms: Ms = 20
     backoff_max_ms: Ms = 5_000
     crash_loop_restarts: Annotated[int, Field(ge=1, le=1000)] = 10
-    """More restarts of one process within the window end the node loudly."""
+    """If one process is restarted more often than this within `crash_loop_window_ms`, the node exits with an error."""
     crash_loop_window_ms: Ms = 30_000
     stop_deadline_ms: Ms = 5_000
-    """A clean stop of the node takes at most this; a process that is late for its share of it is killed."""
+    """The time allowed for a clean stop of the node. A process that exceeds its share of it is killed."""
     caches_percent: Annotated[int, Field(ge=0, le=100)] = 50
-    """Caches take at most this share of the memory that the machine has, or the node's cgroup allows. Larger ones are
-    made smaller when the node starts. 0: they stay as they are.
+    """The maximum share of the machine's memory, or of the cgroup's limit, that the caches may take. Larger caches are
+    scaled down when the node starts; 0 turns this off.
     """
 
     @model_validator(mode="after")
@@ -225,8 +235,8 @@ class SupervisorSettings:
 @dataclass(frozen=True, config=STRICT)
 class BackupSettings:
     target_dir: FileName = ""
-    """Where backups are kept, each in a directory of its own. Nodes whose machine has this directory tell when the
-    newest verified backup is too old.
+    """The directory that holds the backups, one subdirectory each. Nodes whose machine has it report when the newest
+    verified backup is too old.
     """
     age_max_ms: Annotated[int, Field(ge=60_000, le=366 * 86_400_000)] = 26 * 3_600_000
 
@@ -237,9 +247,9 @@ class MonitorSettings:
     port: Port = 11100
     poll_ms: Ms = 1_000
     history_dir: FileName = ""
-    """Empty: the directory `monitor.history` in `data_dir`."""
+    """The directory of the monitor's history. The default is `monitor.history` in `data_dir`."""
     writes: bool = False
-    """Visitors may change and delete keys on the page, as far as their tokens may."""
+    """Whether users may change and delete keys on the monitor's page, as far as their tokens allow."""
     webhook: tuple[WebhookSettings, ...] = ()
     mail: MailSettings = field(default_factory=MailSettings)
     heartbeat: HeartbeatSettings = field(default_factory=HeartbeatSettings)
@@ -255,35 +265,37 @@ def _with_name(pattern: str, name: str) -> str:
 
 @dataclass(frozen=True, config=STRICT)
 class SecuritySettings:
-    """Files with certificates and keys. `{name}` in a name stands for that of the node, `monitor` or `client`, so that
-    all of them can have the same configuration. A relative name in the file counts from the file's directory.
+    """The settings for TLS, peer encryption and tokens.
+
+    `{name}` in a file name is replaced by the node's name, `monitor` or `client`, so that all of them can share one
+    configuration. Relative names are resolved against the configuration file's directory.
     """
 
     cert_file: FileName = ""
-    """PEM, with those that it was signed with. HTTP, the native port and the monitor speak TLS where it is set."""
+    """The certificate and its chain, in PEM. If it is set, HTTP, the native port and the monitor use TLS."""
     key_file: FileName = ""
     ca_file: FileName = ""
-    """The authorities that callers of a node trust to sign certificates. If empty, they trust those of their
-    machine.
-    """
+    """The CA bundle with which clients verify the nodes. If it is empty, they use the system's CAs."""
     client_certs: Literal["none", "optional", "required"] = "none"
-    """Whether callers show a certificate that `ca_file` has signed."""
+    """Whether clients must present a certificate that is signed by `ca_file`."""
     peer_key_file: FileName = ""
-    """The node's secret key. Nodes speak with CURVE to each other where it is set."""
+    """The node's secret CURVE key. If it is set, traffic between nodes is encrypted."""
     peers_file: FileName = ""
-    """The public keys with which the cluster is founded, a line each: name and key. Then the membership has them."""
+    """The public keys of the founding members, with a name and a key on each line. Later, the membership holds them."""
     tokens: bool = False
-    """Requests are taken with a token only, and do what that may (docs/security.md)."""
+    """Whether every request needs a token, which determines its rights (docs/security.md)."""
     root_token_sha256: Digest = ""
-    """Of the token that may do everything, whatever the cluster holds; empty: there is none. `config init --secure`
-    makes one.
+    """The SHA-256 of the root token, which has all rights regardless of the stored tokens, or empty if there is none.
+    `config init --secure` creates one.
     """
     token_file: FileName = ""
     """Where the commands and the monitor of this machine find their token, unless VAULTDB_TOKEN is set."""
     cut_off_ms: Annotated[int, Field(ge=30_000, le=86_400_000)] = 60_000
-    """A node that hears of no leader goes on taking tokens for so long: it cannot know which were revoked."""
+    """How long a node without contact to a leader still accepts tokens. It cannot know which ones were revoked
+    meanwhile.
+    """
     audit_writes: tuple[str, ...] = ()
-    """The audit log names each write of keys with one of these prefixes; an empty one has every key."""
+    """The prefixes of the keys whose writes are recorded in the audit log. An empty prefix matches every key."""
 
     @property
     def has_tls(self) -> bool:

@@ -16,10 +16,10 @@ DAY_KEY = "price/{symbol}/{date}"
 class TradingDay(NamedTuple):
     date: str
     prices: dict[str, str]
-    """By symbol, as written in the file."""
+    """The closing price of each symbol, as written in the file."""
 
     def pairs(self) -> dict[str, str]:
-        """Both groups of keys, with their prices."""
+        """Return the day's keys and the keys of the latest prices, with their values."""
         pairs = {DAY_KEY.format(symbol=symbol, date=self.date): price for symbol, price in self.prices.items()}
         return pairs | {LATEST_KEY.format(symbol=symbol): price for symbol, price in self.prices.items()}
 

@@ -1,9 +1,8 @@
-"""The demo: 33 years of prices of 20 companies are loaded while the leader dies, and all of them are there
-afterwards.
+"""The demo: loads 33 years of prices of 20 companies while the leader is killed, and verifies that none is lost.
 
-Each trading day is one atomic command: the day's 20 prices (`price/AAPL/2022-12-28`) and the 20 latest prices
-(`price/AAPL`). Several threads write at a time; the last day is written when all others are acknowledged, so that the
-latest prices are its. That a leader dies meanwhile is nothing that they have to know.
+Each trading day is one atomic command, which sets the day's 20 prices (`price/AAPL/2022-12-28`) and the 20 latest
+prices (`price/AAPL`). Several threads write concurrently. The last day is written after all others are acknowledged, so
+that its prices are the latest ones. The writers need no code to handle the leader's death.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ T = TypeVar("T")
 
 WRITERS = 8
 PAUSE_MS = 100
-"""Between two looks at what takes a while."""
+"""The polling interval while the demo waits for the cluster."""
 GIVE_UP_MS = 30_000
 CATCH_UP_MS = 60_000
 
@@ -43,16 +42,16 @@ class TimedWrite(NamedTuple):
 class WriteGap(NamedTuple):
     killed: str
     gap_ms: float
-    """From the kill to the first acknowledgement of a write that was sent after it."""
+    """The time from the kill to the first acknowledgement of a write that was sent after it."""
     longest_ms: float
-    """The longest time without any acknowledgement from the kill on."""
+    """The longest time without any acknowledgement after the kill."""
 
 
 def run(
     config: Config, console: Console, *, kill: Callable[[str], Any], restart: Callable[[str], Any], days: int | None
 ) -> bool:
-    """Run the demo against the running cluster. `kill` and `restart` take a node's name. False: something was not as
-    promised.
+    """Run the demo against the running cluster, and return whether all checks passed. `kill` and `restart` take a
+    node's name.
     """
     return Demo(config, console, trading_days()[: days or None]).run(kill, restart)
 
@@ -95,7 +94,7 @@ class Demo:
             writes += writing
         finally:
             pool.shutdown(cancel_futures=True)
-        writes.append(self._write(last))  # after the kill, also where the others were quicker than that
+        writes.append(self._write(last))  # at least one write follows the kill, even if all others finished before it
         seconds = (monotonic_ns() - begun_ns) / NS_PER_S
         values = 2 * sum(len(day.prices) for day in self._days)
         self._console.print(
@@ -131,7 +130,7 @@ class Demo:
         self._console.print(table)
 
     def _wait_for_equal_digests(self) -> bool:
-        """Until every node reports the same digest at the same applied index, or CATCH_UP_MS have passed."""
+        """Wait until all nodes report the same digest at the same applied index. Return False after CATCH_UP_MS."""
         deadline_ns = deadline_after_ms(CATCH_UP_MS)
         digests: list[dict[str, Any]] = []
         while ms_until(deadline_ns) > 0:
@@ -172,7 +171,7 @@ class Demo:
         return wrong
 
     def _leader(self) -> str:
-        """Its name. Raises Unavailable after GIVE_UP_MS."""
+        """Return the name of the leader. Raises Unavailable if there is none for GIVE_UP_MS."""
         deadline_ns = deadline_after_ms(GIVE_UP_MS)
         while True:
             try:
@@ -184,7 +183,7 @@ class Demo:
             sleep_ms(PAUSE_MS)
 
     def _with_progress(self, title: str, work: Iterable[T], total: int) -> Iterator[T]:
-        """With a bar that tells how far it is."""
+        """Iterate over `work` while showing a progress bar."""
         return iter(track(work, title, total, console=self._console))
 
     def _client_of(self, nodes: Sequence[NodeAddress]) -> Client[str]:

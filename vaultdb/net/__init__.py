@@ -1,0 +1,10 @@
+"""Networking helpers that nodes, clients and commands share.
+
+hosts.py           parses addresses and opens listening sockets
+dns.py             resolves names without blocking
+listen_address.py  finds the addresses on which a node listens
+tls.py             the client side of TLS
+certificates.py    the server side of TLS
+tls_listener.py    accepts TLS connections, and replies to clients that do not use TLS
+tokens.py          generates access tokens, and finds the one that a client sends
+"""

@@ -23,13 +23,14 @@ _CLIENT_CERTS = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required
 
 
 class ServerCertificates:
-    """The certificate that listeners present, and the authorities that they trust. `context` stays the same for the
-    life of the process. In every handshake it is replaced by a new context, made from the newest files that fit
-    together.
+    """The certificate that a server presents and the authorities that it trusts, reloaded when their files change.
+
+    `context` stays the same object for the life of the process. Each handshake switches to the context that was built
+    from the newest consistent set of files.
     """
 
     def __init__(self, security: SecuritySettings, name: str) -> None:
-        """`name` is the owner of the certificate. Raises ConfigInvalid."""
+        """Load the certificate of `name`, which is a node's name or `monitor`. Raises ConfigInvalid."""
         self._security = security
         self._cert_file, self._key_file = security.cert_of(name)
         self._stamp = self._file_stamps()
@@ -40,12 +41,12 @@ class ServerCertificates:
         self._fault = ""
         self._next_expiry_check_ns = 0
         self.expires_ms: int | None = None
-        """Until when callers accept the certificate; None: they do not, or that is not known yet."""
+        """When the certificate expires. It is None before the first check, and if clients cannot verify it."""
         self.fault: str | None = None
-        """Why they do not."""
+        """The reason why clients cannot verify the certificate, or None."""
 
     def sweep(self, now_ns: int) -> None:
-        """Must be called regularly. Checks now and then whether the files have changed."""
+        """Reload the files if they have changed, and check the expiry once a day. Call this regularly."""
         if now_ns < self._next_reload_check_ns:
             return
         self._next_reload_check_ns = now_ns + RELOAD_CHECK_INTERVAL_NS
@@ -57,7 +58,7 @@ class ServerCertificates:
             return
         try:
             self._newest = self._create_context()
-        except ConfigInvalid as error:  # perhaps one of them is still being written
+        except ConfigInvalid as error:  # one of the files may still be being written
             if self._fault != str(error):
                 self._fault = str(error)
                 self._log.warning("new certificates cannot be used; the old ones stay", why=self._fault)
@@ -75,7 +76,7 @@ class ServerCertificates:
             self._log.warning("the certificate ends soon", file=self._cert_file, days_left=left_ms // _DAY_MS)
 
     def validity(self) -> tuple[int | None, str | None]:
-        """Until when callers accept the certificate, or why they do not."""
+        """Return (expiry time in ms, None) if clients can verify the certificate, or else (None, reason)."""
         try:
             return wall_ms() + int(1000 * seconds_left(self._newest, self._security.ca_file)), None
         except (ssl.SSLError, ConfigInvalid) as error:
@@ -98,8 +99,10 @@ class ServerCertificates:
 
 
 def seconds_left(listener: ssl.SSLContext, ca_file: str) -> float:
-    """For how long a caller will accept what `listener` shows: found out as he would, by a handshake in memory. Raises
-    SSLError when he does not, and ConfigInvalid when there is no such `ca_file`.
+    """Return the number of seconds until the certificate of `listener` expires.
+
+    The certificate is verified as a client would do it, with a handshake in memory. Raises SSLError if that fails, and
+    ConfigInvalid if `ca_file` cannot be read.
     """
     context = Trust(ca_file).context()
     context.check_hostname = False
@@ -114,12 +117,12 @@ def seconds_left(listener: ssl.SSLContext, ca_file: str) -> float:
 
 
 def client_common_name(connection: asyncio.BaseTransport) -> str:
-    """The common name in the certificate that a client has shown, and that was accepted; else empty."""
+    """Return the common name of the client's verified certificate, or an empty string if there is none."""
     certificate = connection.get_extra_info("peercert") or {}
     names = [value for part in certificate.get("subject", ()) for name, value in part if name == "commonName"]
     return names[0] if len(names) == 1 else ""
 
 
 def certificates_of(security: SecuritySettings, name: str) -> ServerCertificates | None:
-    """None where no TLS is spoken. Raises ConfigInvalid."""
+    """Return the certificates of `name`, or None if TLS is off. Raises ConfigInvalid."""
     return ServerCertificates(security, name) if security.has_tls else None

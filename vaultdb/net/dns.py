@@ -1,4 +1,4 @@
-"""Addresses of host names, looked up in threads: while a DNS server is silent, nothing else waits for it."""
+"""Resolves host names in threads, so that an unresponsive DNS server blocks nothing else."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from typing import NamedTuple
 from vaultdb.net import hosts
 
 Resolver = Callable[[str], Sequence[str]]
-"""A host's addresses in numbers, the best first. May take long. Raises OSError when there are none."""
+"""A function that returns a host's IP addresses, the preferred one first. It may block, and raises OSError if there are
+none.
+"""
 
 
 class DnsResult(NamedTuple):
     host: str
     addresses: tuple[str, ...]
     error: str = ""
-    """Why there are none."""
+    """The reason why the lookup failed, or an empty string."""
 
 
 def resolve_in_thread(host: str, callback: Callable[[DnsResult], None], resolve: Resolver = hosts.resolve) -> None:
-    """Begin to; `callback` is called in another thread."""
+    """Start to resolve `host` in a new thread, and call `callback` with the result in that thread."""
     threading.Thread(target=lambda: callback(_resolve(host, resolve)), name="names", daemon=True).start()
 
 

@@ -1,7 +1,7 @@
-"""Hosts and their ports: as text, and as sockets of this machine.
+"""Parses and formats host addresses, and opens listening sockets.
 
-A host is a name, an IPv4 address or an IPv6 address. It is kept without brackets and in one spelling, so that equal
-hosts are equal strings; `with_port` puts the brackets where a port follows.
+A host is a name, an IPv4 address or an IPv6 address. It is stored in canonical form and without brackets, so that equal
+hosts are equal strings. `with_port` adds the brackets.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine reaches it. Of a name nobody knows, but for localhost."""
+    """Return whether `host` is a loopback address or localhost. Other names are not resolved, and count as remote."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -27,8 +27,9 @@ def is_loopback(host: str) -> bool:
 
 
 def canonical(host: str) -> str:
-    """The one spelling of `host`: an IPv6 address in that of RFC 5952, everything else as it is. Raises ValueError with
-    a sentence that goes on after the name of a field.
+    """Return the canonical form of `host`: that of RFC 5952 for an IPv6 address, and otherwise `host` itself.
+
+    Raises ValueError with a message that is meant to follow a field name ("must be ...").
     """
     if _NAME.fullmatch(host):
         return host
@@ -42,7 +43,9 @@ def canonical(host: str) -> str:
 
 
 def checked_url(text: str) -> str:
-    """`text` if it is a complete URL of HTTP. Raises ValueError like `canonical`, without the URL."""
+    """Return `text` if it is a complete HTTP or HTTPS URL. Otherwise raise ValueError, whose message omits the URL
+    because it may be secret.
+    """
     fault = "must be a URL like https://example.com/path, in ASCII and without spaces"
     try:
         parts = urlsplit(text)
@@ -78,7 +81,7 @@ def is_origin_of(origin: bytes, host: bytes) -> bool:
 
 
 _ABSENT = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
-"""This machine has no such address."""
+"""The errors of bind(2) which mean that this machine does not have the address."""
 
 SocketOption = tuple[int, int, int]
 """Level, name and value, as setsockopt takes them."""
@@ -87,11 +90,11 @@ SocketOption = tuple[int, int, int]
 class SocketAddress(NamedTuple):
     family: socket.AddressFamily
     address: Any
-    """As the socket module has it for the family."""
+    """The address tuple that the socket module uses for this family."""
 
 
 def addresses_of(host: str, port: int) -> list[SocketAddress]:
-    """Every address of `host`, those of IPv4 first. Raises OSError when it has none."""
+    """Resolve `host` and return all its socket addresses, IPv4 first. Raises OSError if it has none."""
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError as error:  # two dots in a row, or more than 63 letters between dots
@@ -101,7 +104,7 @@ def addresses_of(host: str, port: int) -> list[SocketAddress]:
 
 
 def resolve(host: str) -> list[str]:
-    """Every address of `host` in numbers, those of IPv4 first. Raises OSError when it has none."""
+    """Resolve `host` and return all its IP addresses, IPv4 first. Raises OSError if it has none."""
     return list(dict.fromkeys(str(found.address[0]) for found in addresses_of(host, 0)))
 
 
@@ -115,7 +118,7 @@ def is_address(host: str) -> bool:
 
 
 def is_local_address(address: str) -> bool:
-    """Whether this machine can listen at a numeric `address`. Raises OSError when it cannot tell."""
+    """Return whether this machine can listen on the IP address. Raises OSError if that cannot be determined."""
     family, socket_address = addresses_of(address, 0)[0]
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:
@@ -128,9 +131,9 @@ def is_local_address(address: str) -> bool:
 
 
 def listen(host: str, port: int, backlog: int, options: Sequence[SocketOption] = ()) -> list[socket.socket]:
-    """A socket that listens for each address of `host` that this machine has. Every connection inherits `options`.
+    """Return a listening socket for each address of `host` that this machine has. Connections inherit `options`.
 
-    Raises OSError, and then listens nowhere.
+    Raises OSError, in which case no socket stays open.
     """
     return listen_at_all(addresses_of(host, port), backlog, options)
 
@@ -138,8 +141,10 @@ def listen(host: str, port: int, backlog: int, options: Sequence[SocketOption] =
 def listen_at_all(
     addresses: Iterable[SocketAddress], backlog: int | None, options: Sequence[SocketOption] = ()
 ) -> list[socket.socket]:
-    """The same for addresses that are known. Without a backlog they are taken, and connections refused until somebody
-    calls `listen` of the sockets, which raises OSError where another socket was quicker.
+    """Return a socket for each of the resolved addresses that this machine has.
+
+    If `backlog` is None, the sockets are only bound. They refuse connections until their `listen` method is called,
+    which raises OSError if another socket has started to listen first.
     """
     listeners: list[socket.socket] = []
     absent: OSError | None = None
@@ -158,7 +163,7 @@ def listen_at_all(
 
 
 def listen_at(address: SocketAddress, backlog: int | None, options: Sequence[SocketOption] = ()) -> socket.socket:
-    """One that a restart can take over at once. Raises OSError."""
+    """Bind a socket with SO_REUSEADDR, so that a restarted process can bind the address at once. Raises OSError."""
     listener = socket.socket(address.family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,6 +1,6 @@
-"""Where a node listens, in numbers: at its host, or at `listen` of its [[node]] table.
+"""Finds the IP addresses on which a node listens, from `listen` or `host` in its [[node]] table.
 
-A machine that has just started may not reach its DNS server yet, or not have the address. Both are waited for.
+A machine that has just booted may not reach its DNS server or have its address yet, so the node waits for both.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ _RETRY_S = 1
 
 
 def addresses(node: NodeConfig, supervision: SupervisorLink, resolve: Resolver = hosts.resolve) -> list[str]:
-    """Those of the node's that this machine has, the best first. Beats while it waits for one; none when told to stop.
+    """Return the node's addresses that this machine has, the preferred one first.
 
-    Raises ConfigInvalid where the other members could not reach the node.
+    This sends heartbeats while it waits for an address, and returns an empty list if the process is stopped meanwhile.
+    Raises ConfigInvalid if the other members could not reach the node there.
     """
     log, logged_error, started_ns = logger("listening"), "", monotonic_ns()
     while not supervision.stopping:
@@ -42,7 +43,9 @@ def addresses(node: NodeConfig, supervision: SupervisorLink, resolve: Resolver =
 
 
 def _check_reachable(node: NodeConfig, found: list[str], supervision: SupervisorLink, resolve: Resolver) -> None:
-    """Debian's /etc/hosts gives a machine's own name the address 127.0.1.1."""
+    """Raise ConfigInvalid if the node would listen only on loopback although it has remote peers. This happens because
+    Debian's /etc/hosts maps a machine's own name to 127.0.1.1.
+    """
     if node.has_listen or not _is_loopback(found):
         return
     for peer in node.peers:
@@ -59,7 +62,7 @@ def _is_loopback(found: tuple[str, ...] | list[str]) -> bool:
 
 
 def _resolve(host: str, supervision: SupervisorLink, resolve: Resolver) -> DnsResult:
-    """Without an address when told to stop meanwhile."""
+    """Resolve `host` while sending heartbeats. The result has no address if the process is stopped meanwhile."""
     if hosts.is_address(host):
         return DnsResult(host, (host,))
     answers: SimpleQueue[DnsResult] = SimpleQueue()

@@ -24,7 +24,7 @@ _PLAIN = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
 
 
 def load_key(context: ssl.SSLContext, cert_file: str, key_file: str | None = None) -> None:
-    """Raises ConfigInvalid, naming the file."""
+    """Load a certificate and its private key into `context`. Raises ConfigInvalid with the name of the file."""
 
     def no_password() -> str:
         raise ValueError("the key is encrypted, and nobody could be asked for its password")
@@ -37,7 +37,7 @@ def load_key(context: ssl.SSLContext, cert_file: str, key_file: str | None = Non
 
 
 def load_authorities(context: ssl.SSLContext, ca_file: str) -> None:
-    """Raises ConfigInvalid, naming the file."""
+    """Load the trusted CA certificates into `context`. Raises ConfigInvalid with the name of the file."""
     try:
         context.load_verify_locations(ca_file)
     except OSError as error:
@@ -53,7 +53,7 @@ def _describe_load_error(error: Exception, wanted: str) -> str:
 
 
 def reason(error: OSError) -> str:
-    """The reason why no connection was made, in words."""
+    """Describe why a connection failed, for an error message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
@@ -64,7 +64,7 @@ def reason(error: OSError) -> str:
 
 
 def verification_error(error: object) -> str:
-    """Why the certificate of the other side was not accepted, in words; empty: that is not what happened."""
+    """Return why the peer's certificate was rejected, or an empty string if `error` is of another kind."""
     return error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else ""
 
 
@@ -76,12 +76,10 @@ def not_reached(name: str, error: OSError) -> Unavailable:
 
 
 class Trust:
-    """The authorities that a caller trusts, and the certificate that it presents. The files are read again when they
-    have changed.
-    """
+    """The CA bundle and the client certificate for connections to nodes. The files are reloaded when they change."""
 
     def __init__(self, ca_file: str | None = None, cert_file: str | None = None, key_file: str | None = None) -> None:
-        """`ca_file` is None for the authorities that this machine trusts. `cert_file` may also have the key. Raises
+        """Load the files. Without `ca_file`, the system's CAs are trusted. `cert_file` may also contain the key. Raises
         ConfigInvalid.
         """
         self._ca_file = ca_file or ""
@@ -90,7 +88,7 @@ class Trust:
         self._context = self._create_context()
 
     def __reduce__(self) -> tuple[type[Trust], tuple[str, ...]]:
-        """Lets another process read the files by itself."""
+        """Pickle only the file names, so that another process loads the files itself."""
         return Trust, (self._ca_file, self._cert_file, self._key_file)
 
     def context(self) -> ssl.SSLContext:
@@ -99,13 +97,13 @@ class Trust:
         if stamp != self._stamp:
             try:
                 self._context = self._create_context()
-            except ConfigInvalid:  # the files are just being written
+            except ConfigInvalid:  # the files are being written
                 return self._context
             self._stamp = stamp
         return self._context
 
     not_reached = staticmethod(not_reached)
-    """For modules that load this one only when they need it."""
+    """Lets a module that holds a Trust report errors without importing this module, and thus `ssl`, at startup."""
 
     def _file_stamps(self) -> FileStamps:
         return file_stamps(*filter(None, (self._ca_file, self._cert_file, self._key_file)))
@@ -124,7 +122,7 @@ class Trust:
 
 @lru_cache(8)  # programs that watch a cluster call this again and again
 def trust_of(security: SecuritySettings) -> Trust | None:
-    """The Trust for callers of this configuration's nodes, or None if these do not speak TLS. Raises ConfigInvalid."""
+    """Return the Trust for connecting to the configured nodes, or None if TLS is off. Raises ConfigInvalid."""
     if not security.has_tls:
         return None
     if security.client_certs == "none":

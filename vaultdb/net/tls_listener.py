@@ -18,18 +18,16 @@ _HANDSHAKE = b"\x16"
 _HANDSHAKE_TIMEOUT_S = 10
 """A client must send its first byte within this time, and then complete the handshake within the same time."""
 _WAITING_MAX = 1024
-"""The most connections that have sent nothing yet or were turned away, and the most handshakes under way. Beyond that,
-the oldest one is closed.
+"""The maximum number of connections that have sent nothing yet or were rejected, and likewise of handshakes in
+progress. Beyond it, the oldest one is closed.
 """
 _LINGER_S = 1
-"""A client that was turned away may go on sending for this long. If the connection were closed at once, the answer
-would be lost.
-"""
+"""How long the input of a rejected client is discarded. Closing the connection at once would lose the reply."""
 _PAUSE_S = 1
 _SHUTDOWN_GRACE_S = 0.2
-"""At the end, clients that have connected may take this long to finish their handshake."""
+"""How long connected clients may take to finish their handshake at shutdown."""
 _ACCEPTED_MAX = 1024
-"""The most connections accepted in one turn of the loop."""
+"""The maximum number of connections accepted in one iteration of the event loop."""
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
@@ -44,8 +42,8 @@ class TlsListener:
         protocol_factory: ProtocolFactory,
         plaintext_reply: Callable[[], bytes],
     ) -> None:
-        """`protocol_factory` creates the protocol of a connection. `plaintext_reply` returns the answer to a client
-        without TLS.
+        """`protocol_factory` creates the protocol of a connection. `plaintext_reply` returns the bytes to send to a
+        client that does not use TLS.
         """
         self._listener = listener
         self._certificates = certificates
@@ -54,7 +52,7 @@ class TlsListener:
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[socket.socket, asyncio.TimerHandle] = {}
         self._tasks: OrderedDict[asyncio.Task[None], None] = OrderedDict()
-        """Handshakes under way."""
+        """The handshakes in progress, oldest first."""
         listener.setblocking(False)
         self._is_open = True
         self._resume()
@@ -66,8 +64,10 @@ class TlsListener:
             self._loop.remove_reader(self._listener)
 
     async def shutdown(self) -> None:
-        """Stop accepting connections, and drop those that do not finish their handshake in a moment. A client sends its
-        first request with the end of the handshake, and could not tell whether that was carried out.
+        """Stop accepting connections, and drop those that do not finish their handshake shortly.
+
+        The grace period exists because a client sends its first request with the end of the handshake, and could not
+        know whether that was executed.
         """
         self.close()
         end_s = self._loop.time() + _SHUTDOWN_GRACE_S
@@ -128,7 +128,7 @@ class TlsListener:
             self._refuse(client)
 
     async def _handshake(self, client: socket.socket) -> None:
-        with contextlib.suppress(OSError, ConnectionError):  # it broke off, or did not show what it must
+        with contextlib.suppress(OSError, ConnectionError):  # the client disconnected, or failed verification
             await self._loop.connect_accepted_socket(
                 self._protocol_factory,
                 client,

@@ -1,6 +1,7 @@
-"""Tokens as people and programs hold them: 256 random bits as text, in a variable or in a file that nobody else reads.
+"""Generates access tokens, and finds the token that a client or command sends to the nodes.
 
-A cluster knows their SHA-256 only (api/auth). Whoever asks a node looks here for the token that it sends.
+A token is 256 random bits as text, kept in an environment variable or a private file. The cluster stores only its
+SHA-256 (api/auth).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from vaultdb.errors import ConfigInvalid
 VARIABLE = "VAULTDB_TOKEN"
 FILE_VARIABLE = "VAULTDB_TOKEN_FILE"
 _PREFIX = "vault_"
-"""By which programs that look for secrets in logs and repositories recognise one."""
+"""The prefix of every token, by which secret scanners can recognise one in logs and repositories."""
 _BYTES = 32
 
 
@@ -28,14 +29,15 @@ def generate() -> str:
 
 
 def digest_of(token: str | bytes) -> str:
-    """64 hexadecimal digits. With so many random bits the plain hash tells nothing."""
+    """Return the token's SHA-256 in hexadecimal. No salt is needed, because a token has 256 random bits."""
     return hashlib.sha256(token if isinstance(token, bytes) else token.encode()).hexdigest()
 
 
 @contextlib.contextmanager
 def new_file(path: Path) -> Iterator[TextIO]:
-    """A file that its owner alone reads; nothing is left of it when the block fails. Raises ConfigInvalid when there is
-    one already, OSError.
+    """Create a file that only its owner can read, and delete it if the `with` block fails.
+
+    Raises ConfigInvalid if the file exists, and OSError.
     """
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -50,8 +52,10 @@ def new_file(path: Path) -> Iterator[TextIO]:
 
 
 def ensure_root_token(path: Path) -> str:
-    """The hash of the token in `path`, which is made if there is none: for `security.root_token_sha256`, on every node.
-    Whoever has it may do everything. Raises ConfigInvalid, OSError.
+    """Return the hash of the root token in `path`, generating the token first if the file does not exist.
+
+    The hash goes into `security.root_token_sha256` on every node, and the token has all rights. Raises ConfigInvalid
+    and OSError.
     """
     if path.exists():
         return digest_of(_read(path))
@@ -63,8 +67,10 @@ def ensure_root_token(path: Path) -> str:
 
 
 def find(configured_file: str = "") -> str:
-    """The token of this program: from VAULTDB_TOKEN, the file that VAULTDB_TOKEN_FILE names, or the configured file if
-    this user has it. Empty: there is none. Raises ConfigInvalid.
+    """Return this program's token, or an empty string if it has none. Raises ConfigInvalid.
+
+    The sources are, in order: VAULTDB_TOKEN, the file that VAULTDB_TOKEN_FILE names, and the configured file if this
+    user can read it.
     """
     if token := os.environ.get(VARIABLE, "").strip():
         return _checked(token, VARIABLE)
@@ -81,30 +87,30 @@ def find(configured_file: str = "") -> str:
 
 
 def describe_source(configured_file: str = "") -> str:
-    """Where `find` looks first, in words."""
+    """Describe where `find` looks for the token first, for an error message."""
     if os.environ.get(VARIABLE, "").strip():
         return f"the variable {VARIABLE}"
     return os.environ.get(FILE_VARIABLE, "") or configured_file or f"a file, and its name into {FILE_VARIABLE}"
 
 
 def checked(token: str | None) -> str:
-    """As it is given, without a line end of its file, or as `find` finds one. Raises ConfigInvalid."""
+    """Validate `token` and strip surrounding whitespace. If it is None, use `find`. Raises ConfigInvalid."""
     if token is None:
         return find()
     return _checked(token.strip() if isinstance(token, str) else token, "token") if token else ""
 
 
 class TokenSource:
-    """Holds the token that a program shows to nodes, for as long as the program runs."""
+    """Holds the token that a program sends to nodes, and reloads it when a node rejects it."""
 
     def __init__(self, token: str | None = "") -> None:
-        """None: as `find` finds one. Raises ConfigInvalid."""
+        """If `token` is None, it is taken from the environment with `find`. Raises ConfigInvalid."""
         self._is_found = token is None
         self.token = checked(token)
-        """Empty: there is none."""
+        """The current token, or an empty string if there is none."""
 
     def is_replaced(self, refused: str) -> bool:
-        """Whether there is another token than `refused` by now: its file may have got one."""
+        """Return whether the token now differs from `refused`, after reading its file again if it came from `find`."""
         if self._is_found and self.token == refused:
             with contextlib.suppress(ConfigInvalid):  # the file may be written at this moment
                 self.token = find()
@@ -115,12 +121,15 @@ NO_TOKEN = TokenSource()
 
 
 def headers(token: str) -> dict[str, str]:
-    """By which a request shows it; none without one."""
+    """Return the HTTP header that carries `token`, or no header if it is empty."""
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
 def read_secret(path: Path, kind: str) -> str:
-    """The secret in a file that nobody else reads, without the end of its line. Raises ConfigInvalid, OSError."""
+    """Return the secret in a private file, without surrounding whitespace.
+
+    Raises ConfigInvalid if other users can read the file, and OSError.
+    """
     with path.open("rb") as file:
         if not _is_private(os.fstat(file.fileno())):
             advice = f"run `chmod 600 {path}`, or mount it with mode 0440"
@@ -129,8 +138,10 @@ def read_secret(path: Path, kind: str) -> str:
 
 
 def _is_private(file: os.stat_result) -> bool:
-    """The group may read a file that is read-only, or that root provides for this user. Kubernetes and systemd hand
-    secrets to a service in this way.
+    """Return whether no other user can read the file.
+
+    The group may read it if it is read-only, or if root provides it for this user. Kubernetes and systemd hand secrets
+    to a service in this way.
     """
     is_provided = not file.st_mode & stat.S_IWUSR or file.st_uid == 0 != os.geteuid()
     allowed = stat.S_IRGRP if is_provided else 0
@@ -142,7 +153,7 @@ def _read(path: Path) -> str:
 
 
 def _checked(token: str, source: str) -> str:
-    """The value is never shown."""
+    """Return `token` if it is well formed. The error never includes its value."""
     if not isinstance(token, str) or not token or not token.isascii() or not token.isprintable() or " " in token:
         raise ConfigInvalid(source, ["holds no token: that is one word of ASCII characters"])
     return token

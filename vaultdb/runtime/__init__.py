@@ -1,0 +1,13 @@
+"""The services of the machine that several processes share.
+
+clock.py             the only module that reads a clock
+logs.py              structured logging
+histograms.py        latency histograms
+disks.py             file system helpers
+checkpoint.py        the directory format of checkpoints and backups
+verified_backups.py  the record of which backups have been verified
+supervisor_link.py   heartbeats to the supervisor, and the memory that a node's processes share
+service.py           detects what runs a node: the launcher, systemd or a container
+command_line.py      reconstructs this program's command line, for messages
+failpoints.py        points at which tests kill a process
+"""

@@ -1,13 +1,13 @@
-"""A state on disk: a directory of plain files, and `manifest.json` that says what they are.
+"""The format of checkpoints and backups: a directory of plain files, described by `manifest.json`.
 
     {"format": 1, "cluster": "local", "node": 3, "index": 4711, "revision": 4000, "clock_ms": 1790000000000,
-     "files": [{"name": "000012.sst", "bytes": 1048576, "sha256": "<64 hex digits>"}, ...],
-     "cluster_id": "<32 hex digits>", "created": "2026-01-02T03:04:05Z",
-     "version": "0.2.0"}
+    "files": [{"name": "000012.sst", "bytes": 1048576, "sha256": "<64 hex digits>"}, ...],
+    "cluster_id": "<32 hex digits>", "created": "2026-01-02T03:04:05Z",
+    "version": "0.2.0"}
 
-The last three are there in backups only. `index`, `revision` and `clock_ms` are the position of the state; the files
-are all that the directory holds besides the manifest itself. A directory with a manifest is complete: it is written
-last.
+Only backups have the last three fields. `index`, `revision` and `clock_ms` are the log index, revision and log time of
+the state. `files` lists everything in the directory except the manifest. The manifest is written last, so a directory
+that has one is complete.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ class ManifestFile(NamedTuple):
     name: str
     bytes: int
     sha256: str
-    """In hexadecimal."""
+    """The file's checksum, in hexadecimal."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Manifest:
-    """The contents of a directory, and where they come from: `node` of `cluster`, at this position."""
+    """Lists the files of a checkpoint, and the cluster, node and log position that it was taken from."""
 
     cluster: str
     node: int
@@ -58,14 +58,14 @@ class Manifest:
     cluster_id: str = ""
     created: str = ""
     version: str = ""
-    """Of the server."""
+    """The release of VaultDB that made the backup."""
 
     @property
     def total_bytes(self) -> int:
         return sum(file.bytes for file in self.files)
 
     def document(self) -> dict[str, Any]:
-        """As it is written, and as it may be sent; `parse` reads it."""
+        """Return the manifest as a JSON document, which `parse` can read."""
         document = {"format": FORMAT_VERSION} | dataclasses.asdict(self)
         document["files"] = [file._asdict() for file in self.files]
         return {field: value for field, value in document.items() if value != "" or field not in _OPTIONAL}
@@ -79,15 +79,17 @@ _TYPES: dict[str, type] = {
 
 
 def is_plain_name(name: str) -> bool:
-    """Whether it may name a file or a checkpoint: no separator, no dot at either end, nothing that a shell expands."""
+    """Return whether `name` is safe as the name of a file or checkpoint: it has no separator, no leading or trailing
+    dot, and nothing that a shell expands.
+    """
     return len(name) <= _NAME_BYTES_MAX and _PLAIN_NAME.fullmatch(name) is not None
 
 
 def seal(directory: Path, manifest: Manifest, *, on_bytes: Callable[[int], None] | None = None) -> Manifest:
-    """Describe every file of `directory` in a copy of `manifest`, and write that. Then all of it is durable.
+    """Hash and sync every file of `directory`, then write and return a copy of `manifest` that lists them.
 
-    Takes as long as reading the files does; mostly without the interpreter's lock. `on_bytes` is told what has been
-    read, piece by piece. Raises OSError.
+    This reads all files, mostly without holding the GIL. `on_bytes` is called with the size of each chunk read. Raises
+    OSError.
     """
     files = []
     for path in sorted(directory.iterdir()):
@@ -101,13 +103,13 @@ def seal(directory: Path, manifest: Manifest, *, on_bytes: Callable[[int], None]
 
 
 def write(directory: Path, manifest: Manifest) -> None:
-    """Put the manifest into `directory`, or replace the one there, durably. Raises OSError."""
+    """Durably write or replace the manifest in `directory`. Raises OSError."""
     write_durably(directory / MANIFEST_NAME, json.dumps(manifest.document(), indent=1))
     reach("checkpoint.sealed")
 
 
 def load(directory: Path) -> Manifest:
-    """The manifest of `directory`. Raises CorruptData when it is missing or cannot be understood, OSError."""
+    """Read the manifest of `directory`. Raises CorruptData if it is missing or invalid, and OSError."""
     path = directory / MANIFEST_NAME
     try:
         with path.open("rb") as file:
@@ -123,7 +125,7 @@ def load(directory: Path) -> Manifest:
 
 
 def parse(document: object) -> Manifest:
-    """The manifest of this document, which may come from anybody. Raises CorruptData, naming what is wrong."""
+    """Validate an untrusted JSON document and return it as a manifest. Raises CorruptData with the reason."""
     if not isinstance(document, dict):
         raise CorruptData("a manifest is an object")
     fields = dict(document)
@@ -146,9 +148,10 @@ def parse(document: object) -> Manifest:
 
 
 def verify(directory: Path, manifest: Manifest, on_bytes: Callable[[int], None] | None = None) -> None:
-    """Read every file and compare. Raises CorruptData that names each file damaged, missing or extra; OSError.
+    """Compare every file of `directory` with the manifest.
 
-    `on_bytes` is told what has been read, piece by piece.
+    `on_bytes` is called with the size of each chunk read. Raises CorruptData, which lists each damaged, missing or
+    extra file, and OSError.
     """
     present = names_in(directory) - {MANIFEST_NAME}
     faults = []
@@ -167,7 +170,7 @@ def verify(directory: Path, manifest: Manifest, on_bytes: Callable[[int], None] 
 
 
 def write_durably(path: Path, text: str) -> None:
-    """Make `text` the file's content, so that a crash at any instant leaves the old one or the new. Raises OSError."""
+    """Replace the file atomically and durably: a crash leaves either the old or the new content. Raises OSError."""
     temporary = path.with_name(path.name + ".new")
     with temporary.open("w", encoding="utf-8") as file:
         file.write(text)
@@ -191,7 +194,7 @@ def _parse_file(entry: object) -> ManifestFile:
 
 
 def _hash_file(path: Path, on_bytes: Callable[[int], None] | None, *, is_synced: bool = False) -> tuple[int, str]:
-    """Size and SHA-256 of the file, which is made durable too if `is_synced`."""
+    """Return the size and SHA-256 of the file. If `is_synced` is true, also sync it to disk."""
     digest = hashlib.sha256()
     size_bytes = 0
     buffer = memoryview(bytearray(_CHUNK_BYTES))

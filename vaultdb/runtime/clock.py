@@ -1,11 +1,13 @@
 """The only module that reads a clock.
 
-`monotonic_ns` is CLOCK_MONOTONIC: one clock for all processes of a machine, so a deadline in its nanoseconds
-may travel between the processes of a node. It never travels between nodes. The wall clock only stamps logs,
-and is where a new cluster's log time begins (consensus/requests/log_time.py); no decision about safety hangs on it.
+`monotonic_ns` is CLOCK_MONOTONIC. All processes of a machine share it, so a deadline can be sent between the processes
+of a node, but never between nodes.
 
-`boot_ns` is CLOCK_BOOTTIME where there is one: it goes on while the machine is suspended, so a lease has run out by the
-time that it wakes. Never mixed with `monotonic_ns`.
+The wall clock is used for timestamps and as the start of a new cluster's log time (consensus/requests/log_time.py).
+Safety never depends on it.
+
+`boot_ns` is CLOCK_BOOTTIME where that exists. It keeps running while the machine is suspended, so a lease has expired
+when the machine wakes up. Never compare it with `monotonic_ns`.
 """
 
 from __future__ import annotations
@@ -27,12 +29,12 @@ def wall_ms() -> int:
 
 
 def boot_ns() -> int:
-    """Nanoseconds of a clock that never stands still."""
+    """Return the nanoseconds of a monotonic clock that also runs while the machine is suspended."""
     return time.monotonic_ns() if _BOOT_CLOCK is None else time.clock_gettime_ns(_BOOT_CLOCK)
 
 
 def deadline_after_ms(timeout_ms: float) -> int:
-    """The monotonic nanosecond `timeout_ms` from now."""
+    """Return the value that `monotonic_ns` will have in `timeout_ms`."""
     return time.monotonic_ns() + int(timeout_ms * NS_PER_MS)
 
 
@@ -42,7 +44,5 @@ def ms_until(deadline_ns: int) -> float:
 
 
 def sleep_ms(duration_ms: float) -> None:
-    """Block this thread. For the supervisor, launcher, demo and client only; nothing in a node that a request waits for
-    sleeps.
-    """
+    """Block this thread. Only the supervisor, launcher, demo and client may do so, never code that serves requests."""
     time.sleep(duration_ms / 1000)

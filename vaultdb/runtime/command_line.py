@@ -1,4 +1,4 @@
-"""The command line of this process, for sentences that tell the next command."""
+"""Reconstructs the command line of this process, for messages that suggest the next command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SYSTEM_PATH = ("/usr/local/bin", "/usr/bin", "/bin")
 
 
 def program() -> str:
-    """This program as whoever started it can type it again."""
+    """Return the command with which the user started this program, without its arguments."""
     given = sys.argv[0]
     name = Path(given).name
     if name in ("__main__.py", "-c", ""):

@@ -1,4 +1,4 @@
-"""Calls to the file system that more than one part needs. All of them raise OSError."""
+"""File system helpers that several packages share. All of them can raise OSError."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ def open_private(path: str, flags: int) -> int:
 
 
 def free_bytes(directory: Path) -> int:
-    """How much may still be written to the file system of `directory`, which exists."""
+    """Return the bytes available on the file system of `directory`, which must exist."""
     found = os.statvfs(directory)
     return found.f_bavail * found.f_frsize
 
 
 def slow_disk_message(node: str, sync_ms: float) -> str:
-    """The words in which every part of VaultDB names a slow disk."""
+    """Return the message with which logs, commands and findings report a slow disk."""
     return f"the disk of {node} takes {round(sync_ms, -1):.0f} ms a sync"
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in `directory` durable."""
+    """Sync the directory, so that the creation, renaming and deletion of its files is durable."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -60,7 +60,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def write_all(fd: int, data: bytes, offset: int) -> None:
-    """pwrite(2) until all is written."""
+    """Write all of `data` at `offset`, continuing after short writes."""
     view = memoryview(data)
     while view:
         written = os.pwrite(fd, view, offset)
@@ -71,7 +71,7 @@ FileStamps = tuple[tuple[int, int, int] | None, ...]
 
 
 def file_stamps(*paths: str) -> FileStamps:
-    """Another one once a file was written or replaced; None for one that is not there."""
+    """Return a value that changes whenever one of the files is modified or replaced. A missing file counts as None."""
 
     def one(path: str) -> tuple[int, int, int] | None:
         try:

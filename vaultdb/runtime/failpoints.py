@@ -1,9 +1,9 @@
-"""Named points at which a test may end the process as kill -9 would. Test-only: nothing of the product arms one.
+"""Named points at which a test can kill the process, as kill -9 would. Production code never arms them.
 
     VDB_FAILPOINT=<name>:<file>
 
-A process that reaches the point removes the file and kills itself; without the file nothing happens. So exactly one
-process dies, once, however many of them share the environment and however often they are started again.
+A process that reaches the point deletes the file and kills itself. If the file does not exist, nothing happens. Exactly
+one process therefore dies, once, even if several share the environment or are restarted.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from collections.abc import Callable
 ENVIRONMENT = "VDB_FAILPOINT"
 
 armed: dict[str, Callable[[], None]] = {}
-"""The action at a point; tests in the same process put their own action here."""
+"""The action of each armed failpoint, by name. Tests in the same process can register their own."""
 
 
 def reach(name: str) -> None:
-    """The code is at the point `name`."""
+    """Run the action of the failpoint `name`, if it is armed."""
     action = armed.get(name)
     if action is not None:
         action()

@@ -1,4 +1,4 @@
-"""How long things took, as counts in fixed buckets: plain integers, cheap enough to be kept of every request."""
+"""Latency histograms with fixed buckets. They use plain integers, so they are cheap enough for every request."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ BOUNDS_US = (
     100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 5_000_000,
 )  # fmt: skip
-"""The longest duration of each bucket. One more bucket has what took longer."""
+"""The upper bound of each bucket. One additional bucket counts longer durations."""
 _BOUNDS_NS = tuple(bound_us * 1_000 for bound_us in BOUNDS_US)
 
 
 class Histogram:
-    """Belongs to one thread."""
+    """Counts durations in the buckets of BOUNDS_US. It is not thread-safe."""
 
     __slots__ = ("counts", "sum_ns")
 
@@ -26,14 +26,14 @@ class Histogram:
         self.sum_ns = 0
 
     def observe(self, duration_ns: int, times: int = 1) -> None:
-        """Count a duration that so many things had in common."""
+        """Record `times` operations that each took `duration_ns`."""
         self.counts[bisect_left(_BOUNDS_NS, duration_ns)] += times
         self.sum_ns += duration_ns * times
 
     def observe_instant(self, times: int = 1) -> None:
-        """Count what takes less time than looking at the clock."""
+        """Count operations in the lowest bucket, because they take less time than reading the clock would."""
         self.counts[0] += times
 
     def snapshot(self) -> dict[str, Any]:
-        """As a process tells them of itself."""
+        """Return the counts and their sum, in the form that a process reports in its status."""
         return {"counts": list(self.counts), "sum_ns": self.sum_ns}

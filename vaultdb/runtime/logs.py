@@ -1,5 +1,6 @@
-"""Structured logs: one line an event, to standard error, JSON or for a console. Never on a hot path, and never the
-reason why a process ends: a line that cannot be written is counted and dropped.
+"""Structured logging to standard error, with one line for each event, as JSON or for a console.
+
+Do not log on hot paths. Logging never ends a process: a line that cannot be written is counted and dropped.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ _STDERR = 2
 
 
 class LineSink:
-    """Writes whole lines to a descriptor, unbuffered, so that a fork inherits none. Raises nothing when that fails.
+    """Writes whole lines to a file descriptor, and drops them if that fails.
 
-    The first line that can be written again is preceded by `notice(lost)`, the line that says how many are missing.
+    It does not buffer, so that a forked child inherits no pending lines. When writing works again, it first writes
+    `notice(lost)`, which reports how many lines were dropped.
     """
 
     def __init__(self, fd: int, notice: Callable[[int], str]) -> None:
@@ -52,7 +54,7 @@ def set_level(level: str) -> None:
 
 
 def configure(settings: LoggingSettings, **bound: str | int) -> None:
-    """Set up logging of this process; `bound` (node, process) stands on every line."""
+    """Set up logging for this process. The fields in `bound`, such as node and process, are added to every line."""
     renderer: structlog.typing.Processor = (
         structlog.processors.JSONRenderer()
         if settings.format == "json"
@@ -95,7 +97,7 @@ def logger(name: str) -> structlog.typing.FilteringBoundLogger:
 
 
 def audit_logger() -> structlog.typing.FilteringBoundLogger:
-    """For who did what to the cluster: its lines are there at every `logging.level`."""
+    """Return the logger for the audit log, whose lines are written at every `logging.level`."""
     wrapper = structlog.make_filtering_bound_logger(logging.INFO)
     log: structlog.typing.FilteringBoundLogger = structlog.wrap_logger(None, wrapper_class=wrapper, component="audit")
     return log

@@ -47,7 +47,7 @@ class Container(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """A node that has neither a launcher, a unit nor a container runs in the foreground."""
+    """Describes what runs a node. If it has no launcher, systemd unit or container, it runs in the foreground."""
 
     is_launched: bool = False
     unit: SystemdUnit | None = None

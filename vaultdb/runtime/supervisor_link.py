@@ -1,8 +1,8 @@
-"""The tie between a process and its supervisor: beats one way, the order to stop the other.
+"""The link between a process and its supervisor: the process sends heartbeats, and the supervisor can stop it.
 
-A process calls `heartbeat` from its main loop, so that a hung loop falls silent. The kernel kills a child whose
-supervisor died (parent death signal); the check of the parent's pid covers the instant between fork and arming, and
-systems without that signal.
+A process calls `heartbeat` from its main loop, so the heartbeats stop if that loop hangs. If the supervisor dies, the
+kernel kills the process with the parent death signal. The process also checks its parent's pid, which covers the moment
+before that signal is set up, and systems that lack it.
 """
 
 from __future__ import annotations
@@ -23,21 +23,23 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.versions import FIRST
 
 HEARTBEAT_INTERVAL_MS = 250
-"""A main loop must come round at least this often, idle or not."""
+"""A main loop must iterate at least this often, even when it is idle."""
 SHARED_BYTES = 512 * 1024
-"""The least memory that the processes of a node share (wire/applied_table.py, wire/lease.py)."""
+"""The minimum size of the memory that the processes of a node share (wire/applied.py, wire/lease.py)."""
 _CACHE_BYTES_PER_MARK = 256
-"""Keys share marks of changes. With a mark for so many bytes of the api's cache, a write voids at most one or two
-entries of other keys, on average.
+"""The bytes of the api's cache for each change marker in shared memory. Keys share markers by their hash, and at this
+ratio a write invalidates on average at most one or two entries of other keys.
 """
 _STARTS_AT = 48
-"""Where the supervisor tells in this memory how often the node was started; wire/applied_table.py has the words
-before.
+"""The offset in shared memory of the node's start count, which the supervisor writes. wire/applied.py uses the bytes
+before it.
 """
 _LOG_LEVEL_AT = 56
-"""Where the api process tells the level that was ordered for the logs: its place in _LOG_LEVELS, from 1 on; else 0."""
+"""The offset of the log level that the api process has set: its index in _LOG_LEVELS plus 1, or 0 if none is set."""
 _COMMANDS_AT = 80
-"""Where storage tells the version of the commands that is in use (versions.py). wire/lease.py has the words before."""
+"""The offset of the command format version in use (versions.py), which storage writes. wire/lease.py uses the bytes
+before it.
+"""
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1
 _YOUNG_OBJECTS = 20_000
@@ -50,56 +52,61 @@ def die_with_parent(signal_number: int = signal.SIGKILL) -> None:
 
 
 def shared_bytes(cache_bytes: int) -> int:
-    """The memory that the processes share if the api process has a cache of this size."""
+    """Return the size of a node's shared memory if its api process has a cache of `cache_bytes`."""
     return SHARED_BYTES + cache_bytes // _CACHE_BYTES_PER_MARK * 8
 
 
 def publish_start_count(shared: mmap.mmap, starts: int) -> None:
-    """To the processes that share the memory: the starts of the last hour."""
+    """Write the number of starts in the last hour to shared memory, for the node's processes to read."""
     shared[_STARTS_AT : _STARTS_AT + 8] = starts.to_bytes(8, sys.byteorder)
 
 
 def apply_log_level(shared: mmap.mmap) -> None:
-    """Log at the level that was ordered for the processes that share the memory, if one was."""
+    """Switch to the log level that is set in shared memory, if there is one."""
     if level_number := shared[_LOG_LEVEL_AT]:
         logs.set_level(_LOG_LEVELS[level_number - 1])
 
 
 class SupervisorLink:
-    """Owned by one process, made right after its fork. `heartbeat_fd` is the non-blocking write end of a pipe to the
-    supervisor.
+    """A process's end of the link to its supervisor. It is created right after the fork.
+
+    `heartbeat_fd` is the non-blocking write end of a pipe to the supervisor.
     """
 
     def __init__(self, heartbeat_fd: int, parent_pid: int, shared: mmap.mmap | None = None) -> None:
-        """`shared`: memory that all processes of the node see, begun with zeros and kept over their restarts."""
+        """`shared` is the memory that all processes of the node share. It starts as zeros and survives their
+        restarts.
+        """
         self.shared = shared
         self._fd = heartbeat_fd
         self._parent_pid = parent_pid
         self._next_heartbeat_ns = 0
         self.stopping = False
-        """True once SIGTERM came: finish what is at hand and return from `run`."""
+        """True once SIGTERM has arrived. The process should then finish its current work and return from `run`."""
 
     def recent_starts(self) -> int:
-        """How often the node was started in the last hour, and its processes again."""
+        """Return how often the node was started, or one of its processes restarted, in the last hour."""
         return int.from_bytes(self.shared[_STARTS_AT : _STARTS_AT + 8], sys.byteorder) if self.shared else 0
 
     def set_log_level(self, level: LogLevel) -> None:
-        """For all processes of the node, until the node is restarted."""
+        """Set the log level of all processes of the node, until the node is restarted."""
         logs.set_level(level)
         if self.shared is not None:
             self.shared[_LOG_LEVEL_AT] = _LOG_LEVELS.index(level) + 1
 
     def publish_commands_version(self, version: int) -> None:
-        """To the api process: entries from now on are applied with this version of the commands."""
+        """Announce to the api process that entries are applied with this command format version from now on."""
         if self.shared is not None:
             self.shared[_COMMANDS_AT] = version
 
     def commands_in_use(self) -> int:
-        """The version of the commands that this node's storage has told, or an earlier one."""
+        """Return the command format version that storage has announced, or the first version if it has not yet
+        done so.
+        """
         return max(FIRST.commands, 0 if self.shared is None else self.shared[_COMMANDS_AT])
 
     def install_signal_handlers(self) -> None:
-        """Take SIGTERM as the order to stop, leave a terminal's signals to the supervisor, die with the supervisor."""
+        """Stop on SIGTERM, ignore the terminal's signals (the supervisor handles them), and die with the supervisor."""
         signal.signal(signal.SIGTERM, self._on_stop)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
@@ -107,7 +114,9 @@ class SupervisorLink:
         self._exit_if_orphaned()
 
     def heartbeat(self) -> None:
-        """Tell the supervisor that the loop turns; cheap to call each turn. Exits when the supervisor is gone."""
+        """Send a heartbeat if one is due, and exit if the supervisor is gone. This is cheap enough for every
+        iteration.
+        """
         now_ns = monotonic_ns()
         if now_ns < self._next_heartbeat_ns:
             return
@@ -118,7 +127,7 @@ class SupervisorLink:
         try:
             os.write(self._fd, b".")
         except BlockingIOError:
-            pass  # a full pipe has beats enough
+            pass  # the pipe is full of heartbeats that the supervisor has yet to read
         except BrokenPipeError:
             sys.exit(ExitCode.ORPHANED)
 
@@ -131,9 +140,9 @@ class SupervisorLink:
 
 
 def tune_garbage_collector() -> None:
-    """Requests make no reference cycles: look for some rarely, and never among what start-up left behind.
+    """Make garbage collection rare, and exclude the objects created at startup, since requests create no cycles.
 
-    To be called once by a process that has opened everything.
+    A process calls this once, after it has opened everything.
     """
     gc.freeze()
     gc.set_threshold(_YOUNG_OBJECTS)

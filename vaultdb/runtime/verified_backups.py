@@ -1,6 +1,7 @@
-"""The record of the verified backups in the directory where backups are kept (`backup.target_dir`).
+"""Records which backups in `backup.target_dir` have been verified.
 
-The commands that read every key of a backup note it there, and the nodes of that machine tell the time of the newest.
+A command that has read every key of a backup records it here. The nodes on the same machine report the time of the
+newest one in their status.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ RECORD_NAME = "verified.json"
 
 class NewestBackup(NamedTuple):
     created_ms: int
-    """0: there is none, or none is known."""
+    """When the backup was created, or 0 if no verified backup is known."""
     fault: str | None = None
-    """Why the directory cannot be read."""
+    """The reason why the directory cannot be read, or None."""
 
 
 def record_verified(directory: Path, created: str) -> None:
-    """The backup in `directory`, made at that time, is intact. Raises OSError."""
+    """Record that the backup in `directory`, created at the ISO 8601 time `created`, is intact. Raises OSError."""
     path = directory.parent / RECORD_NAME
     temporary = path.with_suffix(".new")
     temporary.write_text(json.dumps({**_verified(directory.parent), directory.name: created}), encoding="utf-8")
@@ -30,7 +31,7 @@ def record_verified(directory: Path, created: str) -> None:
 
 
 def newest(target_dir: Path) -> NewestBackup | None:
-    """The newest verified backup that has not been deleted. None if this machine has no such directory."""
+    """Return the newest verified backup that still exists, or None if this machine has no such directory."""
     try:
         verified = _verified(target_dir)
         if not verified and not target_dir.is_dir():
@@ -41,7 +42,7 @@ def newest(target_dir: Path) -> NewestBackup | None:
 
 
 def _verified(target_dir: Path) -> dict[str, str]:
-    """When each verified backup that is still there was made, by its name. Raises OSError."""
+    """Return the creation time of each verified backup that still exists, by its name. Raises OSError."""
     try:
         record = json.loads((target_dir / RECORD_NAME).read_bytes())
         return {
