@@ -1,9 +1,11 @@
-"""Who may import whom: the list of ARCHITECTURE.md as a test."""
+"""The rules of ARCHITECTURE.md about which modules may import which."""
 
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+import graphlib
+from collections.abc import Iterable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -11,116 +13,48 @@ import pytest
 ROOT = Path(__file__).parent.parent
 
 BASE = {"decimals", "errors", "limits", "versions"}
-TLS = {"tls", "certificates", "tls_listener", "web_server"}
-PROCESS = {
-    "tokens",
-    "histograms",
-    "wire",
-    "config",
-    "hosts",
-    "names",
-    "listening",
-    "clock",
-    "supervision",
-    "logs",
-    *BASE,
-}
+SHARED = {"config", "net", "runtime", *BASE}
+CLIENT = {"net.hosts", "net.tls", "net.tokens", "runtime.clock", *BASE}
+API = {"kv", "wire", *SHARED}
+
 ALLOWED: dict[str, set[str]] = {
     "errors": set(),
     "limits": set(),
     "decimals": set(),
     "versions": {"errors"},
-    "clock": set(),
-    "disks": set(),
-    "backups": set(),
-    "histograms": set(),
-    "tokens": {"errors"},
-    "failpoints": set(),
-    "checkpoint": BASE | {"failpoints", "disks"},
-    "hosts": set(),
-    "typed": set(),
-    "service": {"typed"},
-    "names": {"hosts"},
-    "listening": {"hosts", "names", "config", "clock", "supervision", "logs", "errors"},
-    "config": BASE | {"hosts"},
-    "health": {"service", "config", "disks", "hosts", "typed", "tls", "tokens", "clock", "histograms", "errors"},
-    "logs": {"config"},
-    "tls": {"config", "disks", "errors"},
-    "certificates": {"tls", "config", "disks", "clock", "logs", "errors"},
-    "tls_listener": {"certificates"},
-    "web_server": {"certificates", "tls_listener"},
-    "supervision": {"clock", "config", "logs", *BASE},
+    "net.hosts": set(),
+    "config": {"net.hosts", *BASE},
+    "runtime": {"config", *BASE},
+    "net": {"config", "runtime", *BASE},
     "raft": BASE,
     "kv": BASE,
-    "wire": {"clock", *BASE},
-    "consensus": {"raft", "checkpoint", "failpoints", "disks", *PROCESS},
-    "storage": {"kv", "checkpoint", "failpoints", "disks", *PROCESS},
-    "api": {"health", "kv", "checkpoint", "backups", "disks", *TLS, *PROCESS},
-    "supervisor": {"service", "consensus", "storage", "api", *PROCESS} - {"wire"},
-    "client": {"tokens", "hosts", "clock", "tls", *BASE},
-    "files": {"disks", "tokens", "client", "kv", "hosts", "clock", "tls", *BASE},
-    "cluster": {
-        "service",
-        "typed",
-        "wire",
-        "disks",
-        "health",
-        "tokens",
-        "supervisor",
-        "consensus",
-        "config",
-        *TLS,
-        "hosts",
-        "clock",
-        "supervision",
-        "logs",
-        *BASE,
-    },
-    # A restore makes the log and the database of nodes that do not run; a backup is verified as they would be read.
-    "maintenance": {
-        "cluster",
-        "supervisor",
-        "consensus",
-        "storage",
-        "checkpoint",
-        "backups",
-        "failpoints",
-        "disks",
-        "config",
-        "hosts",
-        "clock",
-        "supervision",
-        "logs",
-        *BASE,
-    },
-    "cli": {
-        "service",
-        "typed",
-        "health",
-        "tokens",
-        "supervisor",
-        "cluster",
-        "maintenance",
-        "demo",
-        "client",
-        "files",
-        "config",
-        "hosts",
-        "disks",
-        "tls",
-        "clock",
-        "supervision",
-        "logs",
-        *BASE,
-    },
-    "testing": {"api", "storage", "kv", "client", "Client", "config", "clock", "wire", *BASE},
-    "demo": {"tokens", "cluster", "supervisor", "client", "config", "tls", "clock", *BASE},
+    "wire": {"runtime.clock", *BASE},
+    "consensus": {"raft", "wire", *SHARED},
+    "storage": {"kv", "wire", *SHARED},
+    "health": {"client", *SHARED},
+    "api.model": {"kv", "wire.codec", "wire.ipc", "config", "net.hosts", "runtime.clock", "runtime.histograms", *BASE},
+    "api.gateway": {"api.model", *API},
+    "api.auth": {"api.model", "api.gateway", *API},
+    "api.status": {"api.model", "api.gateway", "api.auth", "health", *API},
+    "api.transport": SHARED,
+    "api.http": {"api.model", "api.gateway", "api.auth", "api.status", "api.transport", "health", *API},
+    "api.resp": {"api.model", "api.gateway", "api.auth", "api.transport", *API},
+    "api": {"health", *API},
+    "supervisor": {"consensus", "storage", "api", *SHARED},
+    "client": CLIENT,
+    "files": {"client", "kv", "runtime.disks", *CLIENT},
+    "cluster": {"client", "wire", "health", "supervisor", "consensus", *SHARED},
+    # A restore writes the log and the database of stopped nodes, and a backup is verified by reading it as they would.
+    "maintenance": {"client", "cluster", "supervisor", "consensus", "storage", *SHARED},
+    "demo": {"cluster", "supervisor", "client", *SHARED},
+    "cli": {"health", "supervisor", "cluster", "maintenance", "demo", "client", "files", *SHARED},
+    "testing": {"api", "storage", "kv", "wire", "client", "Client", "config", "runtime.clock", *BASE},
 }
-"""What each part of the package may import of the others."""
+"""The parts of `vaultdb` that each part may import, besides itself. A module belongs to the longest matching name."""
 
 OUTSIDE = {
-    "monitor": {"health", "histograms", "tokens", "config", "hosts", "clock", "supervision", "logs", *TLS, *BASE},
-    "bench": {*ALLOWED, "AsyncClient"},
+    "monitor": {"client", "health", *SHARED},
+    "bench": {*ALLOWED, "Client", "AsyncClient"},
     "examples": {"client", "errors", "Client"},
     "launcher.py": {"cli"},
 }
@@ -160,27 +94,7 @@ ONLY_IN = {
         "vaultdb/api/gateway/ipc/link.py",
     },
 }
-"""Libraries with one home, or, for zmq, the loops that own sockets."""
-
-
-def imports_of(path: Path) -> Iterator[tuple[int, str]]:
-    for found in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-        if isinstance(found, ast.Import):
-            for alias in found.names:
-                yield found.lineno, alias.name
-        elif isinstance(found, ast.ImportFrom):
-            assert found.level == 0, f"{path}:{found.lineno}: relative import"
-            module = found.module or ""
-            yield found.lineno, module
-            if module == "vaultdb":
-                for alias in found.names:
-                    yield found.lineno, f"vaultdb.{alias.name}"
-
-
-def part_of(module: str) -> str | None:
-    """The part of the package that a module name belongs to."""
-    names = module.split(".")
-    return names[1] if names[0] == "vaultdb" and len(names) > 1 else None
+"""The only modules that may import each of these libraries."""
 
 
 def sources(top: str) -> list[Path]:
@@ -192,53 +106,80 @@ def name_of(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-MODULES = sources("vaultdb")
+def module_of(path: Path) -> str:
+    return name_of(path).removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
 
-@pytest.mark.parametrize("path", MODULES, ids=name_of)
-def test_package_imports_only_what_its_part_may(path: Path) -> None:
-    part = path.relative_to(ROOT / "vaultdb").parts[0].removesuffix(".py")
-    if part == "__init__":
-        return
-    allowed = ALLOWED[part] | {part, "__version__"}
-    faults = [
-        f"line {line}: {name}"
+FILES = {module_of(path): path for top in ("vaultdb", *OUTSIDE) for path in sources(top)}
+
+
+@cache
+def imports_of(path: Path) -> list[tuple[int, str]]:
+    """Return each imported module with its line, including imports in functions and for type checking."""
+
+    def find() -> Iterator[tuple[int, str]]:
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(node, ast.Import):
+                yield from ((node.lineno, alias.name) for alias in node.names)
+            elif isinstance(node, ast.ImportFrom):
+                assert node.level == 0, f"{path}:{node.lineno}: relative import"
+                for alias in node.names:
+                    name = f"{node.module}.{alias.name}"
+                    yield node.lineno, name if name in FILES or node.module == "vaultdb" else str(node.module)
+
+    return sorted(set(find()))
+
+
+def is_within(name: str, part: str) -> bool:
+    return f"{name}.".startswith(f"{part}.")
+
+
+def part_of(name: str) -> str:
+    return max((part for part in ALLOWED if is_within(name, part)), key=len)
+
+
+def forbidden_imports(path: Path, allowed: Iterable[str]) -> list[str]:
+    return [
+        f"{name_of(path)}:{line} imports {name}"
         for line, name in imports_of(path)
-        if (target := part_of(name)) is not None and target not in allowed
+        if name.startswith("vaultdb.")
+        and not any(is_within(name, f"vaultdb.{part}") for part in (*allowed, "__version__"))
     ]
-    assert not faults, f"{name_of(path)} may import {sorted(allowed)}, but has {faults}"
+
+
+def test_each_part_imports_only_what_it_may() -> None:
+    faults = []
+    for module, path in FILES.items():
+        if module.startswith("vaultdb."):
+            part = part_of(module.removeprefix("vaultdb."))
+            faults += forbidden_imports(path, {part, *ALLOWED[part]})
+    assert not faults, "\n".join(faults)
 
 
 @pytest.mark.parametrize("top", OUTSIDE)
 def test_outer_programs_import_only_what_they_may(top: str) -> None:
-    for path in sources(top):
+    assert [fault for path in sources(top) for fault in forbidden_imports(path, OUTSIDE[top])] == []
+
+
+@pytest.mark.parametrize("part", PURE)
+def test_pure_parts_use_only_data_modules(part: str) -> None:
+    for path in sources(f"vaultdb/{part}"):
         for line, name in imports_of(path):
-            target = part_of(name)
-            assert target is None or target in OUTSIDE[top] | {"__version__"}, f"{path}:{line} imports {name}"
-
-
-@pytest.mark.parametrize("path", [p for part in PURE for p in sources(f"vaultdb/{part}")], ids=name_of)
-def test_pure_parts_use_only_data_modules(path: Path) -> None:
-    for line, name in imports_of(path):
-        assert name in PURE_MODULES or name.startswith("vaultdb."), f"{path}:{line} imports {name}"
+            assert name in PURE_MODULES or name.startswith("vaultdb."), f"{path}:{line} imports {name}"
 
 
 @pytest.mark.parametrize("library", ONLY_IN)
 def test_libraries_have_one_home(library: str) -> None:
-    for path in MODULES:
+    for path in sources("vaultdb"):
         for line, name in imports_of(path):
-            if name.split(".")[0] == library:
-                where = name_of(path)
-                assert where in ONLY_IN[library], f"{where}:{line} imports {library}"
+            assert not is_within(name, library) or name_of(path) in ONLY_IN[library], f"{path}:{line} imports {name}"
 
 
-def test_no_circles() -> None:
-    """The allowed list itself has none, so no module of two parts can import the other in turn."""
+def test_the_rules_have_no_cycle() -> None:
+    graph = {part: {part_of(name) for name in allowed - {"Client"}} for part, allowed in ALLOWED.items()}
+    assert set(graphlib.TopologicalSorter(graph).static_order()) == set(ALLOWED)
 
-    def reach(part: str, path: tuple[str, ...]) -> None:
-        assert part not in path, f"circle: {' → '.join((*path, part))}"
-        for target in ALLOWED.get(part, ()):
-            reach(target, (*path, part))
 
-    for part in ALLOWED:
-        reach(part, ())
+def test_no_files_import_each_other_in_a_cycle() -> None:
+    graph = {module: {name for _, name in imports_of(path) if name in FILES} for module, path in FILES.items()}
+    assert set(graphlib.TopologicalSorter(graph).static_order()) == set(FILES)

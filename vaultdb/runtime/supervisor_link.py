@@ -25,14 +25,14 @@ from vaultdb.versions import FIRST
 HEARTBEAT_INTERVAL_MS = 250
 """A main loop must iterate at least this often, even when it is idle."""
 SHARED_BYTES = 512 * 1024
-"""The minimum size of the memory that the processes of a node share (wire/applied.py, wire/lease.py)."""
+"""The minimum size of the memory that the processes of a node share (wire/applied_table.py, wire/lease.py)."""
 _CACHE_BYTES_PER_MARK = 256
 """The bytes of the api's cache for each change marker in shared memory. Keys share markers by their hash, and at this
 ratio a write invalidates on average at most one or two entries of other keys.
 """
 _STARTS_AT = 48
-"""The offset in shared memory of the node's start count, which the supervisor writes. wire/applied.py uses the bytes
-before it.
+"""The offset in shared memory of the node's start count, which the supervisor writes. wire/applied_table.py uses the
+bytes before it.
 """
 _LOG_LEVEL_AT = 56
 """The offset of the log level that the api process has set: its index in _LOG_LEVELS plus 1, or 0 if none is set."""
