@@ -1,4 +1,4 @@
-"""One real node for all clients."""
+"""Provides one real node that all tests share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real redis-server or valkey-server on a port of its own, which keeps nothing."""
+"""Starts a real redis-server or valkey-server without persistence on a free port."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from tests.processes import wait_until
 from tests.resp.wire import Wire
 
 PROGRAM = shutil.which("redis-check-rdb")
-"""The same program, which acts by the name that it is called: Debian has this one without a service beside it."""
+"""The redis-server binary under another name. It acts by argv[0], and Debian ships this name without installing a
+service.
+"""
 
 
 def find_valkey() -> str | None:
@@ -29,7 +31,7 @@ def find_valkey() -> str | None:
 
 @contextmanager
 def redis_server(program: str | None = PROGRAM, /, **more: object) -> Iterator[int]:
-    """Its port. `more` are options of its configuration, with underscores for hyphens."""
+    """Start a server and yield its port. `more` are configuration options, with underscores for hyphens."""
     assert program is not None
     port = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="redis") as directory:
@@ -47,7 +49,7 @@ def redis_server(program: str | None = PROGRAM, /, **more: object) -> Iterator[i
 
 @contextmanager
 def redis_cluster(nodes: int = 2) -> Iterator[list[int]]:
-    """The ports of its primaries, each of which has an equal part of the slots."""
+    """Start a Redis Cluster and yield the ports of its primaries, which share the slots equally."""
     with ExitStack() as stack:
         ports, buses = [], []
         for _ in range(nodes):

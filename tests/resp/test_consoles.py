@@ -1,4 +1,4 @@
-"""Questions of consoles, dashboards and clients about the server, over a node in memory."""
+"""The commands with which consoles, dashboards and clients inspect the server, on a node in memory."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def fields_of(info: bytes) -> dict[str, str]:
 
 
 def test_info_has_what_dashboards_read(monkeypatch: Any) -> None:
-    """Promise: `redis-cli --stat` and redis_exporter show figures of this node. Without the right to read all keys
-    their number is left out, and so it is within a transaction.
+    """Promise: `redis-cli --stat` and redis_exporter show this node's statistics. The number of keys is left out within
+    a transaction, and for tokens that may not read all keys.
     """
     monkeypatch.setattr(server, "_key_count", server.CachedKeyCount())
 
@@ -55,7 +55,7 @@ def test_info_has_what_dashboards_read(monkeypatch: Any) -> None:
     scenario(run)
 
 
-def test_who_listens() -> None:
+def test_pubsub_reports_the_subscriptions() -> None:
     async def run() -> None:
         connections = connections_of(FakeNode())
         one, other, client = (Client(None, connections) for _ in range(3))
@@ -112,7 +112,7 @@ def test_connections_are_listed() -> None:
 
 
 def test_a_client_may_want_no_answers() -> None:
-    """As in Redis: also of commands that come in the same piece."""
+    """As in Redis, CLIENT REPLY also applies to commands that arrive in the same packet."""
 
     async def run() -> None:
         client = Client()
@@ -129,7 +129,7 @@ def test_a_client_may_want_no_answers() -> None:
 
 
 def test_settings_can_be_set_to_what_they_are() -> None:
-    """Promise: programs that switch notifications on go on. Nothing is accepted that would not be so afterwards."""
+    """Promise: programs that enable notifications keep working. CONFIG SET accepts only values that are in effect."""
 
     async def run() -> None:
         client = Client()
@@ -163,7 +163,7 @@ def test_keys_are_described() -> None:
 
 
 def test_subcommands_have_their_number_of_arguments() -> None:
-    """Caught: what was too much was passed over."""
+    """Caught: surplus arguments were ignored."""
 
     async def run() -> None:
         client = Client()

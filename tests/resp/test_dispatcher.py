@@ -1,4 +1,4 @@
-"""A connection over a node in memory: what leaves together, the order of answers, and how failures are told."""
+"""One connection to a node in memory: batching, the order of replies, and error reporting."""
 
 from __future__ import annotations
 
@@ -32,15 +32,17 @@ async def turns() -> None:
 
 class Client(Connection):
     async def ask(self, *requests: Request) -> list[Any]:
-        """All in one piece; the answers that are there when nothing moves any more."""
+        """Send all requests in one packet, and return the replies that have arrived once the event loop is idle."""
         self.client.got = b""
         self.protocol.data_received(b"".join(encoded(*request) for request in requests))
         await turns()
         return replies_of(self.client.got)
 
 
-def test_what_comes_together_leaves_together() -> None:
-    """Promise: one message for the writes of one read of the socket, and answers in one piece and in order."""
+def test_pipelined_writes_share_one_message() -> None:
+    """Promise: the writes from one socket read become one message, and their replies are sent in order with one
+    write.
+    """
 
     async def run() -> None:
         client = Client()
@@ -55,7 +57,7 @@ def test_what_comes_together_leaves_together() -> None:
 
 
 def test_no_message_has_more_keys_than_others_can_wait_for() -> None:
-    """Promise: storage does nothing else while it reads them, so it gets very many in several messages."""
+    """Promise: a large read is split into several messages, because storage does nothing else while it handles one."""
 
     async def run() -> None:
         client = Client()
@@ -66,7 +68,7 @@ def test_no_message_has_more_keys_than_others_can_wait_for() -> None:
 
 
 def test_a_command_sees_what_those_before_it_did() -> None:
-    """Promise: reads wait for the writes before them, and writes for reads. Catches: all at once."""
+    """Promise: reads wait for earlier writes, and writes for earlier reads. Catches: executing all concurrently."""
 
     async def run() -> None:
         client = Client()
@@ -86,7 +88,7 @@ def test_a_command_sees_what_those_before_it_did() -> None:
 
 
 def test_reads_between_writes_go_along_with_them() -> None:
-    """Promise: one journey, and each read sees what those before it did, and nothing of those behind it."""
+    """Promise: the pipeline takes one round trip, and each read sees all earlier commands and no later one."""
 
     async def run() -> None:
         client = Client()
@@ -114,7 +116,7 @@ def test_reads_between_writes_go_along_with_them() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
-    """Promise: whatever travels together. Planted bugs: a value known from a write that was answered again; the
+    """Promise: batching does not change any reply. Planted bugs: caching the value of a replayed write; caching the
     first of two values that one command gives a key.
     """
     rng = random.Random(seed)
@@ -156,7 +158,7 @@ def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
 
 
 def test_a_read_that_went_along_is_never_of_unknown_outcome() -> None:
-    """Promise: UNKNOWN is said of writes only."""
+    """Promise: only writes fail with UNKNOWN."""
 
     async def run() -> None:
         client = Client()
@@ -189,8 +191,8 @@ def test_failures_have_their_words(fault: Exception, word: str) -> None:
     scenario(run)
 
 
-def test_a_write_of_unknown_outcome_is_told_and_not_repeated() -> None:
-    """Promise: whatever way a command takes, it is proposed once. Catches: the loop of attempts going on."""
+def test_a_write_of_unknown_outcome_is_reported_and_not_retried() -> None:
+    """Promise: a command is proposed once, on every execution path. Catches: retrying after an unknown outcome."""
 
     async def run() -> None:
         client = Client()
@@ -226,9 +228,9 @@ def test_the_database_is_the_read_level() -> None:
 
 
 def test_connections_do_not_hold_up_others() -> None:
-    """Promise: whoever else has something to do in the event loop, such as HTTP, waits for one turn's commands at most,
-    however many connections have brought them; and these take turns too. Planted bugs: a bound for each connection;
-    none; the same one goes on first.
+    """Promise: other work in the event loop, such as HTTP, waits for at most one budget of commands, however many
+    connections sent them, and the connections take turns. Planted bugs: a budget per connection; no budget; the same
+    connection always resumes first.
     """
 
     async def run() -> None:
@@ -251,7 +253,7 @@ def test_connections_do_not_hold_up_others() -> None:
 
 @pytest.mark.parametrize("database", [0, 1, 2])
 def test_values_of_the_cache_are_answered_in_their_place(database: int) -> None:
-    """Planted bug: forgetting one request too many."""
+    """Planted bug: dequeuing one request too many."""
 
     async def run() -> None:
         client = Client()
@@ -321,7 +323,7 @@ def test_a_transaction_is_one_command() -> None:
 
 
 def test_a_command_that_is_refused_leaves_the_others_of_its_transaction() -> None:
-    """As in Redis. Here the state machine refuses them all at first."""
+    """As in Redis. Here the state machine first rejects the whole transaction."""
 
     async def run() -> None:
         client = Client()
@@ -351,7 +353,7 @@ def test_a_watched_key_that_changed_ends_the_transaction() -> None:
 
 
 def test_large_values_can_be_watched(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: what no answer has room for can still be watched, since only its revision matters."""
+    """Promise: keys whose values exceed the size of a reply can still be watched, since only their revisions matter."""
     monkeypatch.setattr(limits, "REDIS_ANSWER_BYTES_MAX", 1)
 
     async def run() -> None:
@@ -365,7 +367,7 @@ def test_large_values_can_be_watched(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario(run)
 
 
-def test_ttl_is_kept_and_told() -> None:
+def test_ttl_is_kept_and_reported() -> None:
     async def run() -> None:
         client = Client()
         await client.ask(("SET", "a", "x", "PX", 60_000))
@@ -394,7 +396,7 @@ def test_ttl_is_kept_and_told() -> None:
     ],
 )
 def test_fractions_are_added_exactly(present: str, delta: str, total: str) -> None:
-    """Caught: all but 17 places, or 34 digits, were lost without a word."""
+    """Caught: sums were silently cut to 17 decimal places or 34 digits."""
 
     async def run() -> None:
         client = Client()
@@ -455,8 +457,8 @@ def test_a_scan_goes_on_where_it_was_on_any_connection() -> None:
 
 
 def test_a_random_key_may_be_any(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: each can be drawn, however they lie: few and many with the same beginning, one that begins all others,
-    bytes at both ends.
+    """Promise: every key can be drawn, whatever the distribution: few or many keys with a common prefix, a key that is
+    a prefix of all others, and the lowest and highest bytes.
     """
     monkeypatch.setattr(keyspace, "_RANDOM_CANDIDATES_MAX", 5)
     random.seed(7)
@@ -484,8 +486,8 @@ def test_a_scan_by_type_looks_at_values() -> None:
     scenario(run)
 
 
-def test_web_pages_are_hung_up_on() -> None:
-    """Promise: lines of HTTP are no commands, whatever its body says."""
+def test_http_requests_are_disconnected() -> None:
+    """Promise: the lines of an HTTP request are never executed, whatever its body contains."""
 
     async def run() -> None:
         for data in (
@@ -504,7 +506,7 @@ def test_web_pages_are_hung_up_on() -> None:
     scenario(run)
 
 
-def test_a_fault_is_told_behind_the_answers() -> None:
+def test_a_protocol_error_follows_earlier_replies() -> None:
     async def run() -> None:
         client = Client()
         client.node.is_slow = True
@@ -519,7 +521,7 @@ def test_a_fault_is_told_behind_the_answers() -> None:
 
 
 def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
-    """Such as `echo PING | nc`."""
+    """For example, `echo PING | nc` closes its sending side at once."""
 
     async def run() -> None:
         client = Client()
@@ -569,7 +571,9 @@ def test_connections_are_bounded() -> None:
 
 
 def test_a_client_that_does_not_read_is_not_written_to() -> None:
-    """Promise: no answers pile up; nothing is carried out for it meanwhile, and in the end it is cut off."""
+    """Promise: replies do not pile up. The client's commands are not executed meanwhile, and it is eventually
+    disconnected.
+    """
 
     async def run() -> None:
         client = Client()
@@ -620,7 +624,7 @@ def test_an_unfinished_command_is_not_waited_for_for_ever() -> None:
 
 
 def test_commands_that_read_first_and_come_together_share_their_messages() -> None:
-    """Promise: what one of them meets is no matter of the others."""
+    """Promise: the error of one command does not affect the others."""
 
     async def run() -> None:
         node = FakeNode()

@@ -1,4 +1,4 @@
-"""A hash is JSON that any program reads, whatever bytes its fields have."""
+"""A hash is stored as valid JSON, whatever bytes its fields contain."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def test_every_field_comes_back(fields: dict[bytes, bytes]) -> None:
     assert len(json.loads(value.decode())) == len(fields)
 
 
-def test_the_form_is_a_promise() -> None:
-    """It is what is stored."""
+def test_the_stored_format_is_stable() -> None:
+    """The stored format of a hash must not change."""
     assert encode_hash({b"bid": b"1", "é".encode(): b'"\n\xff'}) == '{"bid":"1","é":"\\"\\n\\udcff"}'.encode()
 
 

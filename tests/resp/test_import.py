@@ -61,7 +61,7 @@ def test_the_keys_of_a_redis_are_copied(node: LocalCluster, source: redis.Redis,
     check(target)
 
 
-def test_what_cannot_be_copied_is_told(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
     source.lpush("odd:list", "x")
     source.set("odd:large", b"x" * ((1 << 20) + 1))
     source.set("odd:good", "x")
@@ -85,7 +85,7 @@ def test_what_cannot_be_copied_is_told(node: LocalCluster, source: redis.Redis, 
 
 
 def test_an_interrupted_import_goes_on(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
-    """And a node that is not there is passed over."""
+    """The import also skips an unreachable node."""
     addresses = [RedisAddress("127.0.0.1", port) for port in (free_ports(1), node.ports(0)["native"])]
     cursors = [0]
     with RedisClient(address_of(url_of(source))[0]) as client:
@@ -142,8 +142,8 @@ def test_every_primary_of_a_cluster_is_copied(node: LocalCluster, target: redis.
     assert "only 16,383 of the 16,384 slots of this Redis Cluster are served" in done.stderr
 
 
-def test_what_a_user_may_not_read_is_told(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
-    """NOPERM, for a part of the keys, for a command, and for the question who else has keys."""
+def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+    """Redis replies NOPERM for some keys, for a command, and for the query of the other cluster nodes."""
     port = source.connection_pool.connection_kwargs["port"]
     source.acl_setuser("some", enabled=True, passwords=["+p"], keys=["key:1*"], commands=["+@read", "+select"])
     source.acl_setuser("none", enabled=True, passwords=["+p"], keys=["*"], commands=["+scan", "+type", "+select"])

@@ -1,5 +1,5 @@
-"""Random commands to VaultDB and to a real redis-server: the answers are the same, to the words of errors, but for the
-differences that docs/redis.md names.
+"""Sends random commands to VaultDB and to a real redis-server. The replies and error messages must be equal, except for
+the differences listed in docs/redis.md.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ VALUES = st.sampled_from(
     [b"", b"0", b"1", b"-7", b"10", b"3.5", b"-0.25", b"x", b" 1", b"%d" % (2**63 - 1), b"hello\r\nworld", b"1e2"]
 )
 PARTS = st.sampled_from([b"", b"x", b".5", b" ", b"\xff"])
-"""Without digits: of 0 and 7 they would make 07, which is a number here and none in Redis."""
+"""Fragments to append. They contain no leading digits, because 0 and 7 would give 07, which is a number here but not in
+Redis.
+"""
 NUMBERS = st.sampled_from(
     ["0", "1", "2", "-1", "-3", "5", "100", "x", "", "9223372036854775807", "-9223372036854775808"]
 )
@@ -34,11 +36,11 @@ TTLS = ("1000", "5000", "100000")
 TIMES = st.sampled_from([*TTLS, "0", "-1", "x", "1.5"])
 DATES = st.sampled_from(["1", "in a year", "0", "x"])
 TIMED = ("ttl", "pttl", "expiretime", "pexpiretime")
-"""Their answers depend on the moment."""
+"""The commands whose replies depend on the current time."""
 
 
 def command(name: str, *arguments: Any) -> SearchStrategy[Request]:
-    """An argument is a strategy, or stands for itself."""
+    """Return a strategy for requests. Each argument is a strategy or a literal."""
     parts = [part if isinstance(part, SearchStrategy) else st.just(part) for part in (name, *arguments)]
     return st.tuples(*parts)
 
@@ -211,7 +213,7 @@ def test_hashes_answer_as_those_of_redis(ports: tuple[int, int], requests: list[
 
 
 def test_subscribing_answers_as_that_of_redis(ports: tuple[int, int]) -> None:
-    """Each command with the number of its answers."""
+    """Each command is listed with the number of its replies."""
     steps: list[tuple[Request, int]] = [
         (("UNSUBSCRIBE",), 1),
         (("SUBSCRIBE", "a", "b", "a"), 3),

@@ -1,4 +1,4 @@
-"""Transactions that must look before they write: what others do meanwhile, at this node and at others."""
+"""Transactions that must read before they write, while other clients write at this node and at others."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from vaultdb.api.resp.txn.attempt import TxnAttempt
 
 
 async def ask(node: FakeNode, line: str, connections: RedisConnections | None = None) -> Any:
-    """The answer to a command that a new client sends, however long it takes."""
+    """Send a command from a new client, and wait for its reply."""
     client = Client(node, connections)
     client.protocol.data_received(encoded(*line.split()))
     while not client.client.got:
@@ -30,8 +30,8 @@ async def ask(node: FakeNode, line: str, connections: RedisConnections | None = 
     return answer
 
 
-class Follower(FakeNode):
-    """Its own state is as old as the test wants it. The leader's is not."""
+class StaleFollower(FakeNode):
+    """A node whose local state is as stale as the test chooses. The leader's state is current."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,12 +47,12 @@ class Follower(FakeNode):
     [("RENAME n m", b"OK"), ("EXPIRE n 100000 GT", 1), ("HDEL h f", 1), ("GETEX n EX 9", b"1")],
 )
 def test_what_was_found_in_an_old_state_is_no_answer(command: str, answer: Any) -> None:
-    """Planted bug: a follower finds nothing to do, then finds the keys, and looks for the time that they have left. As
-    they are unchanged since, it answers as at first.
+    """Planted bug: a follower first finds nothing to do, then finds the keys and fetches the log time for their ttl. As
+    they have not changed since, it gives its first, stale reply.
     """
 
     async def run() -> None:
-        node = Follower()
+        node = StaleFollower()
         await Client(node).ask(("SET", "n", 1, "EX", 100), ("HSET", "h", "f", 1, "g", 2), ("EXPIRE", "h", 100))
         assert await ask(node, command) == answer
 
@@ -60,7 +60,7 @@ def test_what_was_found_in_an_old_state_is_no_answer(command: str, answer: Any) 
 
 
 def test_transactions_that_are_refused_together_do_not_disturb_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: all begin at once, change the same key, and try again, until some have tried too often."""
+    """Planted bug: all are retried at once and conflict on the same key, until some run out of attempts."""
     carry_out = TxnAttempt.execute
 
     def alone(work: TxnAttempt, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
@@ -91,8 +91,8 @@ def test_an_answer_that_is_too_long_to_be_kept_is_refused() -> None:
     scenario(run)
 
 
-class Late(FakeNode):
-    """Its first write reaches the log only when the test lets it."""
+class DelayedWriteNode(FakeNode):
+    """A node whose first write reaches the log only when the test releases it."""
 
     held: Callable[[], None] | None = None
 
@@ -103,11 +103,13 @@ class Late(FakeNode):
             super().propose(commands, callback, idempotency_keys, **options)
 
 
-def test_a_refusal_counts_for_a_try_that_is_still_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the client was told that nothing was done, and then the first try takes another name."""
+def test_a_stored_error_also_cancels_an_attempt_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the client gets an error saying that nothing was done, and then the delayed first try commits under
+    another key.
+    """
 
     async def run() -> None:
-        node = Late()
+        node = DelayedWriteNode()
         line = "VAULT.IDEMPOTENT a APPEND n x"
         first = asyncio.ensure_future(ask(node, line))
         while node.held is None:

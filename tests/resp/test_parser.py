@@ -1,4 +1,4 @@
-"""Requests are found however their bytes are cut, and no announced number makes room for itself."""
+"""The parser finds requests however their bytes are split, and allocates no memory for announced lengths."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vaultdb.api.resp.parser import RespParser, RespProtocolError, RespRequest, 
 
 
 def read(*pieces: bytes) -> tuple[list[RespRequest], str]:
-    """The requests, and the fault behind them."""
+    """Return the parsed requests, and the protocol error that follows them, if any."""
     reader, requests = RespParser(), list[RespRequest]()
     try:
         for piece in pieces:
@@ -37,8 +37,8 @@ def test_requests_survive_any_cut(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_lone_get_is_what_the_parser_would_make_of_it(seed: int) -> None:
-    """Promise: whatever is recognised by its bytes is that request and nothing else."""
+def test_the_single_get_fast_path_agrees_with_the_parser(seed: int) -> None:
+    """Promise: the fast path accepts only bytes that the parser would read as the same GET."""
     rng = random.Random(seed)
     recognised = 0
     for _ in range(20_000):
@@ -61,8 +61,8 @@ PING = encoded("PING")
 
 @pytest.mark.parametrize("seed", range(4))
 def test_lines_and_arrays_follow_one_another_in_any_order(seed: int) -> None:
-    """Promise: as in Redis, however the bytes are cut. `redis-cli --pipe` ends what it sends with an empty line and an
-    array. Catches: a line behind an array in the same piece was refused.
+    """Promise: this works as in Redis, however the bytes are split. `redis-cli --pipe` ends its input with an empty
+    line and an array. Catches: a line after an array in the same packet was refused.
     """
     rng = random.Random(seed)
     for _ in range(2_000):
@@ -79,7 +79,7 @@ def test_lines_and_arrays_follow_one_another_in_any_order(seed: int) -> None:
 
 
 def test_many_lines_between_arrays_take_no_long_time() -> None:
-    """Promise: the parser is not given all that follows again for each of them."""
+    """Promise: hiredis is not fed all the remaining input again after each line."""
     count = 10_000
     assert read((PING + b"\r\n") * count) == ([[b"PING"]] * count, "")
 
@@ -100,9 +100,7 @@ def test_many_lines_between_arrays_take_no_long_time() -> None:
     ],
 )
 def test_room_is_made_for_no_large_array(pieces: tuple[bytes, ...]) -> None:
-    """Catches: hiredis would make a list of as many elements as are announced, also where a value does not end as it
-    should.
-    """
+    """Catches: hiredis would allocate a list of the announced length, even after a value with an invalid end."""
     assert read(*pieces)[1] == "invalid multibulk length: a command has at most 99999 arguments"
 
 
@@ -130,14 +128,14 @@ def test_faults_come_behind_what_was_good(data: bytes, fault: str) -> None:
 
 @pytest.mark.parametrize("line", [b"FLUSHALL\r\n", b"\n", b":1\r\n"])
 def test_no_line_is_a_command_within_a_request(line: bytes) -> None:
-    """Catches: behind a whole request, one that was cut between two of its parts was forgotten."""
+    """Catches: after a complete request, the parser forgot one that was split between two of its elements."""
     requests, fault = read(PING + b"*2\r\n$3\r\nGET\r\n", line)
     assert requests == [[b"PING"]]
     assert fault.startswith("expected ")
 
 
 def test_a_part_of_a_request_is_no_line() -> None:
-    """Catches: behind a line it was taken for a command, and at the beginning for a fault."""
+    """Catches: a stray bulk string was taken for a command after a line, and for an error at the beginning."""
     fault = "expected an array of bulk strings"
     assert read(b"PING\r\n", b"$1\r\na\r\n") == read(b"PING\r\n$1\r\na\r\n") == ([[b"PING"]], fault)
 

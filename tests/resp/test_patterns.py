@@ -1,4 +1,4 @@
-"""Patterns match what a plain recursive reading of them matches."""
+"""Glob patterns match the same keys as a simple recursive implementation."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from vaultdb.api.resp.patterns import GlobPattern
 
 
 def matches(pattern: bytes, key: bytes) -> bool:
-    """The definition, for stars, questions and letters."""
+    """The reference implementation, for `*`, `?` and literals."""
     if not pattern:
         return not key
     if pattern[:1] == b"*":
@@ -45,5 +45,5 @@ def test_groups_and_escapes() -> None:
 
 
 def test_a_pattern_of_many_stars_takes_no_time() -> None:
-    """Catches: trying every way to share a key among the stars would take for ever."""
+    """Catches: backtracking over every way to divide a key among the stars, which takes exponential time."""
     assert not GlobPattern(b"*a" * 200 + b"*b").matches(b"a" * 4_096)

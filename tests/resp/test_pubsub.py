@@ -21,14 +21,14 @@ from vaultdb.errors import Forbidden
 
 
 async def subscribed(client: Client, *request: str) -> None:
-    """Waits for the answer, and for the reader to begin."""
+    """Subscribe, and wait for the reply and for the broker to follow the history."""
     await client.ask(request)
     client.client.got = b""
 
 
-def test_messages_reach_who_listens() -> None:
-    """Promise: in order, once for each way of asking, and only what was published after the answer to SUBSCRIBE. The
-    store is as if nothing had been written.
+def test_messages_reach_their_subscribers() -> None:
+    """Promise: messages arrive in order, once per matching subscription, and only if they were published after the
+    reply to SUBSCRIBE. They leave no keys behind.
     """
 
     async def run() -> None:
@@ -61,11 +61,11 @@ def test_messages_reach_who_listens() -> None:
         ("__keyevent@0__:set", [("MULTI",), ("SET", "a", 1), ("EXEC",)], [b"a"]),
     ],
 )
-def test_a_subscriber_hears_what_is_written_behind_its_request(
+def test_a_subscriber_sees_writes_sent_after_its_request(
     channel: str, writes: list[Request], heard: list[bytes]
 ) -> None:
-    """Promise: as in Redis, also on another connection, and before the answer to SUBSCRIBE: redis-py does not wait for
-    that. Caught: the subscription began with the revision that the store had when it was asked, some writes later.
+    """Promise: as in Redis, this holds for writes on another connection and before the reply to SUBSCRIBE, for which
+    redis-py does not wait. Caught: the subscription began at a revision that was read some writes later.
     """
 
     async def run() -> None:
@@ -117,7 +117,7 @@ def test_messages_of_a_transaction_are_sent_with_it() -> None:
 
 
 def test_notifications_of_keys_that_expire() -> None:
-    """The renewal of a ttl is no change, and nobody hears of it."""
+    """Renewing a ttl is not a change, and causes no notification."""
 
     async def run() -> None:
         connections = connections_of(node := FakeNode())
@@ -211,7 +211,7 @@ def test_messages_of_a_transaction_or_script_keep_their_order(node: LocalCluster
     writer.close()
 
 
-def test_who_has_missed_something_is_hung_up_on() -> None:
+def test_a_subscriber_that_missed_messages_is_disconnected() -> None:
     async def run() -> None:
         node = FakeNode()
         client = Client(node)

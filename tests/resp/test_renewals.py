@@ -15,7 +15,7 @@ from vaultdb.versions import FIRST, NEWEST
 
 
 def deadline(node: FakeNode) -> int:
-    """Of the key a; 0: it lives for ever."""
+    """Return the deadline of the key `a`, or 0 if it does not expire."""
     return int((*node.store.data[b"a"], 0)[2])
 
 
@@ -45,7 +45,7 @@ def test_the_key_stays_as_it_is(request_: tuple[Any, ...], left_ms: int) -> None
 
 
 def test_it_is_a_write_until_the_cluster_is_upgraded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: replicas with an older program refuse the command, and the client is told so."""
+    """Planted bug: replicas with an older version refuse the command, and the client gets their error."""
 
     async def run() -> None:
         client = Client()
@@ -58,7 +58,7 @@ def test_it_is_a_write_until_the_cluster_is_upgraded(monkeypatch: pytest.MonkeyP
         scenario(run)
 
 
-def test_who_writes_at_the_same_time_does_not_undo_it() -> None:
+def test_a_concurrent_write_does_not_undo_a_renewal() -> None:
     """Planted bug: APPEND keeps the ttl that it has read, though another client has renewed it since."""
 
     async def run() -> None:

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def own() -> Iterator[ApiServer]:
-    """A process that the test may stop."""
+    """An api process for one test, which may stop it."""
     server = ApiServer("request_timeout_ms = 600000")
     try:
         yield server.wait_until_up()
@@ -41,8 +41,8 @@ def test_keys_are_those_of_http(own: ApiServer) -> None:
 
 
 def test_a_port_that_another_program_holds_is_no_reason_not_to_serve_http() -> None:
-    """Promise: released configurations name a native port, which nothing used: such a node starts and says what is
-    wrong. Once the port is free, it is served.
+    """Promise: such a node starts and reports the problem, because older configurations name a native port that was
+    never opened. Once the port is free, it is served.
     """
     with socket.create_server(("127.0.0.1", 0)) as holder:
         server = ApiServer(native_port=holder.getsockname()[1])

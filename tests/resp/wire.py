@@ -1,4 +1,4 @@
-"""A client of Redis' protocol that shows answers as they are, errors too."""
+"""A minimal Redis client that returns replies unchanged, including errors."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def encoded(*arguments: bytes | str | int) -> bytes:
 
 
 def shown(reply: Any) -> Any:
-    """Comparable: hiredis makes an exception of each error."""
+    """Return a reply in a form that can be compared. hiredis turns each error into an exception."""
     if isinstance(reply, hiredis.ReplyError):
         return f"-{reply}"
     return [shown(part) for part in reply] if isinstance(reply, list) else reply
@@ -37,7 +37,7 @@ def replies_of(data: bytes) -> list[Any]:
 
 
 class Wire:
-    """One connection."""
+    """One blocking connection."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S)
@@ -47,17 +47,17 @@ class Wire:
         return self.ask_all([request])[0]
 
     def ask_all(self, requests: Iterable[Request]) -> list[Any]:
-        """In one piece."""
+        """Send all requests with one write, and return their replies."""
         requests = list(requests)
         self.socket.sendall(b"".join(encoded(*request) for request in requests))
         return [self.receive() for _ in requests]
 
     def send(self, *request: bytes | str | int) -> None:
-        """Ask, and leave the answer to `receive`."""
+        """Send a request without reading its reply. Call `receive` for that."""
         self.socket.sendall(encoded(*request))
 
     def receive(self) -> Any:
-        """Raises ConnectionError when the connection ends before."""
+        """Return the next reply. Raises ConnectionError if the connection closes first."""
         while (reply := self._reader.gets()) is _MORE:
             data = self.socket.recv(65_536)
             if not data:

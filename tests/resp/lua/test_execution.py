@@ -36,7 +36,7 @@ class SecureNode(FakeNode, Stage):
 
 
 class Client(Connection):
-    async def submit_read(self, *request: bytes | str | int) -> Any:
+    async def ask(self, *request: bytes | str | int) -> Any:
         return (await self.ask_all([request]))[0]
 
     async def ask_all(self, requests: Sequence[Request]) -> list[Any]:
@@ -50,7 +50,7 @@ class Client(Connection):
         return (await self.ask_all([("MULTI",), *requests, ("EXEC",)]))[-1]
 
     async def chain(self, prefix: str, count: int) -> None:
-        await self.submit_read("MSET", *[f"{prefix}{link + step}" for link in range(count) for step in (0, 1)])
+        await self.ask("MSET", *[f"{prefix}{link + step}" for link in range(count) for step in (0, 1)])
 
     def another(self) -> Client:
         return Client(self.node, self.connections)
@@ -62,7 +62,7 @@ Run = Callable[..., None]
 
 @pytest.fixture(scope="module")
 def run() -> Iterator[Run]:
-    """Runs a story on a new node. All share one process of scripts, which takes long to start."""
+    """Runs a test coroutine on a new node. All tests share one script process, because it is slow to start."""
     with asyncio.Runner() as loop, pytest.MonkeyPatch.context() as patches:
         scripts = ScriptProcess("node0")
 
@@ -96,12 +96,11 @@ def test_a_script_with_flags_may_write_and_keeps_its_line_numbers(run: Run, line
     async def story(client: Client) -> None:
         script = f"{line}\nredis.call('set', 'a', 1)\nerror('here')"
         assert (
-            await client.submit_read("EVAL", script, 0)
-            == f"-ERR user_script:3: here script: {sha(script)}, on @user_script:3."
+            await client.ask("EVAL", script, 0) == f"-ERR user_script:3: here script: {sha(script)}, on @user_script:3."
         )
-        assert await client.submit_read("GET", "a") == b"1"
+        assert await client.ask("GET", "a") == b"1"
         refusal = "-ERR Can not execute a script with write flag using *_ro command."
-        assert await client.submit_read("EVALSHA_RO", sha(script), 0) == refusal
+        assert await client.ask("EVALSHA_RO", sha(script), 0) == refusal
 
     run(story)
 
@@ -111,8 +110,8 @@ def test_the_flag_no_writes_forbids_writes(run: Run, command: str) -> None:
     async def story(client: Client) -> None:
         script = "#!lua flags=no-writes\nreturn redis.call(unpack(ARGV))"
         for write in ("SET", "PUBLISH"):
-            assert "Write commands are not allowed" in await client.submit_read(command, script, 0, write, "a", 1)
-        assert await client.submit_read(command, script, 0, "EXISTS", "a") == 0
+            assert "Write commands are not allowed" in await client.ask(command, script, 0, write, "a", 1)
+        assert await client.ask(command, script, 0, "EXISTS", "a") == 0
         assert await client.multi((command, script, 0, "EXISTS", "a"), ("INCR", "a")) == [0, 1]
 
     run(story)
@@ -134,14 +133,14 @@ def test_the_flag_no_writes_forbids_writes(run: Run, command: str) -> None:
 def test_an_invalid_script_is_refused_and_not_stored(run: Run, script: str, error: str) -> None:
     async def story(client: Client) -> None:
         assert await client.ask_all([("SCRIPT", "LOAD", script), ("EVAL", script, 0)]) == [f"-ERR {error}"] * 2
-        assert await client.submit_read("SCRIPT", "EXISTS", sha(script)) == [0]
+        assert await client.ask("SCRIPT", "EXISTS", sha(script)) == [0]
 
     run(story)
 
 
 def test_loading_a_script_does_not_run_it(run: Run) -> None:
     async def story(client: Client) -> None:
-        assert await client.submit_read("SCRIPT", "LOAD", "while true do end") == sha("while true do end").encode()
+        assert await client.ask("SCRIPT", "LOAD", "while true do end") == sha("while true do end").encode()
 
     run(story)
 
@@ -166,7 +165,7 @@ def test_scripts_can_be_loaded_and_flushed_within_a_transaction(run: Run) -> Non
         call, exists = ("EVALSHA", sha(script), 0), ("SCRIPT", "EXISTS", sha(script))
         replies = await client.multi(call, ("SCRIPT", "LOAD", script), call, exists, ("SCRIPT", "FLUSH"), call)
         assert replies == [NO_SCRIPT, sha(script).encode(), 1, [1], b"OK", NO_SCRIPT]
-        assert await client.submit_read(*exists) == [0]
+        assert await client.ask(*exists) == [0]
 
     run(story)
 
@@ -177,10 +176,10 @@ def test_commands_for_the_connection_take_effect_with_their_transaction(run: Run
     async def story(client: Client) -> None:
         replies = await client.multi(("CLIENT", "SETNAME", "one"), ("EVAL", "return 1", 0), ("CLIENT", "GETNAME"))
         assert replies == [b"OK", 1, b"one"]
-        await client.submit_read("WATCH", "a")
+        await client.ask("WATCH", "a")
         client.node.before_write = lambda: client.node.store.data.update({b"a": (b"changed", 99)})
         assert await client.multi(("CLIENT", "SETNAME", "two"), ("APPEND", "b", "x")) is None
-        assert await client.submit_read("CLIENT", "GETNAME") == b"one"
+        assert await client.ask("CLIENT", "GETNAME") == b"one"
 
     run(story)
 
@@ -209,7 +208,7 @@ def test_publish_in_a_script_counts_the_subscribers(run: Run) -> None:
 
 @pytest.fixture
 def jobs(monkeypatch: pytest.MonkeyPatch) -> list[ScriptJob]:
-    """All that is sent to the runners. A job with requests runs its scripts from the start."""
+    """Records all jobs that are sent to the runners. A job with requests runs its scripts from the start."""
     sent: list[ScriptJob] = []
     carry_out = _RunnerSlot.execute
 
@@ -245,10 +244,10 @@ def test_computed_keys_cost_linear_work(
 ) -> None:
     async def story(client: Client) -> None:
         await client.chain("k", COUNT)
-        await client.submit_read("SCRIPT", "LOAD", script)
+        await client.ask("SCRIPT", "LOAD", script)
         jobs.clear()
         reads = client.node.store.reads
-        assert await client.submit_read("EVAL", script, 0, "k0") == COUNT
+        assert await client.ask("EVAL", script, 0, "k0") == COUNT
         assert sum(bool(job.requests) for job in jobs) <= runs_max
         assert len(jobs) <= trips_max
         assert client.node.store.reads - reads <= 4 * COUNT
@@ -258,10 +257,10 @@ def test_computed_keys_cost_linear_work(
 
 def test_a_key_that_a_script_has_overwritten_can_be_read_and_deleted(run: Run) -> None:
     async def story(client: Client) -> None:
-        await client.submit_read("MSET", "a", "old", "b", "old")
+        await client.ask("MSET", "a", "old", "b", "old")
         script = "redis.call('mset', 'a', 1, 'b', 2) return {redis.call('incr', 'a'), redis.call('del', 'b')}"
-        assert await client.submit_read("EVAL", script, 0) == [2, 1]
-        assert await client.submit_read("MGET", "a", "b") == [b"2", None]
+        assert await client.ask("EVAL", script, 0) == [2, 1]
+        assert await client.ask("MGET", "a", "b") == [b"2", None]
 
     run(story)
 
@@ -273,7 +272,7 @@ def test_a_deadline_may_pass_while_a_script_overwrites_a_key(monkeypatch: pytest
     assert outcome == JobDone([b"+OK\r\n"], commands.txn([], [commands.op_put(b"a", b"1", ttl_ms=1)]))
 
 
-class Transfers(FakeNode):
+class TransferringNode(FakeNode):
     """Moves one unit from the first account to the last when the one in the middle is first read."""
 
     is_due = False
@@ -295,10 +294,10 @@ def test_a_script_never_answers_from_a_mixed_state(run: Run, command: str, datab
         await client.ask_all([("SELECT", database), *[("SET", f"account{number + 1}", 1) for number in range(20)]])
         node.is_due = True
         script = f"local n = 0 for i = 1, 20 do n = n + redis.call('get', 'account' .. i) end {ending} return n"
-        assert await client.submit_read(command, script, 0) == 20
+        assert await client.ask(command, script, 0) == 20
         assert not node.is_due
 
-    run(story, node := Transfers())
+    run(story, node := TransferringNode())
 
 
 def test_a_script_runs_again_if_a_computed_key_changes_before_its_commit(run: Run) -> None:
@@ -306,16 +305,16 @@ def test_a_script_runs_again_if_a_computed_key_changes_before_its_commit(run: Ru
         script = f"{CHAIN} redis.call('set', 'length', n) return n"
         await client.chain("k", 30)
         await client.chain("other", 20)
-        await client.submit_read("SCRIPT", "LOAD", script)
+        await client.ask("SCRIPT", "LOAD", script)
         changes = [commands.put([(b"k14", b"other0")])]
         client.node.before_write = lambda: changes and client.node.store.apply([[1, changes.pop()]])
-        assert await client.submit_read("EVAL", script, 0, "k0") == 35
-        assert await client.submit_read("GET", "length") == b"35"
+        assert await client.ask("EVAL", script, 0, "k0") == 35
+        assert await client.ask("GET", "length") == b"35"
 
     run(story)
 
 
-class Restless(FakeNode):
+class EverChangingNode(FakeNode):
     """The key `next` has a new value whenever it is read."""
 
     def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
@@ -325,13 +324,13 @@ class Restless(FakeNode):
 
 def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
     async def story(client: Client) -> None:
-        answer = await client.submit_read("EVAL", f"{CHAIN} return n", 0, "next")
+        answer = await client.ask("EVAL", f"{CHAIN} return n", 0, "next")
         assert answer == "-TRYAGAIN the script used other keys each time that it ran; nothing was done"
 
-    run(story, Restless())
+    run(story, EverChangingNode())
 
 
-class Stalling(FakeNode):
+class StallingNode(FakeNode):
     """A read of the key `k10` is answered only when the test allows it."""
 
     held: Callable[[], None] | None = None
@@ -347,25 +346,25 @@ def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None
     async def story(client: Client) -> None:
         await client.chain("k", 20)
         await client.chain("other", 12)
-        waiting = asyncio.ensure_future(client.submit_read("EVAL", f"{CHAIN} return n", 0, "k0"))
+        waiting = asyncio.ensure_future(client.ask("EVAL", f"{CHAIN} return n", 0, "k0"))
         while node.held is None:
             await asyncio.sleep(0.001)
-        assert await client.another().submit_read("EVAL", "return redis.call('incr', KEYS[1])", 1, "n") == 1
-        assert await client.another().submit_read("EVAL", f"{CHAIN} return n", 1, "n", "other0") == 12
+        assert await client.another().ask("EVAL", "return redis.call('incr', KEYS[1])", 1, "n") == 1
+        assert await client.another().ask("EVAL", f"{CHAIN} return n", 1, "n", "other0") == 12
         node.held()
         assert await waiting == 20
 
-    run(story, node := Stalling())
+    run(story, node := StallingNode())
 
 
 # Rights.
 
 
 async def log_in(client: Client) -> None:
-    """With a token that may read and write `own:`, and read `public:`."""
+    """Log in with a token that may read and write `own:`, and read `public:`."""
     assert isinstance(client.node, SecureNode)
     rights = b'{"name": "app", "read": ["own:", "public:"], "write": ["own:"]}'
-    assert await client.submit_read("AUTH", (await client.node.order("create", "", rights))["token"]) == b"OK"
+    assert await client.ask("AUTH", (await client.node.order("create", "", rights))["token"]) == b"OK"
 
 
 @pytest.mark.parametrize("earlier", [0, 20])
@@ -376,9 +375,9 @@ def test_rights_apply_to_computed_keys(run: Run, earlier: int, call: str) -> Non
     async def story(client: Client) -> None:
         await log_in(client)
         allowed = f"for i = 1, {earlier} do redis.call('incr', 'own:' .. i) end redis.call('set', 'own:done', 1)"
-        assert (await client.submit_read("EVAL", f"{allowed} return redis.pcall({call})", 0)).startswith("-NOPERM")
-        assert await client.submit_read("EXISTS", "own:1", "own:done") == 0
-        assert await client.submit_read("EVAL", f"{allowed} return 1", 0) == 1
+        assert (await client.ask("EVAL", f"{allowed} return redis.pcall({call})", 0)).startswith("-NOPERM")
+        assert await client.ask("EXISTS", "own:1", "own:done") == 0
+        assert await client.ask("EVAL", f"{allowed} return 1", 0) == 1
 
     run(story, SecureNode())
 
@@ -388,7 +387,7 @@ def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
         await log_in(client)
         allowed = ["get public:a", "incr own:a", "publish own:news x", "keys own:*", "ping"]
         for line in [*allowed, "get secret", "set public:a 1", "mget own:a secret", "publish news x", "keys *"]:
-            answer = await client.submit_read("EVAL", "return redis.acl_check_cmd(unpack(ARGV))", 0, *line.split())
+            answer = await client.ask("EVAL", "return redis.acl_check_cmd(unpack(ARGV))", 0, *line.split())
             assert bool(answer) == (line in allowed), line
 
     run(story, SecureNode())
@@ -443,7 +442,7 @@ def test_a_script_converts_a_hash_once(converted: list[int]) -> None:
 )
 def test_a_transaction_converts_a_hash_once(run: Run, converted: list[int], words: Request, reply: Any) -> None:
     async def story(client: Client) -> None:
-        await client.submit_read("HSET", "h", *[part for number in range(FIELDS) for part in (number, 1)])
+        await client.ask("HSET", "h", *[part for number in range(FIELDS) for part in (number, 1)])
         converted.clear()
         requests = [(words[0], "h", number, *words[1:]) for number in range(FIELDS)]
         assert await client.multi(("SET", "a", 1), *requests) == [b"OK", *[reply] * FIELDS]

@@ -1,4 +1,4 @@
-"""The process of scripts as the api process has it, without a node."""
+"""The script process and its client, without a node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
 
 
 def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
-    """Their texts are together larger than the memory of one script."""
+    """Together, their sources exceed the memory limit of one script."""
     runner = JobExecutor()
     padding = b" " * limits.MIB
     scripts = [b"return %d%b" % (number, padding) for number in range(2 * limits.SCRIPT_MEMORY_BYTES_MAX // limits.MIB)]

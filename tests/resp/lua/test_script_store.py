@@ -1,4 +1,4 @@
-"""The texts of scripts, with two nodes that share their keys."""
+"""Stored scripts, with two nodes that share their keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TEXT = b"return 1"
 
 
 async def accept(_: bytes) -> None:
-    """Every text counts as a valid script."""
+    """Accept every source as a valid script."""
 
 
 def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:

@@ -176,7 +176,7 @@ HARMFUL = {
 
 @pytest.mark.parametrize("script", HARMFUL)
 def test_a_harmful_script_costs_its_own_caller_an_error(node: LocalCluster, script: str) -> None:
-    """Other scripts that wait behind it are carried out. Nothing of the harmful one is."""
+    """The scripts queued behind it are executed. The harmful one has no effect."""
     clients = [Wire(node.ports(0)["native"]) for _ in range(3)]
     harmless = "redis.call('incr', 'n') return 'fine'"
     clients[0].ask("DEL", "n", "harm")
@@ -228,8 +228,8 @@ def test_scripts_that_change_one_key_at_the_same_time_all_count(node: LocalClust
         client.close()
 
 
-def test_a_named_script_is_carried_out_once(node: LocalCluster) -> None:
-    """Promise: sent again after a lost answer, it is answered as the first time, even if it could no longer run."""
+def test_an_idempotent_script_is_executed_once(node: LocalCluster) -> None:
+    """Promise: when it is sent again after a lost reply, it gets the first reply, even if it could no longer run."""
     wire = Wire(node.ports(0)["native"])
     script = "if redis.call('incr', KEYS[1]) > 1 then while true do end end return {1, 'first'}"
     name = wire.ask("SCRIPT", "LOAD", script)
@@ -271,7 +271,7 @@ def test_metamethods_run_only_within_their_script(node: LocalCluster, script: st
 
 
 def test_keys_may_be_named_by_time_and_random_numbers(node: LocalCluster) -> None:
-    """The script runs again for each key that it has not declared, and must come to the same one."""
+    """The script runs again for each undeclared key, and must compute the same key each time."""
     wire = Wire(node.ports(0)["native"])
     by_time = "local t = redis.call('time') redis.call('set', 'at:' .. t[1] .. t[2], 1) return 'done'"
     at_random = "local n = math.random(2^30) redis.call('set', 'random:' .. n, 1) return n"
@@ -281,7 +281,7 @@ def test_keys_may_be_named_by_time_and_random_numbers(node: LocalCluster) -> Non
     wire.close()
 
 
-def test_scripts_that_are_too_much_for_one_commit_are_carried_out_one_by_one(node: LocalCluster) -> None:
+def test_scripts_too_large_for_one_commit_are_committed_separately(node: LocalCluster) -> None:
     clients = [Wire(node.ports(0)["native"]) for _ in range(8)]
     script = "redis.call('set', 'large:' .. ARGV[1], ARGV[2]) return 'fine'"
     first = Wire(node.ports(0)["native"])
@@ -295,7 +295,7 @@ def test_scripts_that_are_too_much_for_one_commit_are_carried_out_one_by_one(nod
 
 
 def _script_processes(node: LocalCluster) -> list[psutil.Process]:
-    """The parent comes first."""
+    """Return the node's script processes, the fork server first."""
     found = psutil.Process(node.pids(0)["api"]).children(recursive=True)
     return [process for process in found if "vaultdb.api.resp.lua.process" in process.cmdline()]
 

@@ -1,4 +1,4 @@
-"""VaultDB's own commands, as docs/protocol.md has them, on the real state machine."""
+"""The VAULT.* commands as docs/protocol.md specifies them, on the real state machine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def ask(client: Client, line: str) -> Any:
 
 
 def fields_of(answer: Any) -> dict[str, Any]:
-    """What an error says to programs."""
+    """Return the JSON fields of an error reply."""
     assert isinstance(answer, str), answer
     fields: dict[str, Any] = json.loads(answer.partition("\t")[2])
     return fields
@@ -79,7 +79,7 @@ def test_reads_have_their_level_whatever_the_database() -> None:
 
 
 def test_an_answer_ends_early_rather_than_being_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: it has the first key at least, and no more than may be in one answer."""
+    """Promise: the reply contains at least the first key, and stays within the size limit."""
     monkeypatch.setattr(reads, "_REPLY_BYTES_MAX", 1_000)
     monkeypatch.setattr(reads, "REPLY_KEYS_MAX", 5)
 
@@ -170,7 +170,9 @@ def test_operations_of_a_batch_are_independent() -> None:
 
 
 def test_a_batch_that_only_puts_is_as_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: one name for all puts; the last revision instead of the highest; a failure without its key."""
+    """Planted bugs: one idempotency key for all puts; the last revision instead of the highest; an error without its
+    key.
+    """
     answers: list[list[Any]] = []
 
     async def run() -> None:
@@ -224,7 +226,9 @@ def test_leases_and_sessions() -> None:
     ],
 )
 def test_a_lost_answer_is_asked_for_again(name: str, command: str, is_in_log: bool) -> None:
-    """Promise: carried out once, answered as the first time, also by another node, and whatever has changed since."""
+    """Promise: the command is executed once and always gets its first reply, on any node and whatever has changed
+    since.
+    """
 
     async def run() -> None:
         node = FakeNode()
@@ -251,8 +255,8 @@ def test_a_lost_answer_is_asked_for_again(name: str, command: str, is_in_log: bo
 
 
 @pytest.mark.parametrize("command", ["APPEND n 5", "INCRBYFLOAT n 0.5", "HINCRBY h f 2", "GETEX n EX 9"])
-def test_a_command_that_reads_first_is_carried_out_once(command: str) -> None:
-    """Another client has changed the keys between its reading and its writing, so it has tried twice."""
+def test_a_command_that_reads_first_is_executed_once(command: str) -> None:
+    """Another client changes the keys between the read and the commit, so the command needs two attempts."""
 
     async def run() -> None:
         node = FakeNode()
@@ -299,7 +303,7 @@ def test_an_error_says_whether_and_when_to_try_again() -> None:
 
 
 def test_limits() -> None:
-    """At the limit it is taken, beyond it refused as too large."""
+    """A request at the limit is accepted, and a larger one is refused as too large."""
 
     async def run() -> None:
         client = Client()
@@ -374,7 +378,7 @@ def test_a_key_of_the_greatest_length_is_a_range() -> None:
     ],
 )
 def test_bad_requests(line: str) -> None:
-    """Promise: a sentence for people, and nothing happens."""
+    """Promise: the error has a readable message, and nothing is changed."""
 
     async def run() -> None:
         client = Client()
@@ -387,7 +391,7 @@ def test_bad_requests(line: str) -> None:
 
 
 def test_the_cluster() -> None:
-    """What a client compares before it writes."""
+    """Clients compare the cluster's id before they write."""
 
     async def run() -> None:
         assert await ask(Client(), "VAULT.CLUSTER") == b"c0ffee"

@@ -1,4 +1,4 @@
-"""VaultDB's own commands refuse the same as HTTP, with the same code, and say the same about it."""
+"""The VAULT.* commands refuse the same requests as HTTP, with the same error code and fields."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.resp.wire import Wire
 pytestmark = pytest.mark.system
 
 BESIDE = ("type", "title", "status", "detail")
-"""Of a problem over HTTP; here these are the sentence."""
+"""The fields of an HTTP error that the Redis port expresses in the error message instead."""
 LARGE = "x" * (1 << 20 | 1)
 LONG = "k" * 4_097
 
@@ -93,7 +93,7 @@ def test_refusals(server: ApiServer, method: str, target: str, body: dict[str, A
 
 
 def test_a_write_may_be_tried_again_over_http(server: ApiServer) -> None:
-    """Promise: under the same name the same write, whichever way it comes."""
+    """Promise: an idempotency key identifies the same write over both protocols."""
     session = server.request("POST", "/session", body=b'{"ttl_ms": 60000}').json["session"]
     wire = Wire(server.native_port)
     writes: list[tuple[str, str, str, bytes, dict[str, str]]] = [

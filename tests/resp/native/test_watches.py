@@ -22,7 +22,9 @@ _MORE = object()
 
 
 class Reader(Client):
-    """A client that may stop reading, as the kernel would tell the protocol. `answers` and `pushes` are what came."""
+    """A client that can stop reading, as if its socket buffer were full. `answers` and `pushes` are what it has
+    received.
+    """
 
     def __init__(self, world: World, protocol: int = 3) -> None:
         super().__init__()
@@ -36,7 +38,7 @@ class Reader(Client):
         self.pushes: list[list[Any]] = []
         self.is_aborted = False
         self.stops_within = False
-        """It takes no more as soon as it has a part of a push."""
+        """Whether it stops reading as soon as it has a partial push."""
         self._reader = hiredis.Reader(notEnoughData=_MORE)
         self.send("HELLO", protocol)
 
@@ -65,7 +67,7 @@ class Reader(Client):
         return self.answers[-1]
 
     def changes(self, id_: bytes = b"w") -> list[tuple[int, dict[bytes, bytes | None]]]:
-        """Each revision, once the chain of them is whole."""
+        """Return the changes by revision, and check that their chain has no gap."""
         found, previous = [], None
         for kind, told, revision, *rest in self.pushes:
             if told != id_ or kind == b"vault.end":
@@ -91,8 +93,8 @@ async def end(client: Reader) -> None:
 
 
 @in_world
-async def test_a_watch_tells_every_change_and_resumes_without_a_gap(world: World) -> None:
-    """Promise: from any revision on, over another connection too, all that matches and nothing twice."""
+async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: World) -> None:
+    """Promise: a watch delivers every matching change exactly once, from any revision and on any connection."""
     first = Reader(world)
     for number in range(5):
         world.write((b"a%d" % number, b"%d" % number))
@@ -137,7 +139,7 @@ async def test_a_connection_has_many_watches_beside_its_commands(world: World) -
 
 @in_world
 async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: World) -> None:
-    """Caught: its task was cancelled before it had begun, so the watch kept its id and its place for good."""
+    """Caught: its task was cancelled before it had started, so the watch never released its id and its slot."""
     client = Reader(world)
     client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
     await until(lambda: len(client.answers) == 4)
@@ -148,7 +150,7 @@ async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world:
 
 @in_world
 async def test_an_end_says_why(world: World) -> None:
-    """Compacted: what comes next is gone. Dropped: it may be resumed."""
+    """`compacted` means that the next changes are gone, and `dropped` that the watch can be resumed."""
     client = Reader(world)
     for _ in range(2_000):
         world.write((b"k", b"v"))
@@ -166,8 +168,8 @@ async def test_an_end_says_why(world: World) -> None:
 
 @in_world
 async def test_nothing_comes_between_the_pieces_of_a_large_change(world: World) -> None:
-    """Promise: answers and other watches wait for its end, and a watch that is ended meanwhile tells it whole. Planted
-    bug: answers written at once.
+    """Promise: replies and other watches wait for the end of a push, and a watch that is ended meanwhile completes it.
+    Planted bug: replies are written immediately.
     """
     client = Reader(world)
     value = b"x" * (5 * CHUNK_BYTES)
@@ -191,7 +193,7 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: World) 
 
 @in_world
 async def test_a_client_that_does_not_read_is_cut_off(world: World) -> None:
-    """Promise: nothing piles up for it, and in the end its connection breaks."""
+    """Promise: no data piles up for the client, and it is eventually disconnected."""
     client = Reader(world)
     await client.ask("VAULT.WATCH", "w")
     await until(lambda: client.pushes)
@@ -237,8 +239,8 @@ async def test_a_slow_reader_may_have_the_latest_only(world: World) -> None:
 
 
 @in_world
-async def test_authors_are_told_to_those_who_ask(world: World) -> None:
-    """Both watches are of the same range, and must not share their texts."""
+async def test_authors_are_included_only_on_request(world: World) -> None:
+    """Both watches cover the same range, and must not share their encoded events."""
     for by in ("ann", TTL_EXPIRED, [LEASE_REVOKED, "bob"]):
         world.memory.events[world.memory.write((b"a", None))].append(by)
     world.write((b"a", b"1"))

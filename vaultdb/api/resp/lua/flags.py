@@ -14,7 +14,7 @@ _FLAGS = (_NO_WRITES, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross
 
 
 def is_read_only(source: bytes, *, by_command: bool = False) -> bool:
-    """Whether the script may not write. `by_command` is true for EVAL_RO and EVALSHA_RO. Raises Refusal, with the
+    """Whether the script may not write. `by_command` is true for EVAL_RO and EVALSHA_RO. Raises CommandError, with the
     error of Valkey, if the first line is invalid or contradicts the command.
     """
     if not source.startswith(b"#!"):

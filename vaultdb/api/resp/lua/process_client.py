@@ -74,7 +74,7 @@ class ScriptProcess:
         return await self._jobs.execute(jobs)
 
     async def check(self, source: bytes) -> None:
-        """Raises Refusal if a script does not compile, or if its flags are invalid."""
+        """Raises CommandError if a script does not compile, or if its flags are invalid."""
         (outcome,) = await self.execute([_EMPTY_JOB._replace(requests=[[CHECK, source]])])
         if isinstance(outcome, JobRefused):
             raise CommandError(outcome.reason)

@@ -39,7 +39,7 @@ ExecuteCommand = Callable[[list[bytes]], Reply]
 """Executes a script's command. An error is returned as an EncodedReply that begins with "-"."""
 
 IsPermitted = Callable[[list[bytes]], bool | None]
-"""Whether the client may execute a command, or None if the command is unknown. May raise Refusal."""
+"""Whether the client may execute a command, or None if the command is unknown. May raise CommandError."""
 
 
 def _refuse_attribute(_object: object, _name: object, _is_setting: bool) -> NoReturn:
@@ -47,7 +47,7 @@ def _refuse_attribute(_object: object, _name: object, _is_setting: bool) -> NoRe
 
 
 def _command_words(arguments: Sequence[Any]) -> list[bytes]:
-    """Return the arguments of `server.call` as a command. Raises Refusal."""
+    """Return the arguments of `server.call` as a command. Raises CommandError."""
     if not arguments:
         raise CommandError("ERR Please specify at least one argument for this call")
     words = list(arguments)
