@@ -39,12 +39,14 @@ GROUPS = {
         "ycsb": Benchmark(
             "perf.ycsb.main", "YCSB workloads, compared with etcd and Redis or a commit", (*_OTHER_STORES, *_COMPILER)
         ),
-        "random-keys": Benchmark("perf.random_keys", "pipelined GET and SET of random keys on all nodes"),
-        "lua-scripts": Benchmark("perf.lua_scripts", "throughput of scripts, and their effect on other clients"),
+        "random-keys": Benchmark("perf.random_keys", "pipelined GET and SET of random keys on all nodes", _COMPILER),
+        "lua-scripts": Benchmark(
+            "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
+        ),
         "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
-        "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request"),
+        "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),
         "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
         "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
         "restart": Benchmark("perf.restart", "the time that a node with many keys takes to start"),
@@ -119,7 +121,7 @@ def _restart_in_venv(arguments: list[str]) -> NoReturn:
     for packages in ("run", "dev"):
         if status := subprocess.run([sys.executable, _ROOT / "environment.py", packages]).returncode:
             sys.exit(status)
-    python = _ROOT / ".venv/bin/python"
+    python = str(_ROOT / ".venv/bin/python")
     os.execve(python, [python, "-m", "bench", *arguments], os.environ | {_RESTARTED: "1"})
 
 

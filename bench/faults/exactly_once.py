@@ -23,7 +23,7 @@ import threading
 from typing import Any
 
 from bench.harness import results
-from bench.harness.cluster import LocalCluster, kill_now
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
 from bench.harness.lossy_proxy import LossyProxy
 from bench.harness.results import CampaignResult
 from bench.load.retrying_client import HeaderList, RetryingClient
@@ -40,7 +40,6 @@ _ORDERS_AT_ONCE = 4
 _SESSION_TTL_MS = 600_000
 _INCREMENTS_BETWEEN_KILLS = 1_000
 _POLL_S = 0.02
-SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
 
 
 class TradingLoad:
@@ -216,7 +215,7 @@ def kill_leaders(cluster: LocalCluster, trading: TradingLoad) -> int:
 
 
 def campaign(increments: int, orders: int, drop: float, seed: int, nodes: int) -> CampaignResult:
-    with LocalCluster(nodes, settings=SETTINGS) as cluster:
+    with LocalCluster(nodes, settings=QUICK_RESTARTS) as cluster:
         trading = TradingLoad(cluster, random.Random(seed), increments=increments, orders=orders, drop=drop, keyed=True)
         with running(trading):
             kills = kill_leaders(cluster, trading)
@@ -237,7 +236,7 @@ def campaign(increments: int, orders: int, drop: float, seed: int, nodes: int) -
 
 
 def control(increments: int, drop: float, seed: int) -> CampaignResult:
-    with LocalCluster(3, settings=SETTINGS) as cluster:
+    with LocalCluster(3, settings=QUICK_RESTARTS) as cluster:
         trading = TradingLoad(cluster, random.Random(seed), increments=increments, orders=0, drop=drop, keyed=False)
         with running(trading):
             trading.is_done.wait()

@@ -26,7 +26,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
 from bench.harness import network, results, strace
-from bench.harness.cluster import kill_now
+from bench.harness.cluster import QUICK_RESTARTS, kill_now
 from bench.harness.etcd import EtcdCluster
 from bench.harness.etcd import missing_requirement as why_no_etcd
 from bench.harness.hosts import HostCluster
@@ -34,8 +34,7 @@ from bench.harness.isolation import SKIPPED
 from bench.harness.network import Network
 from bench.harness.results import CampaignResult
 from bench.harness.strace import SyscallFault
-from bench.load.failover import SteadyReader, SteadyWriter, longest_gap_ms, slowest_ms
-from bench.load.steady import lost_writes, running
+from bench.load.steady import Reader, Writer, longest_gap_ms, lost_writes, running, slowest_ms
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 NODES = 5
@@ -46,8 +45,6 @@ majority.
 SETTLE_MS = 1_000
 _GIVE_UP_MS = 60_000
 _POLL_MS = 10
-SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
-"""Restart processes without backoff, because this campaign kills the same process repeatedly."""
 
 AnyCluster = HostCluster | EtcdCluster
 
@@ -67,13 +64,8 @@ def consensus(cluster: AnyCluster, leader: int) -> Iterator[None]:
     yield
 
 
-@contextlib.contextmanager
-def pause(cluster: AnyCluster, leader: int) -> Iterator[None]:
-    pids = cluster.pause(leader)
-    try:
-        yield
-    finally:
-        cluster.resume(pids)
+def pause(cluster: AnyCluster, leader: int) -> contextlib.AbstractContextManager[None]:
+    return cluster.paused(leader)
 
 
 def _cut(cluster: AnyCluster, links: Sequence[tuple[int, int]]) -> Iterator[None]:
@@ -117,7 +109,7 @@ FAULTS: dict[str, Callable[[AnyCluster, int], contextlib.AbstractContextManager[
 class FaultRounds:
     """Injects faults one after another while the loads run."""
 
-    def __init__(self, cluster: AnyCluster, writer: SteadyWriter, reader: SteadyReader | None) -> None:
+    def __init__(self, cluster: AnyCluster, writer: Writer, reader: Reader | None) -> None:
         self._cluster = cluster
         self.loads = [writer, *([reader] if reader else [])]
         self.gaps_ms: dict[str, list[float]] = defaultdict(list)
@@ -157,13 +149,15 @@ class FaultRounds:
 
 def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, store: str) -> CampaignResult:
     """Injects the faults in turns, so that other activity on the machine affects all of them alike."""
-    made = EtcdCluster(NODES, network=Network(NODES + 1)) if store == "etcd" else HostCluster(NODES, settings=SETTINGS)
+    made = (
+        EtcdCluster(NODES, network=Network(NODES + 1))
+        if store == "etcd"
+        else HostCluster(NODES, settings=QUICK_RESTARTS)
+    )
     with made as cluster:
-        writer = SteadyWriter(cluster, rate)
-        reader = SteadyReader(cluster, read_rate, writer) if read_rate else None
+        writer = Writer(cluster, rate, avoids_failed_nodes=True)
+        reader = Reader(cluster, read_rate, writer, avoids_failed_nodes=True) if read_rate else None
         run = FaultRounds(cluster, writer, reader)
-        for load in run.loads:
-            load.set_members(range(NODES))
         with contextlib.ExitStack() as load_runs:
             with cluster.on_client_host():  # the load's thread inherits this network namespace
                 load_runs.enter_context(running(*run.loads))

@@ -15,16 +15,12 @@ import argparse
 import statistics
 from typing import NamedTuple
 
-from bench.harness.cluster import LocalCluster, kill_now, wait_until
-from bench.load.steady import Reader, SteadyLoad, Writer, lost_writes, running
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
+from bench.load.steady import Reader, Writer, lost_writes, running
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 _SETTLE_MS = 1_000
 """The time of undisturbed load between two kills."""
-
-
-SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
-"""Restart processes without backoff, because this campaign kills the same process repeatedly."""
 
 
 class LeaderKill(NamedTuple):
@@ -51,8 +47,8 @@ def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Read
         is_node = number % 2 == 0
         killed_ns = monotonic_ns()
         kill_now(pids, None if is_node else "consensus")
-        gap_ms = _gap(writer, killed_ns)
-        read_gap_ms = _gap(reader, killed_ns) if reader else None
+        gap_ms = writer.wait_for_success(killed_ns)
+        read_gap_ms = reader.wait_for_success(killed_ns) if reader else None
         results.append(LeaderKill("node" if is_node else "consensus", leader, gap_ms, read_gap_ms))
         reads = "" if read_gap_ms is None else f", of reads {read_gap_ms:7.1f} ms"
         print(f"kill {number + 1:3}  {results[-1].what:9} of node{leader}  gap {gap_ms:7.1f} ms{reads}", flush=True)
@@ -62,15 +58,9 @@ def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Read
     return results
 
 
-def _gap(load: SteadyLoad, killed_ns: int) -> float:
-    """Wait until a request that started after the kill has succeeded, and return the time since the kill in ms."""
-    wait_until(lambda: load.gap_ms(killed_ns) is not None, "a request succeeds after a kill", poll_ms=10)
-    return load.gap_ms(killed_ns) or 0.0
-
-
 def campaign(kills: int, rate: float, read_rate: float = 0) -> KillCampaign:
     """Starts five nodes, kills leaders, and looks for lost writes. At the end the digests of all nodes are equal."""
-    with LocalCluster(5, settings=SETTINGS) as cluster:
+    with LocalCluster(5, settings=QUICK_RESTARTS) as cluster:
         writer = Writer(cluster, rate)
         reader = Reader(cluster, read_rate, writer) if read_rate else None
         with running(*([writer, reader] if reader else [writer])):

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from bench.harness import results
-from bench.harness.cluster import HttpReply, kill_now
+from bench.harness.cluster import QUICK_RESTARTS, HttpReply, kill_now
 from bench.harness.nodes import StandaloneCluster
 from bench.harness.results import CampaignResult
 from bench.load.steady import Writer, lost_writes, running
@@ -32,8 +32,7 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms
 
 FOUNDERS = 3
 NODES = 5
-SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
-"""Restart processes without backoff, because this campaign kills the same process repeatedly."""
+SETTINGS = QUICK_RESTARTS
 _KILLED_WITHIN_MS = 60
 """The leader is killed within this time after the start of a joint change, which takes about as long."""
 _SETTLE_MS = 500

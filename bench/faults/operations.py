@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import http.client
 import json
 import os
 import sys
@@ -22,15 +23,14 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from bench.harness import network
-from bench.harness.cluster import ROOT
-from bench.harness.deployment import SCAN, SCAN_HEADERS, Deployment
+from bench.harness.cluster import DEFAULT_PORTS, ROOT, wait_until
+from bench.harness.deployment import Deployment
 from bench.harness.disks import LoopDisk
 from bench.harness.isolation import SKIPPED
-from bench.load.failover import SteadyReader, SteadyWriter, longest_gap_ms, slowest_ms
-from bench.load.steady import running
+from bench.load.steady import Reader, Writer, longest_gap_ms, running, slowest_ms
 from vaultdb.errors import Unavailable
 from vaultdb.limits import MIB
-from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 RELEASED = "ac90281"
 """The commit from which nodes are upgraded."""
@@ -49,7 +49,9 @@ OUTAGE_MS = 3_000
 INVALID_CONFIG = 2
 """Exit status of a command with an invalid configuration."""
 _POLL_MS = 50
-_TIMEOUT_MS = 120_000
+_SCAN = "/keys?prefix=write/"
+_SCAN_HEADERS = {"Accept": "application/x-ndjson"}
+_SCAN_TIMEOUT_S = 300
 
 
 class StepResult(NamedTuple):
@@ -79,8 +81,8 @@ class OperatorRun:
     def __init__(self, cluster: Deployment, rate: float) -> None:
         self.cluster = cluster
         self.members = list(range(FOUNDERS))
-        self.writer = SteadyWriter(cluster, rate)
-        self.reader = SteadyReader(cluster, rate, self.writer)
+        self.writer = Writer(cluster, rate, avoids_failed_nodes=True)
+        self.reader = Reader(cluster, rate, self.writer, avoids_failed_nodes=True)
         self.loads = (self.writer, self.reader)
         self.use_members(self.members)
         self.rows: list[StepResult] = []
@@ -107,7 +109,7 @@ class OperatorRun:
     def lost(self) -> list[str]:
         """Returns the writes that were acknowledged so far and are missing."""
         acknowledged = dict(self.writer.acknowledged)
-        found = _rows(self.cluster.request(self.members[0], "GET", SCAN, headers=SCAN_HEADERS).body)
+        found = _rows(self.cluster.request(self.members[0], "GET", _SCAN, headers=_SCAN_HEADERS).body)
         return [key for key, value in acknowledged.items() if found.get(key) != value]
 
     def use_members(self, members: Sequence[int]) -> None:
@@ -187,11 +189,20 @@ class OperatorRun:
             cluster.vaultdb(5, "backup", "verify", str(copy))
             cluster.vaultdb(5, "restore", str(copy), *trial, *data)
             cluster.vaultdb(5, "start", "--detach", *trial, *data)
-            restored = _rows(cluster.scan_on(5, 11000))
+            restored = _rows(self._scan_restored(5))
             cluster.vaultdb(5, "stop", *trial, *data)
             missing = [key for key, value in acknowledged.items() if restored.get(key) != value]
             if missing:
                 raise Unavailable(f"the backup lacks {len(missing)} writes that were acknowledged before it")
+
+    def _scan_restored(self, machine: int) -> bytes:
+        """Return all writes, read from the restored node on the loopback interface of that machine."""
+        connection = http.client.HTTPConnection("127.0.0.1", DEFAULT_PORTS["http"], timeout=_SCAN_TIMEOUT_S)
+        with contextlib.closing(connection):
+            with self.cluster.network.inside(machine):
+                connection.connect()
+            connection.request("GET", _SCAN, headers=_SCAN_HEADERS)
+            return connection.getresponse().read()
 
     def invalid_config(self) -> None:
         """Puts a mistake into the new configuration file. The first host to get it stays down until it is corrected."""
@@ -214,7 +225,11 @@ class OperatorRun:
             with filling.open("wb") as file:
                 free = os.statvfs(cluster.disk_of(SMALL_DISK))
                 os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - 48 * MIB)
-            self._wait(lambda: "is full" in cluster.cli(0, "health", "--all", is_checked=False).stdout)
+            wait_until(
+                lambda: "is full" in cluster.cli(0, "health", "--all", is_checked=False).stdout,
+                "the full disk is reported",
+                poll_ms=_POLL_MS,
+            )
             sleep_ms(OUTAGE_MS)
             filling.unlink()
             cluster.wait_until_healthy(0)
@@ -229,9 +244,8 @@ class OperatorRun:
         with self.step(f"{len(others)} of {len(self.members)} hosts are lost for good"):
             for node in others:
                 cluster.cut_power(node)
-                since_ns = monotonic_ns()
                 if node != others[-1]:
-                    self._wait(lambda since_ns=since_ns: self.writer.gap_ms(since_ns) is not None)  # type: ignore[misc]
+                    self.writer.wait_for_success(monotonic_ns())
             cluster.terminate(survivor)
             cluster.cli(survivor, "recover", "--from", str(cluster.data_of(survivor)), "--yes")
             cluster.run(survivor)
@@ -241,13 +255,6 @@ class OperatorRun:
                 cluster.cli(node, "add", f"node{node}")
             cluster.wait_until_healthy(survivor)
         self.unavoidable += self.failed - failed
-
-    def _wait(self, condition: Callable[[], bool]) -> None:
-        deadline_ns = deadline_after_ms(_TIMEOUT_MS)
-        while not condition():
-            if ms_until(deadline_ns) < 0:
-                raise Unavailable("what was waited for did not happen")
-            sleep_ms(_POLL_MS)
 
 
 def _rows(stream: bytes) -> dict[str, str]:

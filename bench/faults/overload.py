@@ -32,6 +32,7 @@ from bench.harness.cluster import LocalCluster
 from bench.harness.etcd import EtcdCluster
 from bench.harness.results import CampaignResult
 from bench.load import paced
+from bench.load.dialects import http_request, redis_command
 from bench.load.paced import DONE, LoadStats, PacedClients, ReplyClassifier, percentile
 
 NODES = 5
@@ -74,16 +75,8 @@ class OverloadProtocol(NamedTuple):
     """The refusals that clients may get under overload."""
 
 
-def http(method: str, path: str, body: str = "") -> bytes:
-    return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
-
-
-def _redis(*parts: str) -> bytes:
-    return b"*%d\r\n%b" % (len(parts), b"".join(b"$%d\r\n%b\r\n" % (len(part), part.encode()) for part in parts))
-
-
 def _etcd(path: str, **fields: str) -> bytes:
-    return http(
+    return http_request(
         "POST", path, json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in fields.items()})
     )
 
@@ -97,15 +90,15 @@ def _port(kind: str) -> Callable[[AnyCluster, int], int]:
 PROTOCOLS = {
     "http": OverloadProtocol(
         _port("http"),
-        lambda key: http("PUT", f"/key/{key}", VALUE),
-        lambda key: http("GET", f"/key/{key}"),
+        lambda key: http_request("PUT", f"/key/{key}", VALUE),
+        lambda key: http_request("GET", f"/key/{key}"),
         paced.classify_http,
         frozenset(("429", "503")),
     ),
     "redis": OverloadProtocol(
         _port("native"),
-        lambda key: _redis("SET", key, VALUE),
-        lambda key: _redis("GET", key),
+        lambda key: redis_command("SET", key, VALUE),
+        lambda key: redis_command("GET", key),
         paced.classify_redis,
         frozenset(("TRYAGAIN", "CLUSTERDOWN")),
     ),
@@ -262,7 +255,7 @@ def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: 
         peak = find_peak(clients, requests)
         before = clients.offer(requests, peak / 2, _BEFORE_S)
         print(f"  half the peak     {describe(before)}", flush=True)
-        with MemorySampler(cluster) as memory, paused(cluster, stopped):
+        with MemorySampler(cluster) as memory, cluster.paused(stopped):
             over = clients.offer(requests, OVERLOAD * peak, seconds)
         print(f"  {OVERLOAD} times the peak  {describe(over)}", flush=True)
         after = clients.offer(requests, peak / 2, _AFTER_S)
@@ -287,16 +280,6 @@ def high_priority() -> Iterator[None]:
         yield
     finally:
         os.setpriority(os.PRIO_PROCESS, 0, before)
-
-
-@contextlib.contextmanager
-def paused(cluster: AnyCluster, *nodes: int) -> Iterator[None]:
-    """Pauses all processes of the nodes with SIGSTOP during the block."""
-    pids = [pid for node in nodes for pid in cluster.pause(node)]
-    try:
-        yield
-    finally:
-        cluster.resume(pids)
 
 
 def run(case: str, seconds: float, seed: int) -> CampaignResult:

@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.harness import results
-from bench.harness.cluster import TIMEOUT_MS, LocalCluster, kill_now, wait_until
+from bench.harness.cluster import QUICK_RESTARTS, TIMEOUT_MS, LocalCluster, kill_now, wait_until
 from bench.harness.results import CampaignResult
 from bench.load.ledger import Ledger
 from bench.load.steady import running
@@ -36,9 +36,7 @@ PROCESSES = ("api", "consensus", "storage")
 SETTINGS = {
     "storage.memtable_bytes": str(256 * KIB),
     "storage.flush_interval_ms": "1000",
-    # Disable the backoff, which would delay the restart of a process that is killed repeatedly.
-    "supervisor.backoff_max_ms": "100",
-    "supervisor.crash_loop_restarts": "1000",
+    **QUICK_RESTARTS,
 }
 _RESTARTS_MAX = 5
 """The number of restarts in the crash loop."""

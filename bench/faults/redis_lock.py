@@ -22,12 +22,11 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from bench.harness import results
-from bench.harness.cluster import LocalCluster
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster
 from bench.harness.results import CampaignResult
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 LOCK, COUNTER = "lock", "counter"
-SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
 _PAUSE_MS = 10
 
 
@@ -93,7 +92,7 @@ def work(ports: Sequence[int], number: int, until_ns: int, done: multiprocessing
 def campaign(seconds: float, kills_every: float, processes: int, nodes: int, seed: int) -> CampaignResult:
     generator = random.Random(seed)
     context = multiprocessing.get_context("spawn")
-    with LocalCluster(nodes, settings=SETTINGS) as cluster:
+    with LocalCluster(nodes, settings=QUICK_RESTARTS) as cluster:
         ports = [cluster.ports(node)["native"] for node in range(nodes)]
         until_ns = monotonic_ns() + int(seconds * NS_PER_S)
         done = context.Queue()

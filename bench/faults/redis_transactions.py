@@ -20,7 +20,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from bench.harness.cluster import LocalCluster
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 COUNTER = "counter"
@@ -30,7 +30,6 @@ _KEY_CHANGED = "Watched variable changed."
 transaction may have happened.
 """
 _SOCKET_TIMEOUT_S = 10
-SETTINGS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
 
 
 class ReportedOutcomes(NamedTuple):
@@ -106,7 +105,7 @@ def faults_of(reported: ReportedOutcomes, marks: set[str], counter: int) -> list
 
 
 def campaign(minutes: float, every_s: float, nodes: int, workers: int) -> int:
-    with LocalCluster(nodes, settings=SETTINGS) as cluster, ThreadPoolExecutor(workers) as threads:
+    with LocalCluster(nodes, settings=QUICK_RESTARTS) as cluster, ThreadPoolExecutor(workers) as threads:
         is_over = threading.Event()
         try:
             counting = [threads.submit(count, cluster, worker, is_over) for worker in range(workers)]

@@ -25,7 +25,7 @@ from typing import Any
 from bench.checkers.history import Changes
 from bench.checkers.watches import Story, broken
 from bench.harness import results
-from bench.harness.cluster import LocalCluster, kill_now
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
 from bench.harness.results import CampaignResult
 from bench.load.retrying_client import RetryingClient
 from bench.load.steady import running
@@ -67,8 +67,7 @@ SETTINGS = {
     "log.retain_bytes": "65536",
     "storage.memtable_bytes": str(256 * KIB),
     "storage.flush_interval_ms": "1000",
-    "supervisor.backoff_max_ms": "100",
-    "supervisor.crash_loop_restarts": "1000",
+    **QUICK_RESTARTS,
 }
 
 

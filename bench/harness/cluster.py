@@ -12,8 +12,7 @@ import subprocess
 import sys
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
@@ -35,6 +34,12 @@ TIMEOUT_MS = 120_000
 """The timeout for operations that usually take a moment. It is generous because the machine may be busy."""
 _COMMAND_TIMEOUT_S = 300
 """The timeout for launcher commands. Only a command that hangs exceeds it."""
+DEFAULT_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
+"""The ports of a node that has a host to itself."""
+QUICK_RESTARTS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
+"""Settings for campaigns that kill the same process repeatedly. By default, the supervisor would delay each restart
+more than the last, and finally give up.
+"""
 
 
 class HttpReply(NamedTuple):
@@ -61,7 +66,19 @@ def kill_now(pids: Mapping[str, int], process: str | None = None) -> None:
                 os.kill(pid, signal.SIGKILL)
 
 
-def _is_alive(pid: int | None) -> bool:
+def checkout(commit: str, directory: Path) -> Path:
+    """Extract a commit of this repository into a new directory, and return the directory.
+
+    Raises CalledProcessError if the repository does not have the commit.
+    """
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+    return directory
+
+
+def is_alive(pid: int | None) -> bool:
+    """Return whether a process with this pid exists and is not a zombie."""
     if pid is not None:
         with contextlib.suppress(psutil.NoSuchProcess):
             return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
@@ -96,6 +113,10 @@ class Cluster(ABC):
     @abstractmethod
     def status(self, node: int) -> dict[str, Any]:
         """Return the status that the node reports. Its `leader_id` is None or -1 if the node knows no leader."""
+
+    @abstractmethod
+    def pids(self, node: int) -> dict[str, int]:
+        """Return the pids of a node's processes, by name."""
 
     def __enter__(self) -> Self:
         try:
@@ -141,6 +162,27 @@ class Cluster(ABC):
         wait_until(is_followed, "all nodes follow one leader", poll_ms=10)
         return int(found.pop() or 0)
 
+    def pause(self, node: int) -> list[int]:
+        """Pauses all processes of a node with SIGSTOP. Returns their pids for `resume`."""
+        pids = [pid for _, pid in sorted(self.pids(node).items(), reverse=True)]  # the supervisor first
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        return pids
+
+    def resume(self, pids: list[int]) -> None:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def paused(self, *nodes: int) -> Iterator[None]:
+        """Pause all processes of these nodes during the block."""
+        pids = [pid for node in nodes for pid in self.pause(node)]
+        try:
+            yield
+        finally:
+            self.resume(pids)
+
 
 class LocalCluster(Cluster):
     """A VaultDB cluster on loopback, run by the launcher. It owns a temporary data directory, which `close` deletes."""
@@ -169,16 +211,28 @@ class LocalCluster(Cluster):
         self.config_path = self.directory / "cluster.toml"
         self._settings = [part for name, value in (settings or {}).items() for part in ("--set", f"{name}={value}")]
         self.directory.mkdir(exist_ok=True)
-        self._root_sha256 = tokens.ensure_root_token(self.directory / "keys/token") if is_secure else ""
-        self._root_token = (self.directory / "keys/token").read_text().strip() if is_secure else ""
+        self.keys = self.directory / "keys"
+        """The directory with the certificates and the root token, if the cluster has any."""
+        self.token = ""
+        """The token that is sent with each request, or an empty string."""
+        self.trust: tls.Trust | None = None
+        """The CA with which clients verify the nodes, or None if the nodes do not use TLS."""
+        self._root_sha256 = tokens.ensure_root_token(self.keys / "token") if is_secure else ""
         self.config_path.write_text(self.config_text(range(nodes)), encoding="utf-8")
         if is_secure:
             credentials.generate(config.load(self.config_path, environment={}))
+            self._use_credentials(self.keys)
 
-    @cached_property
-    def trust(self) -> tls.Trust | None:
-        """The CA with which clients verify the nodes, or None if the nodes do not use TLS."""
-        return tls.Trust(str(self.directory / "keys/ca.crt")) if self._root_token else None
+    @property
+    def cacert(self) -> str:
+        """The path of the CA certificate of a secure cluster."""
+        return str(self.keys / "ca.crt")
+
+    def _use_credentials(self, keys: Path) -> None:
+        """Send all requests over TLS and with the root token, using the files in the directory `keys`."""
+        self.keys = keys
+        self.token = (keys / "token").read_text(encoding="ascii").strip()
+        self.trust = tls.Trust(self.cacert)
 
     # Starting and stopping.
 
@@ -199,18 +253,6 @@ class LocalCluster(Cluster):
     def restart(self, node: int) -> None:
         """Restarts the node, and returns once it serves."""
         self.launch("restart", f"node{node}")
-
-    def pause(self, node: int) -> list[int]:
-        """Pauses all processes of a node with SIGSTOP. Returns their pids for `resume`."""
-        pids = [pid for _, pid in sorted(self.pids(node).items(), reverse=True)]  # the supervisor first
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        return pids
-
-    def resume(self, pids: list[int]) -> None:
-        for pid in pids:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
 
     def launch(self, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs a launcher command on this cluster. Raises Unavailable with its output if it fails."""
@@ -256,7 +298,7 @@ class LocalCluster(Cluster):
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while True:
             found = {entry["name"]: entry["pid"] for entry in self.status(node)["processes"]}
-            if found and all(map(_is_alive, found.values())):
+            if found and all(map(is_alive, found.values())):
                 return found
             if ms_until(deadline_ns) < 0:
                 raise TimeoutError(f"not all processes of node{node} ran within {TIMEOUT_MS} ms: {found}")
@@ -324,7 +366,7 @@ class LocalCluster(Cluster):
 
     def login(self) -> dict[str, str]:
         """Return the headers that authenticate a request. They are empty if the cluster needs no token."""
-        return tokens.headers(self._root_token)
+        return tokens.headers(self.token)
 
     def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
         connection = tls.connection(self.host, self.base_port + node, self.trust, timeout_s)
@@ -333,9 +375,7 @@ class LocalCluster(Cluster):
 
     def connection(self, node: int, timeout_s: float) -> Connection:
         """Returns a connection for many requests, for use in an event loop."""
-        return Connection(
-            self.host, self.base_port + node, timeout_s=timeout_s, trust=self.trust, token=self._root_token
-        )
+        return Connection(self.host, self.base_port + node, timeout_s=timeout_s, trust=self.trust, token=self.token)
 
     def put(self, node: int, key: str, value: str) -> HttpReply:
         return self.request(node, "PUT", f"/key/{key}", value.encode())

@@ -4,24 +4,19 @@ runs its node. Everything else is done with `vaultdb` commands, as docs/operatio
 
 from __future__ import annotations
 
-import contextlib
-import http.client
 import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from typing import IO
 
-from bench.harness.cluster import ROOT, kill_now
+from bench.harness.cluster import DEFAULT_PORTS, ROOT, checkout, kill_now
 from bench.harness.hosts import HostCluster
 from vaultdb.errors import Unavailable
 
 _COMMAND_TIMEOUT_S = 300.0
-SCAN = "/keys?prefix=write/"
-SCAN_HEADERS = {"Accept": "application/x-ndjson"}
-_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
 
 
 class Deployment(HostCluster):
@@ -30,9 +25,6 @@ class Deployment(HostCluster):
     Node i starts on machine i. Machines without a founder are spares.
     """
 
-    init_options: Sequence[str] = ()
-    """Options of `config init`, with which the configuration file is made."""
-
     def __init__(
         self,
         machines: int,
@@ -40,17 +32,24 @@ class Deployment(HostCluster):
         *,
         disks: dict[int, Path] | None = None,
         settings: dict[str, str] | None = None,
+        is_secure: bool = False,
     ) -> None:
-        """`disks` maps a machine to the directory that serves as its disk. By default that is a temporary directory."""
+        """`disks` maps a machine to the directory that serves as its disk. By default that is a temporary directory.
+
+        With `is_secure`, the configuration is created with `--secure`, and all machines share one directory of keys.
+        """
+        self._init_options = ["--secure"] if is_secure else []
         self._disks = disks or {}
         self._dead: set[int] = set()
         super().__init__(machines, founders=founders, settings=settings)
         for machine in range(machines):
             self.disk_of(machine).mkdir(mode=0o700, exist_ok=True)
         self.write_configs(founders)
+        if is_secure:
+            self._use_credentials(self.keys)
 
     def ports(self, _node: int) -> dict[str, int]:
-        return dict(_PORTS)
+        return dict(DEFAULT_PORTS)
 
     def disk_of(self, machine: int) -> Path:
         return self._disks.get(machine, self.directory / f"disk{machine}")
@@ -61,7 +60,7 @@ class Deployment(HostCluster):
     def write_configs(self, nodes: int) -> None:
         """Writes the same configuration, with the first `nodes`, to every machine."""
         hosts = ",".join(self.host_of(node) for node in range(nodes))
-        self.vaultdb(0, "config", "init", "--force", *self.init_options, "--hosts", hosts, str(self.config_path))
+        self.vaultdb(0, "config", "init", "--force", *self._init_options, "--hosts", hosts, str(self.config_path))
         for node in range(self.nodes):
             shutil.copy(self.config_path, self.config_of(node))
 
@@ -69,10 +68,7 @@ class Deployment(HostCluster):
         """Installs a commit of this repository on the nodes. Raises CalledProcessError if the repository does not have
         it.
         """
-        program = self.directory / commit
-        program.mkdir()
-        packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True)
-        subprocess.run(["tar", "x", "-C", str(program)], input=packed.stdout, check=True)
+        program = checkout(commit, self.directory / commit)
         for node in nodes:
             self.install(node, program)
 
@@ -131,15 +127,6 @@ class Deployment(HostCluster):
     def wait_for_exit(self, node: int) -> int:
         """Waits for a node that ends by itself, and returns its exit status."""
         return self._processes.pop(node).wait(_COMMAND_TIMEOUT_S)
-
-    def scan_on(self, machine: int, port: int) -> bytes:
-        """Returns all writes, read from a cluster on loopback of that machine."""
-        with self.network.inside(machine):
-            connection = http.client.HTTPConnection("127.0.0.1", port, timeout=_COMMAND_TIMEOUT_S)
-            connection.connect()
-        with contextlib.closing(connection):
-            connection.request("GET", SCAN, headers=SCAN_HEADERS)
-            return connection.getresponse().read()
 
     def cut_power(self, node: int) -> None:
         """Cut the power of the node's machine. Its connections go silent without being closed."""

@@ -1,28 +1,23 @@
-"""Runs nodes on separate hosts, secured as an operator would do it: with `config init --secure`, and by copying to each
-host the files that it names.
-"""
+"""Variants of the clusters for tests of encryption and key management."""
 
 from __future__ import annotations
 
-import http.client
 import os
 import re
 import shutil
 import subprocess
 import sys
-from functools import cached_property
 from pathlib import Path
 
-from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.cluster import DEFAULT_PORTS, ROOT, LocalCluster
 from bench.harness.hosts import HostCluster
 from vaultdb import config
 from vaultdb.cluster.provisioning import credentials
 from vaultdb.net import tokens
-from vaultdb.net.tls import Trust, connection
+from vaultdb.net.tls import Trust
 
 TLS = {"cert_file": "keys/{name}.crt", "key_file": "keys/{name}.key", "ca_file": "keys/ca.crt"}
 CURVE = {"peer_key_file": "keys/{name}.peer-key", "peers_file": "keys/peers"}
-_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
 
 
 class EncryptedCluster(LocalCluster):
@@ -50,38 +45,8 @@ class EncryptedCluster(LocalCluster):
         return [part for name, file in files.items() for part in ("--set", f"security.{name}={self.directory}/{file}")]
 
 
-class EncryptedHosts(HostCluster):
-    """Sends requests over TLS from the host without a node, with the token that permits everything."""
-
-    @property
-    def keys(self) -> Path:
-        """Returns the directory with the keys that `config init --secure` has made."""
-        return self.directory / "keys"
-
-    @property
-    def token(self) -> str:
-        return (self.keys / "token").read_text(encoding="ascii").strip()
-
-    @property
-    def cacert(self) -> str:
-        return str(self.keys / "ca.crt")
-
-    @cached_property
-    def trust(self) -> Trust | None:
-        return Trust(self.cacert)
-
-    def login(self) -> dict[str, str]:
-        return tokens.headers(self.token)
-
-    def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
-        connected = connection(*self.http_address(node), self.trust, timeout_s)
-        with self.on_client_host():
-            connected.connect()
-        return connected
-
-
-class SecureHostCluster(EncryptedHosts):
-    """A secured cluster in which each host gets only its own keys.
+class SecureHostCluster(HostCluster):
+    """A cluster that is secured with `config init --secure`, and in which each host gets only its own keys.
 
     The directory `host<id>` is a host's /etc/vaultdb. The configuration and keys are created in `admin_dir`, where the
     CA's key stays. Hosts from `founders` on have only the configuration, until `start_joining`.
@@ -89,19 +54,16 @@ class SecureHostCluster(EncryptedHosts):
 
     def __init__(self, nodes: int = 5, *, founders: int | None = None) -> None:
         super().__init__(nodes, founders=founders)
-        self.admin_dir = self.directory / "office"
+        self.admin_dir = self.directory / "admin"
         self.admin_dir.mkdir()
         addresses = ",".join(self.network.address(node) for node in self.founders)
         output = self.administer("config", "init", "production.toml", "--hosts", addresses, "--secure")
         self.copy_keys(output, *self.founders)
+        self._use_credentials(self.admin_dir / "keys")
         for node in range(nodes):
             text = (self.admin_dir / "production.toml").read_text(encoding="utf-8")
             text = text.replace('data_dir = "/var/lib/vaultdb"', f'data_dir = "{self.directory}"')
             self.config_of(node).write_text(text, encoding="utf-8")
-
-    @property
-    def keys(self) -> Path:
-        return self.admin_dir / "keys"
 
     def administer(self, *arguments: str, at: Path | None = None) -> str:
         """Run a `vaultdb` command in `admin_dir`, or in the directory `at`, and return its output."""
@@ -120,8 +82,8 @@ class SecureHostCluster(EncryptedHosts):
 
     def start_joining(self, node: int, token: str) -> None:
         """Start a new node with a join token, as an operator would on its host, and return at once."""
-        address, seed = self.network.address(node), f"https://{self.network.address(0)}:{_PORTS['http']}"
-        ports = [part for kind, port in _PORTS.items() for part in (f"--{kind}-port", str(port))]
+        address, seed = self.network.address(node), f"https://{self.network.address(0)}:{DEFAULT_PORTS['http']}"
+        ports = [part for kind, port in DEFAULT_PORTS.items() for part in (f"--{kind}-port", str(port))]
         os.environ[tokens.VARIABLE] = token
         try:
             name = ("--name", f"node{node}", "--host", address)
@@ -140,5 +102,5 @@ class SecureHostCluster(EncryptedHosts):
     def host_of(self, node: int) -> str:
         return self.network.address(node)
 
-    def ports(self, node: int) -> dict[str, int]:  # noqa: ARG002  # every host has the same
-        return dict(_PORTS)
+    def ports(self, _node: int) -> dict[str, int]:
+        return dict(DEFAULT_PORTS)

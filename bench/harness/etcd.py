@@ -1,8 +1,7 @@
-"""Runs a cluster of Debian's etcd with the interface of bench/cluster.LocalCluster, so that benchmarks can run against
-either store.
+"""Runs a cluster of Debian's etcd with an interface like LocalCluster's, so that benchmarks can use either store.
 
-    with EtcdCluster(5) as cluster:                     on loopback
-    with EtcdCluster(5, network=Network(6)) as cluster: each member on a host of its own, clients on the last one
+    with EtcdCluster(5) as cluster:                      on loopback
+    with EtcdCluster(5, network=Network(6)) as cluster:  each member on its own host, and clients on the last one
 
 All settings are etcd's defaults: a heartbeat every 100 ms, an election timeout of 1000 ms, and a sync for each write.
 """
@@ -13,9 +12,7 @@ import base64
 import contextlib
 import http.client
 import json
-import os
 import shutil
-import signal
 import subprocess
 import tempfile
 from pathlib import Path
@@ -111,17 +108,6 @@ class EtcdCluster(Cluster):
         """Kills the member with SIGKILL."""
         kill_now(self.pids(node))
         self._processes.pop(node).wait(_STOP_TIMEOUT_S)
-
-    def pause(self, node: int) -> list[int]:
-        """Pauses the member with SIGSTOP. Returns the pids for `resume`."""
-        pids = list(self.pids(node).values())
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        return pids
-
-    def resume(self, pids: list[int]) -> None:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
     def restart(self, node: int) -> None:
         """Restarts the member, and returns once it knows a leader. Raises Unavailable if it does not come up."""

@@ -18,13 +18,16 @@ from typing import IO
 from bench.harness.connections import TimedConnection
 from bench.harness.network import BLACKHOLE_ADDRESS, Network
 from bench.harness.nodes import StandaloneCluster
+from vaultdb.net import tls
 
 _MOUNT_ETC = 'for file in "$0"/*; do mount --bind "$file" "/etc/${file##*/}" || exit; done; exec "$@"'
 
 
 class HostCluster(StandaloneCluster):
-    """A cluster in which node i runs on its own host, `vault<i>.internal`. Requests to a node are sent from that
-    host.
+    """A cluster in which node i runs on its own host, `vault<i>.internal`.
+
+    `request` connects from the node's own host, so it reaches a node that is cut off. In a secure cluster it connects
+    from the clients' host, so that TLS is used across the network.
     """
 
     def __init__(self, nodes: int = 3, *, founders: int | None = None, settings: dict[str, str] | None = None) -> None:
@@ -92,11 +95,11 @@ class HostCluster(StandaloneCluster):
 
     def connection(self, node: int, timeout_s: float) -> TimedConnection:
         """Return a connection, which is opened on the host of the event loop's thread: see `on_client_host`."""
-        return TimedConnection(*self.http_address(node), timeout_s=timeout_s)
+        return TimedConnection(*self.http_address(node), timeout_s=timeout_s, trust=self.trust, token=self.token)
 
     def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:
-        connection = http.client.HTTPConnection(*self.http_address(node), timeout=timeout_s)
-        with self.network.inside(self.machine_of(node)):
+        connection = tls.connection(*self.http_address(node), self.trust, timeout_s)
+        with self.on_client_host() if self.token else self.network.inside(self.machine_of(node)):
             connection.connect()
         return connection
 

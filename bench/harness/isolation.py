@@ -25,6 +25,7 @@ from typing import NoReturn
 
 import psutil
 
+from bench.harness.cluster import is_alive
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 _OUTER = "VDB_BENCH_OUTER_PID_NAMESPACE"
@@ -101,19 +102,13 @@ def processes() -> list[psutil.Process]:
 def kill_all() -> None:
     """Kill all other processes in this pid namespace with SIGKILL, and return when they have exited."""
     deadline_ns = deadline_after_ms(_GONE_WITHIN_MS)
-    while left := [process for process in processes() if _is_alive(process)]:
+    while left := [process for process in processes() if is_alive(process.pid)]:
         for process in left:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
         if ms_until(deadline_ns) < 0:
             raise TimeoutError(f"still there after kill -9: {left}")
         sleep_ms(_POLL_MS)
-
-
-def _is_alive(process: psutil.Process) -> bool:
-    with contextlib.suppress(psutil.NoSuchProcess):
-        return process.status() != psutil.STATUS_ZOMBIE
-    return False
 
 
 def _pid_namespace() -> str:

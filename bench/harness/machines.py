@@ -65,7 +65,12 @@ class MachineCluster(deployment.Deployment):
     """
 
     def __init__(
-        self, *, spares: int = SPARES, disk_bytes: int = DISK_BYTES, settings: dict[str, str] | None = None
+        self,
+        *,
+        spares: int = SPARES,
+        disk_bytes: int = DISK_BYTES,
+        settings: dict[str, str] | None = None,
+        is_secure: bool = False,
     ) -> None:
         """`spares` is the number of additional hosts, which start without a node."""
         self.members = set(range(MEMBERS))
@@ -79,6 +84,7 @@ class MachineCluster(deployment.Deployment):
                 MEMBERS,
                 disks={machine: disk.path for machine, disk in enumerate(self.loop_disks)},
                 settings=settings,
+                is_secure=is_secure,
             )
             self._owned = made.pop_all()
 

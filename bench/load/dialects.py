@@ -74,7 +74,8 @@ def requests(operations: Iterable[WorkloadOperation], dialect: Dialect) -> Itera
             yield TapeRequest(kind, dialect.write([key]))
 
 
-def _http(method: str, path: str, body: str = "") -> bytes:
+def http_request(method: str, path: str, body: str = "") -> bytes:
+    """Encode an HTTP/1.1 request. All arguments must be ASCII."""
     length = f"Content-Length: {len(body)}\r\n" if body else ""
     return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{length}\r\n{body}".encode()
 
@@ -90,22 +91,22 @@ class HttpDialect:
 
     def read(self, key: str) -> bytes:
         if self._is_logged:
-            return _http("POST", "/txn", json.dumps({"then": [{"get": key}]}))
-        return _http("GET", f"/key/{key}{self._query}")
+            return http_request("POST", "/txn", json.dumps({"then": [{"get": key}]}))
+        return http_request("GET", f"/key/{key}{self._query}")
 
     def write(self, keys: Sequence[str]) -> bytes:
         if len(keys) == 1:
-            return _http("PUT", f"/key/{keys[0]}", value_of(keys[0]))
+            return http_request("PUT", f"/key/{keys[0]}", value_of(keys[0]))
         return self.post(keys)
 
     def post(self, keys: Sequence[str]) -> bytes:
-        return _http("POST", "/key", json.dumps({key: value_of(key) for key in keys}))
+        return http_request("POST", "/key", json.dumps({key: value_of(key) for key in keys}))
 
     def read_many(self, keys: Sequence[str]) -> bytes:
-        return _http("POST", "/batch", json.dumps({"operations": [{"get": key} for key in keys]}))
+        return http_request("POST", "/batch", json.dumps({"operations": [{"get": key} for key in keys]}))
 
     def scan(self, key: str, limit: int) -> bytes:
-        return _http("GET", f"/keys?start={key}&limit={limit}")
+        return http_request("GET", f"/keys?start={key}&limit={limit}")
 
     def expected(self, key: str) -> bytes:
         return value_of(key).encode()
@@ -125,12 +126,12 @@ class RespDialect:
         self.greeting = "SELECT 2\r\n" if level == "stale" else ""
 
     def read(self, key: str) -> bytes:
-        return _command("GET", key)
+        return redis_command("GET", key)
 
     def write(self, keys: Sequence[str]) -> bytes:
         if len(keys) == 1:
-            return _command("SET", keys[0], value_of(keys[0]))
-        return _command("MSET", *(part for key in keys for part in (key, value_of(key))))
+            return redis_command("SET", keys[0], value_of(keys[0]))
+        return redis_command("MSET", *(part for key in keys for part in (key, value_of(key))))
 
     def scan(self, key: str, limit: int) -> bytes:
         raise NotImplementedError("Redis has no order of keys")
@@ -146,7 +147,8 @@ class RedisServerDialect(RespDialect):
         super().__init__()
 
 
-def _command(*words: str) -> bytes:
+def redis_command(*words: str) -> bytes:
+    """Encode a Redis command. All words must be ASCII."""
     return "".join((f"*{len(words)}\r\n", *(f"${len(word)}\r\n{word}\r\n" for word in words))).encode()
 
 
@@ -159,17 +161,19 @@ class EtcdDialect:
         self._options = {"serializable": True} if level == "stale" else {}
 
     def read(self, key: str) -> bytes:
-        return _http("POST", "/v3/kv/range", json.dumps({"key": _base64(key), **self._options}))
+        return http_request("POST", "/v3/kv/range", json.dumps({"key": _base64(key), **self._options}))
 
     def write(self, keys: Sequence[str]) -> bytes:
         puts = [{"key": _base64(key), "value": _base64(value_of(key))} for key in keys]
         if len(keys) == 1:
-            return _http("POST", "/v3/kv/put", json.dumps(puts[0]))
-        return _http("POST", "/v3/kv/txn", json.dumps({"success": [{"requestPut": put} for put in puts]}))
+            return http_request("POST", "/v3/kv/put", json.dumps(puts[0]))
+        return http_request("POST", "/v3/kv/txn", json.dumps({"success": [{"requestPut": put} for put in puts]}))
 
     def scan(self, key: str, limit: int) -> bytes:
         to_the_end = _base64("\0")
-        return _http("POST", "/v3/kv/range", json.dumps({"key": _base64(key), "range_end": to_the_end, "limit": limit}))
+        return http_request(
+            "POST", "/v3/kv/range", json.dumps({"key": _base64(key), "range_end": to_the_end, "limit": limit})
+        )
 
     def expected(self, key: str) -> bytes:
         return _base64(value_of(key)).encode()

@@ -15,13 +15,11 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import cycle
-from typing import NamedTuple, Self
+from typing import Self
 
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, ms_until
 
 ANSWER_TIMEOUT_S = 10.0
-_SILENCE_S = 0.2
-"""The silence after which a reply of unknown length counts as complete."""
 _READ_BYTES = 65_536
 _EVENTS_MAX = 1_024
 DONE, NO_ANSWER, HUNG_UP = "done", "no answer", "hung up"
@@ -56,22 +54,6 @@ def classify_redis(answer: bytes) -> str | None:
     ):
         return None
     return line[1:].split(b" ", 1)[0].decode() if line.startswith(b"-") else DONE
-
-
-class RepeatedRequest(NamedTuple):
-    """A request to send repeatedly. All its replies must have the same length."""
-
-    port: int
-    request: bytes
-    greeting: bytes = b""
-    """Sent once on each connection, before the requests."""
-
-
-class PacedResult(NamedTuple):
-    per_second: float
-    """Answers per second."""
-    p50_ms: float
-    p99_ms: float
 
 
 class LoadStats:
@@ -123,7 +105,7 @@ class _PacedConnection:
 
     __slots__ = ("due_ns", "port", "received", "sent_ns", "socket", "unsent")
 
-    def __init__(self, port: int, greeting: bytes) -> None:
+    def __init__(self, port: int) -> None:
         self.port = port
         self.due_ns = 0.0
         """The scheduled start of the request in flight, or 0 if the connection is idle."""
@@ -132,9 +114,6 @@ class _PacedConnection:
         self.unsent = memoryview(b"")
         self.socket = socket.create_connection(("127.0.0.1", port), ANSWER_TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if greeting:
-            self.socket.sendall(greeting)
-            self.receive()
 
     def receive(self) -> bytes:
         data = self.socket.recv(_READ_BYTES)
@@ -149,13 +128,10 @@ class PacedClients:
     The connections stay open from one load to the next. The one that has been idle longest gets the next request.
     """
 
-    def __init__(
-        self, ports: Sequence[int], connections: int, classify: ReplyClassifier, greeting: bytes = b""
-    ) -> None:
+    def __init__(self, ports: Sequence[int], connections: int, classify: ReplyClassifier) -> None:
         """`connections` is the number of connections to each port."""
         self.timeout_s = ANSWER_TIMEOUT_S
         self._classify = classify
-        self._greeting = greeting
         self._epoll = select.epoll()
         self._clients: dict[int, _PacedConnection] = {}
         self._idle: deque[_PacedConnection] = deque()
@@ -255,7 +231,7 @@ class PacedClients:
         client.received = b""
 
     def _open(self, port: int) -> None:
-        client = _PacedConnection(port, self._greeting)
+        client = _PacedConnection(port)
         client.socket.setblocking(False)
         self._epoll.register(client.socket, select.EPOLLIN)
         self._clients[client.socket.fileno()] = client
@@ -268,28 +244,3 @@ class PacedClients:
             self._idle.remove(client)
         client.socket.close()
         self._open(client.port)
-
-
-def measure(repeated: RepeatedRequest, per_second: float, seconds: float, connections: int) -> PacedResult:
-    """Send the request repeatedly at this rate. Raises OSError if a reply does not come."""
-    answer_bytes = _answer_bytes(repeated)
-    classify: ReplyClassifier = lambda answer: DONE if len(answer) >= answer_bytes else None  # noqa: E731
-    with PacedClients([repeated.port], connections, classify, repeated.greeting) as clients:
-        begun_ns = monotonic_ns()
-        stats = clients.offer([repeated.request], per_second, seconds, ANSWER_TIMEOUT_S)
-        taken_ns = monotonic_ns() - begun_ns
-    counts = stats.counts()
-    if counts.keys() != {DONE}:
-        raise ConnectionError(f"not all requests were answered: {counts}")
-    times_ms = stats.times_ms()
-    return PacedResult(counts[DONE] * NS_PER_S / taken_ns, percentile(times_ms, 0.5), percentile(times_ms, 0.99))
-
-
-def _answer_bytes(repeated: RepeatedRequest) -> int:
-    client = _PacedConnection(repeated.port, repeated.greeting)
-    with client.socket:
-        client.socket.sendall(repeated.request)
-        answer_bytes = len(client.receive())
-        while select.select([client.socket], [], [], _SILENCE_S)[0]:
-            answer_bytes += len(client.receive())
-    return answer_bytes

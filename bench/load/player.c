@@ -1,15 +1,17 @@
-// Plays prepared requests to servers and says how they were answered; bench/load/player.py compiles and runs it.
+// Sends prepared requests to servers, and reports the replies and their latencies. player.py compiles and runs it.
 //
 //   player FILE http|redis CONNECTIONS PIPELINE GREETING SECONDS BEGIN PORT...
 //
-// FILE holds the number of requests, an Entry for each and one behind them, and the bytes of all. Every connection has an
-// equal part of them, begins at BEGIN (0 to 1) of it, and goes round. It sends PIPELINE requests at once, and the next ones
-// when all of those are answered. The first fifth of SECONDS is not counted. With 0 SECONDS each request is sent once. The
-// ports have the connections in turn.
+// FILE holds the number of requests, an Entry for each request and one that marks the end, and then the bytes of all
+// requests. Every connection gets an equal part of the requests, starts at the fraction BEGIN (0 to 1) of that part, and
+// wraps around. It sends PIPELINE requests at once, and the next ones when all of those are answered. The first fifth of
+// SECONDS is a warm-up and is not counted. If SECONDS is 0, each request is sent once. The connections are spread over
+// the ports.
 //
-// Output: samples of the answers, each behind the number of its request and its length; at last, numbered RESULT, JSON with
-// the number of all answers, the seconds that were counted and, for each kind of request, the number of answers in them,
-// and the median and the 99th percentile of their times in ms.
+// The output is a series of records, each a request number, a length and that many bytes. They are samples of the
+// replies, except the last one, which has the number RESULT. It is JSON with the number of all replies, the seconds that
+// were counted and, for each kind of request, the number of counted replies and their median and 99th percentile latency
+// in ms.
 
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -30,15 +32,15 @@ enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 10000, SAM
 static const uint32_t RESULT = 0xffffffff;
 
 typedef struct {
-  uint32_t at;      // in the bytes
-  uint16_t kind;    // below KINDS; what belongs to it is the caller's business
+  uint32_t at;      // the offset of the request's bytes
+  uint16_t kind;    // below KINDS; latencies are reported for each kind
   uint16_t is_part; // the operation ends with the next request, which is sent when this one is answered
 } Entry;
 
 typedef struct {
   int socket;
-  uint32_t first, end, next; // its requests
-  uint32_t open, sent;       // unanswered; the first of what was sent last
+  uint32_t first, end, next; // its part of the requests, and the next one to send
+  uint32_t open, sent;       // the number of requests in flight, and the first request of the last batch
   uint64_t begun_ns;
   char *answer;
   size_t bytes;
@@ -51,7 +53,7 @@ static uint32_t pipeline;
 static uint64_t counts[KINDS], steps[KINDS][STEPS], answered, failed;
 static char failure[400];
 
-static void end(const char *format, ...) {
+static void fail(const char *format, ...) {
   va_list values;
   va_start(values, format);
   vfprintf(stderr, format, values);
@@ -65,7 +67,7 @@ static uint64_t now_ns(void) {
   return now.tv_sec * 1000000000ull + now.tv_nsec;
 }
 
-// Durations are kept with seven binary digits, which is exact to 1.6 %.
+// Returns the histogram bucket of a duration. Buckets keep seven binary digits, which is accurate to 1.6 %.
 static unsigned step_of(uint64_t ns) {
   if (ns < 64) return ns;
   int digits = 57 - __builtin_clzll(ns);
@@ -83,7 +85,7 @@ static double percentile_ms(int kind, double share) {
   return 0;
 }
 
-// The length of the first answer, or 0 when it is not whole; whether it is what was asked for.
+// Returns the length of the first reply, or 0 if it is incomplete. Sets *is_good if the reply reports success.
 static size_t http_answer(const char *text, size_t bytes, int *is_good) {
   const char *body = memmem(text, bytes, "\r\n\r\n", 4);
   if (body == NULL) return 0;
@@ -93,7 +95,7 @@ static size_t http_answer(const char *text, size_t bytes, int *is_good) {
       size_t length = body + 4 - text + strtoul(line + 15, NULL, 10);
       return length <= bytes ? length : 0;
     }
-  return memcmp(text + bytes - 7, "\r\n0\r\n\r\n", 7) ? 0 : bytes; // in chunks, and nothing else is asked meanwhile
+  return memcmp(text + bytes - 7, "\r\n0\r\n\r\n", 7) ? 0 : bytes; // chunked; assumes that HTTP is not pipelined
 }
 
 static size_t redis_answer(const char *text, size_t bytes, int *is_good) {
@@ -116,7 +118,7 @@ static void show(uint32_t number, const char *text, uint32_t bytes) {
   fwrite(text, bytes, 1, stdout);
 }
 
-static void ask(Connection *client) {
+static void send_batch(Connection *client) {
   if (client->next == client->end) client->next = client->first;
   client->sent = client->next;
   client->open = client->end - client->next < pipeline ? client->end - client->next : pipeline;
@@ -124,12 +126,12 @@ static void ask(Connection *client) {
   size_t bytes = entries[client->next].at - entries[client->sent].at;
   if (client->sent == client->first || !entries[client->sent - 1].is_part) client->begun_ns = now_ns();
   if (send(client->socket, requests + entries[client->sent].at, bytes, MSG_NOSIGNAL) != (ssize_t)bytes)
-    end("a request could not be sent: %m");
+    fail("a request could not be sent: %m");
 }
 
-static void hear(Connection *client, int is_counted) {
+static void receive(Connection *client, int is_counted) {
   ssize_t got = recv(client->socket, client->answer + client->bytes, ANSWER_MAX - client->bytes, 0);
-  if (got <= 0) end("the server has closed the connection, or answers with more than %d bytes", ANSWER_MAX);
+  if (got <= 0) fail("the server has closed the connection, or answers with more than %d bytes", ANSWER_MAX);
   client->bytes += got;
   uint64_t took_ns = now_ns() - client->begun_ns;
   size_t done = 0, length;
@@ -155,21 +157,21 @@ static void hear(Connection *client, int is_counted) {
 static int connected(int port, const char *greeting) {
   struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
   int made = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
-  if (connect(made, (struct sockaddr *)&address, sizeof address)) end("port %d cannot be reached: %m", port);
+  if (connect(made, (struct sockaddr *)&address, sizeof address)) fail("port %d cannot be reached: %m", port);
   setsockopt(made, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
   char answer[100];
   size_t bytes = strlen(greeting);
   if (bytes && (send(made, greeting, bytes, 0) < 0 || recv(made, answer, sizeof answer, 0) < 1 || *answer != '+'))
-    end("port %d refuses the greeting", port);
+    fail("port %d refuses the greeting", port);
   return made;
 }
 
 static void open_requests(const char *path, uint32_t *count) {
   struct stat about;
   int file = open(path, O_RDONLY);
-  if (file < 0 || fstat(file, &about)) end("%s cannot be opened: %m", path);
+  if (file < 0 || fstat(file, &about)) fail("%s cannot be opened: %m", path);
   const char *bytes = mmap(NULL, about.st_size, PROT_READ, MAP_PRIVATE | MAP_POPULATE, file, 0);
-  if (bytes == MAP_FAILED) end("%s cannot be read: %m", path);
+  if (bytes == MAP_FAILED) fail("%s cannot be read: %m", path);
   memcpy(count, bytes, sizeof *count);
   entries = (const Entry *)(bytes + sizeof *count);
   requests = (const char *)(entries + *count + 1); // the last entry says where the bytes end
@@ -177,13 +179,13 @@ static void open_requests(const char *path, uint32_t *count) {
 
 int main(int argc, char **argv) {
   static Connection clients[CONNECTIONS_MAX];
-  if (argc < 9) end("usage: player FILE http|redis CONNECTIONS PIPELINE GREETING SECONDS BEGIN PORT...");
+  if (argc < 9) fail("usage: player FILE http|redis CONNECTIONS PIPELINE GREETING SECONDS BEGIN PORT...");
   uint32_t count, connections = atoi(argv[3]);
   double seconds = atof(argv[6]), begin = atof(argv[7]);
   open_requests(argv[1], &count);
   is_http = !strcmp(argv[2], "http");
   pipeline = atoi(argv[4]);
-  if (connections < 1 || connections > CONNECTIONS_MAX || pipeline < 1 || count < connections) end("too few or too many");
+  if (connections < 1 || connections > CONNECTIONS_MAX || pipeline < 1 || count < connections) fail("too few or too many");
   int poll = epoll_create1(0);
   for (uint32_t number = 0; number < connections; number++) {
     Connection *client = &clients[number];
@@ -197,18 +199,18 @@ int main(int argc, char **argv) {
   }
   int is_once = seconds == 0;
   uint64_t begun_ns = now_ns() + seconds * 2e8, end_ns = is_once ? UINT64_MAX : begun_ns + seconds * 8e8;
-  for (uint32_t number = 0; number < connections; number++) ask(&clients[number]);
+  for (uint32_t number = 0; number < connections; number++) send_batch(&clients[number]);
   for (uint32_t busy = connections; busy;) {
     struct epoll_event events[64];
     int ready = epoll_wait(poll, events, 64, SILENCE_MS);
-    if (ready <= 0) end("no answer within %d ms", SILENCE_MS);
+    if (ready <= 0) fail("no answer within %d ms", SILENCE_MS);
     for (int number = 0; number < ready; number++) {
       Connection *client = events[number].data.ptr;
-      uint64_t heard_ns = now_ns();
-      hear(client, heard_ns >= begun_ns && heard_ns < end_ns);
+      uint64_t received_ns = now_ns();
+      receive(client, received_ns >= begun_ns && received_ns < end_ns);
       if (client->open) continue;
-      if (is_once ? client->next < client->end : heard_ns < end_ns)
-        ask(client);
+      if (is_once ? client->next < client->end : received_ns < end_ns)
+        send_batch(client);
       else
         busy--;
     }

@@ -6,6 +6,7 @@ redis-benchmark cannot mix them. client_player.py replays calls of a Python clie
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
 import struct
@@ -13,8 +14,9 @@ import subprocess
 import sys
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
-from tempfile import NamedTemporaryFile
+from tempfile import NamedTemporaryFile, TemporaryDirectory
 from typing import Any, NamedTuple, Protocol
 
 _HEAD = struct.Struct("=II")
@@ -101,7 +103,7 @@ class RequestTape:
         self._program = program
         self._options = (protocol, connections, pipeline, greeting)
         made = list(requests)
-        self._proofs = [request.expected for request in made]
+        self._expected = [request.expected for request in made]
         entries, at = array("I", [len(made)]), 0
         for request in made:
             entries.extend((at, request.kind | request.is_part << 16))
@@ -121,9 +123,45 @@ class RequestTape:
             at += _HEAD.size + size
             if number == _RESULT:
                 break
-            if self._proofs[number] not in answer:
+            if self._expected[number] not in answer:
                 faults.append(f"a wrong answer: {answer[:_SHOWN_BYTES]!r}")
         return _parse_result(json.loads(answer), faults)
+
+
+def play_once(
+    protocol: str,
+    requests: Iterable[bytes],
+    ports: Sequence[int],
+    *,
+    connections: int,
+    pipeline: int = 1,
+    greeting: str = "",
+) -> float:
+    """Send each request once, at full speed, and return the requests per second. Raises OSError if any fails.
+
+    The arguments are those of RequestTape. The connections are spread over the ports.
+    """
+    tape = RequestTape(
+        Path(_player_directory().name, "player"),
+        protocol,
+        (TapeRequest(0, request) for request in requests),
+        connections=connections,
+        pipeline=pipeline,
+        greeting=greeting,
+    )
+    result = tape.play(ports)
+    if result.faults:
+        raise OSError(result.faults[0])
+    return result.per_second
+
+
+@cache
+def _player_directory() -> TemporaryDirectory[str]:
+    """Return a directory with the compiled player, which is deleted when this process exits."""
+    directory = TemporaryDirectory(prefix="vdb")
+    atexit.register(directory.cleanup)
+    compile_player(Path(directory.name))
+    return directory
 
 
 class CallTape:

@@ -1,4 +1,7 @@
-"""Starts writes and linearizable reads at a fixed rate, however long each takes, and records their outcomes."""
+"""Starts writes and linearizable reads at a fixed rate, however long each takes, and records their outcomes.
+
+Attempts of unknown outcome are counted although they are retried, because a clean stop of a node must not cause any.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
+from bench.harness.cluster import wait_until
 from bench.load.retrying_client import RetryingClient
 from vaultdb.client.http import Connection, Response
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
 
 _GIVE_UP_MS = 10_000
+_ATTEMPT_TIMEOUT_S = 3.0
+_FAILOVER_TIMEOUT_S = 2.0
+"""The timeout of an attempt if failed nodes are avoided. It must exceed `api.leader_wait_ms`."""
+_AVOID_S = 1.0
 _BETWEEN_TRIES_S = 0.002
 _CONNECTIONS_MAX = 64
 _FINISH_TIMEOUT_S = 30.0
@@ -44,13 +52,20 @@ class SteadyLoad(ABC):
     passed.
     """
 
-    try_timeout_s = 3.0
+    def __init__(
+        self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None, *, avoids_failed_nodes: bool = False
+    ) -> None:
+        """Prepare to start `rate` requests per second, to `nodes` in rotation (default: all nodes).
 
-    def __init__(self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None) -> None:
-        """Starts `rate` requests per second, to `nodes` in turn (default: all nodes)."""
+        With `avoids_failed_nodes`, a node gets no requests for a second after an attempt on it has failed, as a real
+        client would arrange. Use `set_members` then, instead of assigning to `nodes`.
+        """
         self._cluster = cluster
         self.nodes = list(range(cluster.nodes) if nodes is None else nodes)
         """The nodes that get requests. The list may be replaced during a run, but not by an empty one."""
+        self._members = list(self.nodes)
+        self._avoids_failed_nodes = avoids_failed_nodes
+        self._attempt_timeout_s = _FAILOVER_TIMEOUT_S if avoids_failed_nodes else _ATTEMPT_TIMEOUT_S
         self._interval_s = 1 / rate
         self._idle: dict[int, list[Connection]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -62,6 +77,10 @@ class SteadyLoad(ABC):
         """The number of attempts that got no reply, or 504."""
         self.times: list[tuple[int, int]] = []
         """(begun, ended) of each request that succeeded, in monotonic nanoseconds, in the order of their ends."""
+
+    def set_members(self, nodes: Sequence[int]) -> None:
+        """Send requests to these nodes from now on."""
+        self._members = self.nodes = list(nodes)
 
     async def run(self, until: asyncio.Event) -> None:
         """Starts requests until the event is set, then waits for those in progress."""
@@ -86,12 +105,15 @@ class SteadyLoad(ABC):
         cursor = number
         while ms_until(deadline_ns) > 0:
             nodes = self.nodes
+            node = nodes[cursor % len(nodes)]
             try:
-                response = await self._attempt(nodes[cursor % len(nodes)], *prepared)
+                response = await self._attempt(node, *prepared)
             except Unavailable:
                 self.refused += 1
+                self._avoid(node)
             except Unknown:
                 self.unknown += 1
+                self._avoid(node)
             else:
                 if response.status == 200:
                     self.times.append((begun_ns, monotonic_ns()))
@@ -101,13 +123,15 @@ class SteadyLoad(ABC):
                     self.unknown += 1
                 else:
                     self.refused += 1
+                if response.status in (503, 504, 507):
+                    self._avoid(node)
             cursor += 1
             await asyncio.sleep(_BETWEEN_TRIES_S)
         self.given_up += 1
 
     async def _attempt(self, node: int, method: str, key: str, value: str) -> Response:
         idle = self._idle.setdefault(node, [])
-        connection = idle.pop() if idle else self._cluster.connection(node, self.try_timeout_s)
+        connection = idle.pop() if idle else self._cluster.connection(node, self._attempt_timeout_s)
         body = value.encode() if method == "PUT" else b""
         response = await connection.request(method, f"/key/{key}", body, (("Accept", "application/octet-stream"),))
         if len(idle) < _CONNECTIONS_MAX:
@@ -115,6 +139,21 @@ class SteadyLoad(ABC):
         else:
             connection.close()
         return response
+
+    def _avoid(self, node: int) -> None:
+        """Take a node that has failed out of the rotation for a second, if that is enabled and others remain."""
+        if not self._avoids_failed_nodes:
+            return
+        for connection in self._idle.pop(node, []):
+            connection.close()  # the address may belong to another machine by now
+        others = [other for other in self.nodes if other != node]
+        if node in self.nodes and others:
+            self.nodes = others
+            asyncio.get_running_loop().call_later(_AVOID_S, self._stop_avoiding, node)
+
+    def _stop_avoiding(self, node: int) -> None:
+        if node not in self.nodes and node in self._members:
+            self.nodes = [*self.nodes, node]
 
     @abstractmethod
     def _prepare(self, number: int) -> tuple[str, str, str]:
@@ -130,10 +169,14 @@ class SteadyLoad(ABC):
         ends = [ended for begun, ended in self.times if begun >= since_ns]
         return (min(ends) - since_ns) / NS_PER_MS if ends else None
 
+    def wait_for_success(self, since_ns: int) -> float:
+        """Wait until a request that started after `since_ns` succeeds, and return `gap_ms`. Raises TimeoutError."""
+        wait_until(lambda: self.gap_ms(since_ns) is not None, "a request succeeds", poll_ms=10)
+        return self.gap_ms(since_ns) or 0.0
+
     def longest_gap_ms(self, from_ns: int, to_ns: int) -> float:
-        """Returns the longest time between the two moments in which nothing succeeded."""
-        moments = [from_ns, *(ended for _, ended in list(self.times) if from_ns <= ended <= to_ns), to_ns]
-        return max(after - before for before, after in itertools.pairwise(moments)) / NS_PER_MS
+        """Return the longest time between the two moments in which no request succeeded."""
+        return longest_gap_ms([self], from_ns, to_ns)
 
 
 class Writer(SteadyLoad):
@@ -143,8 +186,10 @@ class Writer(SteadyLoad):
     latest: tuple[str, str] | None = None
     """The key and value of the last write that was acknowledged."""
 
-    def __init__(self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None) -> None:
-        super().__init__(cluster, rate, nodes)
+    def __init__(
+        self, cluster: LoadTarget, rate: float, nodes: Sequence[int] | None = None, *, avoids_failed_nodes: bool = False
+    ) -> None:
+        super().__init__(cluster, rate, nodes, avoids_failed_nodes=avoids_failed_nodes)
         self.acknowledged = {}
 
     def _prepare(self, number: int) -> tuple[str, str, str]:
@@ -159,8 +204,16 @@ class Writer(SteadyLoad):
 class Reader(SteadyLoad):
     """Linearizable reads. Each one reads the key whose write was the last to be acknowledged when the read started."""
 
-    def __init__(self, cluster: LoadTarget, rate: float, writer: Writer, nodes: Sequence[int] | None = None) -> None:
-        super().__init__(cluster, rate, nodes)
+    def __init__(
+        self,
+        cluster: LoadTarget,
+        rate: float,
+        writer: Writer,
+        nodes: Sequence[int] | None = None,
+        *,
+        avoids_failed_nodes: bool = False,
+    ) -> None:
+        super().__init__(cluster, rate, nodes, avoids_failed_nodes=avoids_failed_nodes)
         self._writer = writer
         self.stale = 0
         """The number of reads that did not return the acknowledged value."""
@@ -175,6 +228,21 @@ class Reader(SteadyLoad):
 
     def _on_success(self, prepared: tuple[str, str, str], response: Response) -> None:
         self.stale += response.body.decode() != prepared[2]
+
+
+def longest_gap_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:
+    """Returns the longest time between the two moments in which no request of any load succeeded."""
+    ends = sorted(ended for load in loads for _, ended in list(load.times) if from_ns <= ended <= to_ns)
+    moments = [from_ns, *ends, to_ns]
+    return max(after - before for before, after in itertools.pairwise(moments)) / NS_PER_MS
+
+
+def slowest_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:
+    """Returns the longest time that a request took, including all tries, among those that ended between the two
+    moments.
+    """
+    took = [ended - begun for load in loads for begun, ended in list(load.times) if from_ns <= ended <= to_ns]
+    return max(took, default=0) / NS_PER_MS
 
 
 @contextlib.contextmanager
@@ -193,16 +261,16 @@ def running(*loads: Runnable) -> Iterator[None]:
         loop.call_soon_threadsafe(done.set)
         thread.join(_FINISH_TIMEOUT_S)
         if thread.is_alive():
-            raise TimeoutError(f"requests were still under way {_FINISH_TIMEOUT_S} s after the last one began")
+            raise TimeoutError(f"requests were still in flight {_FINISH_TIMEOUT_S} s after the last one began")
         loop.close()
 
 
 def lost_writes(cluster: LoadTarget, writer: Writer, nodes: Sequence[int] | None = None) -> list[str]:
     """Returns the acknowledged keys that a linearizable read does not show. Each key is read from one of `nodes`
     (default: all). Stale reads come first, since they are faster, and a key that they show is there. A node that cannot
-    serve a read at the moment has lost nothing, and is asked again. Raises Unavailable if that continues.
+    serve a read at the moment has lost nothing, and is readers again. Raises Unavailable if that continues.
     """
-    asked = list(range(cluster.nodes) if nodes is None else nodes) * _READS_AT_ONCE
+    readers = list(range(cluster.nodes) if nodes is None else nodes) * _READS_AT_ONCE
 
     async def check(cursor: int, node: int) -> list[str]:
         client = RetryingClient([node], connect=cluster.connection)
@@ -213,14 +281,14 @@ def lost_writes(cluster: LoadTarget, writer: Writer, nodes: Sequence[int] | None
             return response.status == 200 and response.body.decode() == value
 
         lost = []
-        for key, value in list(writer.acknowledged.items())[cursor :: len(asked)]:
+        for key, value in list(writer.acknowledged.items())[cursor :: len(readers)]:
             if not await shows(key, value, "stale") and not await shows(key, value, "linearizable"):
                 lost.append(key)
         client.close()
         return lost
 
     async def check_all() -> list[str]:
-        checks = (check(cursor, node) for cursor, node in enumerate(asked))
+        checks = (check(cursor, node) for cursor, node in enumerate(readers))
         return [key for lost in await asyncio.gather(*checks) for key in lost]
 
     return asyncio.run(check_all())

@@ -1,4 +1,4 @@
-"""The processor time that the api process spends on one request, at one and at many connections.
+"""Measures the CPU time that the api process spends on one request, at one and at many connections.
 
     python -m bench api-cpu [--requests 20000] [--rounds 3] [--beside ../older]
 
@@ -10,15 +10,12 @@ so that changes in the machine's speed affect both. Each figure is the median of
 from __future__ import annotations
 
 import argparse
-import selectors
-import socket
 import statistics
-from collections.abc import Sequence
 from contextlib import ExitStack
-from itertools import cycle, islice
 from pathlib import Path
 
 from bench.harness.cluster import ROOT, LocalCluster
+from bench.load.player import play_once
 from bench.perf.request_cost import CpuUsage
 
 CONNECTIONS = (1, 32)
@@ -43,36 +40,12 @@ REQUESTS = {
 }
 
 
-def send_all(ports: Sequence[int], requests: Sequence[bytes], connections: int) -> None:
-    """Sends requests and reads the answers. All answers must be small and report success, so that each arrives in one
-    piece. The connections go to the ports in turn.
-    """
-    left = iter(requests)
-    selector = selectors.DefaultSelector()
-    clients = [socket.create_connection(("127.0.0.1", port), timeout=10) for port in islice(cycle(ports), connections)]
-    for client in clients:
-        selector.register(client, selectors.EVENT_READ)
-        client.sendall(next(left))
-    answered = 0
-    while answered < len(requests):
-        for key, _ in selector.select(10):
-            client = key.fileobj  # type: ignore[assignment]
-            reply = client.recv(65536)
-            if not reply.startswith((b"HTTP/1.1 200 ", b"$", b"+", b":")):
-                raise ValueError(f"the node answered {reply!r}")
-            answered += 1
-            if (request := next(left, None)) is not None:
-                client.sendall(request)
-    for client in clients:
-        client.close()
-    selector.close()
-
-
 def cpu_us(cluster: LocalCluster, request: bytes, requests: int, connections: int) -> float:
     """Return the CPU time of the api process per request, in µs."""
     pids = [cluster.pids(0)["api"]]
     before = CpuUsage.of(pids)
-    send_all([cluster.ports(0)["native" if request.startswith(b"*") else "http"]], [request] * requests, connections)
+    protocol, port = ("redis", "native") if request.startswith(b"*") else ("http", "http")
+    play_once(protocol, [request] * requests, [cluster.ports(0)[port]], connections=connections)
     return CpuUsage.of(pids).minus(before).cpu_us / requests
 
 

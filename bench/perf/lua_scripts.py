@@ -16,7 +16,8 @@ from collections.abc import Callable
 import redis
 
 from bench.harness.cluster import LocalCluster
-from bench.perf.api_cpu import send_all
+from bench.load.dialects import redis_command
+from bench.load.player import play_once
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns, sleep_ms
 
 CLIENTS = ((1, "the leader"), (1, "a follower"), (64, "the leader"), (64, "a follower"), (64, "all nodes"))
@@ -31,23 +32,13 @@ _PAUSE_MS = 5
 """The pause between the requests of a client whose latency is measured."""
 
 
-def encoded(*words: str) -> bytes:
-    return b"*%d\r\n%b" % (len(words), b"".join(b"$%d\r\n%b\r\n" % (len(word), word.encode()) for word in words))
-
-
 def rates(ports: list[int], clients: int, count: int) -> tuple[float, float]:
     """Returns how many SETs and how many scripts finish in a second."""
-    name = redis.Redis(port=ports[0]).script_load(COMPARE_AND_DELETE)
+    sha = redis.Redis(port=ports[0]).script_load(COMPARE_AND_DELETE)
     keys = [f"lock:{number}" for number in range(count)]
-    found = []
-    for requests in (
-        [encoded("SET", key, "token") for key in keys],
-        [encoded("EVALSHA", name, "1", key, "token") for key in keys],
-    ):
-        begun_ns = monotonic_ns()
-        send_all(ports, requests, clients)
-        found.append(count * NS_PER_S / (monotonic_ns() - begun_ns))
-    return found[0], found[1]
+    sets = [redis_command("SET", key, "token") for key in keys]
+    scripts = [redis_command("EVALSHA", sha, "1", key, "token") for key in keys]
+    return play_once("redis", sets, ports, connections=clients), play_once("redis", scripts, ports, connections=clients)
 
 
 def p99s_ms(port: int, script: str, seconds: float) -> list[float]:

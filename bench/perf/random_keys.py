@@ -2,66 +2,44 @@
 
     python -m bench random-keys [--nodes 5] [--keys 100000] [--rounds 5] [--requests 300000] [--program DIR]
 
-`redis-benchmark` runs beside each node, with 16 connections and 16 requests pipelined on each. Meanwhile 200 of the
-keys are written per second, in batches of 100. Each line has the rate of all nodes together, and the processor time
-that the api and storage processes spent on one request. Unlike rates, it depends little on what else the machine does.
+Each node gets 16 connections, with 16 requests pipelined on each. Reads are stale. Meanwhile 200 of the keys are
+written per second, in batches of 100. Each line has the rate of all nodes together, and the CPU time that each kind of
+process spent on one request. Unlike the rate, that time depends little on what else the machine does.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import random
-import socket
 import statistics
-import subprocess
 import threading
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
 
 from bench.harness.cluster import ROOT, LocalCluster
+from bench.load.dialects import RespDialect, redis_command
+from bench.load.player import play_once
 from bench.perf.request_cost import CpuUsage
-from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
-VALUE = b"x" * 100
+VALUE = "x" * 100
 WRITTEN_AT_ONCE = 100
 WRITES_EVERY_S = 0.5
 _CONNECTIONS = 16
+"""The number of connections to each node."""
 _PIPELINED = 16
-_STALE = "2"
-"""The number of the Redis database that serves stale reads."""
 _KEYS_AT_ONCE = 500
 
 
-def key(number: int) -> bytes:
-    """Returns a key as redis-benchmark names it."""
-    return b"key:%012d" % number
+def key(number: int) -> str:
+    return f"key:{number:012d}"
 
 
-class BulkClient:
-    """A minimal Redis client for MSET and MGET."""
-
-    def __init__(self, address: tuple[str, int]) -> None:
-        self._socket = socket.create_connection(address, timeout=60)
-        self._answers = self._socket.makefile("rb")
-
-    def set(self, keys: list[bytes]) -> None:
-        self._send([b"MSET", *[part for name in keys for part in (name, VALUE)]])
-        answer = self._answers.readline()
-        assert answer == b"+OK\r\n", answer
-
-    def get(self, keys: list[bytes]) -> None:
-        self._send([b"MGET", *keys])
-        answer = self._answers.readline()
-        assert answer == b"*%d\r\n" % len(keys), answer
-        self._answers.read(len(keys) * len(b"$%d\r\n%b\r\n" % (len(VALUE), VALUE)))
-
-    def _send(self, parts: list[bytes]) -> None:
-        self._socket.sendall(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p) for p in parts))
-
-    def close(self) -> None:
-        self._answers.close()
-        self._socket.close()
+def _mset(numbers: Iterable[int]) -> bytes:
+    return redis_command("MSET", *(word for number in numbers for word in (key(number), VALUE)))
 
 
 class RandomKeysBenchmark:
@@ -69,48 +47,55 @@ class RandomKeysBenchmark:
 
     def __init__(self, cluster: LocalCluster, keys: int) -> None:
         self._cluster, self._keys = cluster, keys
-        self._addresses = [(cluster.host, cluster.ports(node)["native"]) for node in range(cluster.nodes)]
+        self._ports = [cluster.ports(node)["native"] for node in range(cluster.nodes)]
         pids = [cluster.pids(node) for node in range(cluster.nodes)]
         self._pids = {name: [of[name] for of in pids] for name in ("api", "consensus", "storage")}
 
     def load(self) -> None:
-        """Writes all keys, and reads each once at every node."""
-        clients = [BulkClient(address) for address in self._addresses]
-        for action in (clients[self._cluster.leader()].set, *[client.get for client in clients]):
-            for first in range(0, self._keys, _KEYS_AT_ONCE):
-                action([key(number) for number in range(first, min(first + _KEYS_AT_ONCE, self._keys))])
-        for client in clients:
-            client.close()
+        """Write all keys, and read each once at every node to fill its caches."""
+        groups = [range(at, min(at + _KEYS_AT_ONCE, self._keys)) for at in range(0, self._keys, _KEYS_AT_ONCE)]
+        play_once("redis", map(_mset, groups), [self._ports[self._cluster.leader()]], connections=1)
+        for port in self._ports:
+            play_once("redis", (redis_command("MGET", *map(key, group)) for group in groups), [port], connections=1)
 
     def run(self, command: str, requests: int) -> tuple[float, dict[str, float]]:
-        """Sends `requests` to each node. Returns the rate of all, and the processor time of one in µs by process."""
-        stopping = threading.Event()
-        writing = threading.Thread(target=self._write, args=(stopping,))
-        writing.start()
-        before, begun_ns = {name: CpuUsage.of(pids) for name, pids in self._pids.items()}, monotonic_ns()
-        load = ["-t", command, "-r", str(self._keys), "-n", str(requests), "-d", str(len(VALUE))]
-        load += ["-P", str(_PIPELINED), "-c", str(_CONNECTIONS), "--dbnum", _STALE, "-q"]
-        benchmarks = [
-            subprocess.Popen(["redis-benchmark", "-h", host, "-p", str(port), *load], stdout=subprocess.DEVNULL)
-            for host, port in self._addresses
-        ]
-        failures = [benchmark.wait() for benchmark in benchmarks]
-        assert not any(failures), "redis-benchmark failed"
-        total, seconds = requests * len(benchmarks), (monotonic_ns() - begun_ns) / NS_PER_S
-        spent = {name: CpuUsage.of(pids).minus(before[name]).cpu_us / total for name, pids in self._pids.items()}
-        stopping.set()
-        writing.join()
-        return total / seconds, spent
+        """Send `requests` of the command "get" or "set" to each node.
+
+        Returns the requests per second of all nodes together, and the CPU time per request in µs, by process.
+        """
+        total = requests * len(self._ports)
+        value = [VALUE] if command == "set" else []
+        prepared = [redis_command(command.upper(), key(random.randrange(self._keys)), *value) for _ in range(total)]
+        connections, stale = _CONNECTIONS * len(self._ports), RespDialect("stale").greeting
+        with self._background_writes():
+            before = {name: CpuUsage.of(pids) for name, pids in self._pids.items()}
+            rate = play_once(
+                "redis", prepared, self._ports, connections=connections, pipeline=_PIPELINED, greeting=stale
+            )
+            spent = {name: CpuUsage.of(pids).minus(before[name]).cpu_us / total for name, pids in self._pids.items()}
+        return rate, spent
 
     def memory_bytes(self) -> int:
         pids = [pid for node in range(self._cluster.nodes) for pid in self._cluster.pids(node).values()]
         return sum(psutil.Process(pid).memory_full_info().pss for pid in pids)
 
-    def _write(self, stopping: threading.Event) -> None:
-        writer = BulkClient(self._addresses[0])
-        while not stopping.wait(WRITES_EVERY_S):
-            writer.set([key(random.randrange(self._keys)) for _ in range(WRITTEN_AT_ONCE)])
-        writer.close()
+    @contextlib.contextmanager
+    def _background_writes(self) -> Iterator[None]:
+        """Overwrite random keys in a separate thread during the block, which invalidates cached values."""
+        stopping = threading.Event()
+
+        def write() -> None:
+            while not stopping.wait(WRITES_EVERY_S):
+                numbers = [random.randrange(self._keys) for _ in range(WRITTEN_AT_ONCE)]
+                play_once("redis", [_mset(numbers)], self._ports[:1], connections=1)
+
+        with ThreadPoolExecutor(1) as thread:
+            writing = thread.submit(write)
+            try:
+                yield
+            finally:
+                stopping.set()
+            writing.result()
 
 
 def main() -> int:

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.harness.cluster import ROOT, TIMEOUT_MS
-from bench.harness.encrypted import EncryptedHosts
 from bench.harness.machines import RELEASED, MachineCluster
 from vaultdb.client import Client
 from vaultdb.errors import Unavailable, VaultError
@@ -84,16 +83,14 @@ class WebhookReceiver:
         self._server.server_close()
 
 
-class MonitoredCluster(EncryptedHosts, MachineCluster):
+class MonitoredCluster(MachineCluster):
     """A secured cluster with a monitor. The hosts share one directory of keys, from which each node reads its own."""
-
-    init_options = ("--secure",)
 
     def __init__(self, *, quiet_s: float, is_released: bool) -> None:
         """`quiet_s` is the length of the quiet scenario. With `is_released`, the nodes start with the released
         version.
         """
-        super().__init__(spares=0, disk_bytes=DISK_BYTES)
+        super().__init__(spares=0, disk_bytes=DISK_BYTES, is_secure=True)
         self.quiet_s = quiet_s
         if is_released:
             self.install_release(RELEASED, range(self.nodes))

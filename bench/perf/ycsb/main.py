@@ -17,7 +17,6 @@ import platform
 import re
 import shutil
 import statistics
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
@@ -25,7 +24,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
-from bench.harness.cluster import ROOT
+from bench.harness.cluster import checkout
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
@@ -153,14 +152,6 @@ def run(bench: YcsbBenchmark, rows: Sequence[YcsbRow]) -> dict[YcsbRow, dict[str
         if row == COLD:
             bench.warm_up()
     return found
-
-
-def checkout(commit: str, directory: Path) -> Path:
-    """Extracts the files of a commit of this repository. Raises CalledProcessError if it does not exist."""
-    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
-    directory.mkdir()
-    subprocess.run(["tar", "-x", "-C", directory], input=packed, check=True)
-    return directory
 
 
 def conditions(

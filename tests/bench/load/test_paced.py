@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.load import paced
-from bench.load.paced import DONE, PacedClients, RepeatedRequest
+from bench.load.paced import DONE, LoadStats, PacedClients
 
 _REQUEST = b"how are you?"
 
@@ -19,9 +19,6 @@ class _Answering(socketserver.BaseRequestHandler):
         asked = b""
         while data := self.request.recv(4096):
             asked += data
-            if asked.startswith(b"hello "):
-                asked = asked[6:]
-                self.request.sendall(b"hello")
             while asked.startswith(_REQUEST):
                 asked = asked[len(_REQUEST) :]
                 if self.server.left == 0:  # type: ignore[attr-defined]
@@ -41,17 +38,24 @@ def server() -> Iterator[socketserver.ThreadingTCPServer]:
         running.shutdown()
 
 
-def test_each_request_of_the_rate_is_answered(server: socketserver.ThreadingTCPServer) -> None:
-    """Promise: as many as are due, however late they are. Catches: a client that waits for the server."""
-    found = paced.measure(RepeatedRequest(server.server_address[1], _REQUEST, b"hello "), 1_000, 0.3, 3)
-    assert server.left == 1_000_000 - 300 - 1  # type: ignore[attr-defined]  # the first tells how long answers are
-    assert 0 < found.p50_ms <= found.p99_ms
+def _offer(server: socketserver.ThreadingTCPServer) -> LoadStats:
+    """Send 300 requests in 0.3 s on three connections."""
+    with PacedClients([server.server_address[1]], 3, lambda reply: DONE if reply == b"very well" else None) as clients:
+        return clients.offer([_REQUEST], 1_000, 0.3, paced.ANSWER_TIMEOUT_S)
 
 
-def test_a_server_that_hangs_up_is_no_figure(server: socketserver.ThreadingTCPServer) -> None:
+def test_every_scheduled_request_is_sent_however_late_the_replies_are(server: socketserver.ThreadingTCPServer) -> None:
+    stats = _offer(server)
+    assert server.left == 1_000_000 - 300  # type: ignore[attr-defined]
+    assert stats.counts() == {DONE: 300}
+    assert 0 < paced.percentile(stats.times_ms(), 0.5) <= paced.percentile(stats.times_ms(), 0.99)
+
+
+def test_a_closed_connection_is_not_counted_as_a_reply(server: socketserver.ThreadingTCPServer) -> None:
     server.left = 10  # type: ignore[attr-defined]
-    with pytest.raises(ConnectionError):
-        paced.measure(RepeatedRequest(server.server_address[1], _REQUEST), 1_000, 0.3, 3)
+    counts = _offer(server).counts()
+    assert counts.keys() == {DONE, paced.HUNG_UP}
+    assert counts[DONE] <= 12, "the server's three threads may race for the last reply"
 
 
 def test_a_request_without_a_free_connection_is_told(server: socketserver.ThreadingTCPServer) -> None:

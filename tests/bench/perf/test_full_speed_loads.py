@@ -1,0 +1,47 @@
+"""The benchmarks that send their requests with `play_once`, each run with a few requests on one node."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from bench.harness.cluster import LocalCluster
+from bench.load.dialects import redis_command
+from bench.load.player import play_once
+from bench.perf import api_cpu, lua_scripts, random_keys
+
+pytestmark = [pytest.mark.system, pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(1) as running:
+        yield running
+
+
+def test_a_failed_request_is_an_error_and_not_a_rate(cluster: LocalCluster) -> None:
+    with pytest.raises(OSError, match="1 requests failed"):
+        play_once("redis", [redis_command("GET")], [cluster.ports(0)["native"]], connections=1)
+
+
+def test_api_cpu_sends_every_kind_of_request(cluster: LocalCluster) -> None:
+    cluster.put(0, "bench", "1")
+    for request in api_cpu.REQUESTS.values():
+        assert api_cpu.cpu_us(cluster, request, requests=20, connections=4) > 0
+    assert cluster.get(0, "count") == "20"
+
+
+def test_lua_scripts_delete_the_keys_that_were_set(cluster: LocalCluster) -> None:
+    assert min(lua_scripts.rates([cluster.ports(0)["native"]], clients=4, count=20)) > 0
+    assert cluster.get(0, "lock:19") is None
+
+
+def test_random_keys_are_loaded_read_and_written(cluster: LocalCluster) -> None:
+    benchmark = random_keys.RandomKeysBenchmark(cluster, keys=600)
+    benchmark.load()
+    assert cluster.get(0, random_keys.key(599)) == random_keys.VALUE
+    for command in ("get", "set"):
+        rate, cpu_us = benchmark.run(command, requests=300)
+        assert min(rate, cpu_us["api"]) > 0
