@@ -7,9 +7,10 @@ from collections.abc import Iterator
 import pytest
 
 from bench.faults import overload
-from bench.faults.overload import MemorySampler, paused
+from bench.faults.overload import MemorySampler
 from bench.harness.cluster import LocalCluster
 from bench.load import paced
+from bench.load.dialects import http_request
 from bench.load.paced import DONE, NO_ANSWER, LoadStats, PacedClients
 from tests.processes import wait_until
 from vaultdb import limits
@@ -30,10 +31,10 @@ def three() -> Iterator[LocalCluster]:
 
 def offered(cluster: LocalCluster, stopped: list[int], value: str, rate: float, connections: int) -> LoadStats:
     """What became of writes of this value, while these nodes were stopped. No process may grow without a bound."""
-    requests = [overload.http("PUT", f"/key/{number}", value) for number in range(100)]
+    requests = [http_request("PUT", f"/key/{number}", value) for number in range(100)]
     ports = [cluster.ports(node)["http"] for node in range(NODES) if node not in stopped]
     with PacedClients(ports, connections, paced.classify_http) as clients:
-        with MemorySampler(cluster) as memory, paused(cluster, *stopped):
+        with MemorySampler(cluster) as memory, cluster.paused(*stopped):
             tally = clients.offer(requests, rate, SECONDS)
         assert memory.peak_mb[0] < MEMORY_MB_MAX, memory.peak_mb
         cluster.leader()

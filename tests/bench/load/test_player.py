@@ -135,6 +135,6 @@ def test_durations_are_exact_to_two_percent(tmp_path: Path) -> None:
     shown = "".join(f'printf("%.9f ", step_ms(step_of({ns}ull)));' for ns in durations_ns)
     source = tmp_path / "durations.c"
     source.write_text(f'#define main play\n#include "player.c"\n#undef main\nint main(void) {{ {shown} }}\n')
-    subprocess.run(["cc", "-I", ROOT / "bench", "-o", tmp_path / "durations", source], check=True)
+    subprocess.run(["cc", "-I", ROOT / "bench/load", "-o", tmp_path / "durations", source], check=True)
     found_ms = map(float, subprocess.check_output(tmp_path / "durations").split())
     assert [ms * 1e6 for ms in found_ms] == pytest.approx(durations_ns, rel=0.016)
