@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, NoReturn, Protocol, cast
 from urllib.parse import unquote_to_bytes
 
 from tests.api.conversation import READ_BYTES, Client, Conversation, turns
@@ -19,17 +19,19 @@ from tests.api.keys import StoreKeys
 from tests.api.siblings import Store
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.backup import Backup
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.endpoints import batches
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.endpoints.batches import BatchItems
-from vaultdb.api.http.endpoints.cluster import AdminRequest
-from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.endpoints.auth import TokenPlan
+from vaultdb.api.http.routing.route import RangePlan
 from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, write
-from vaultdb.api.model.results import ApiCounters, Digest, ReadResult, WriteResult
+from vaultdb.api.model.results import Digest, ReadResult, WriteResult
+from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.errors import Conflict, Unavailable
 from vaultdb.kv.commands import Command
 
@@ -79,9 +81,9 @@ class FakeService:
             self._fail()
         return StoreKeys(self.store).values([key], level).result()
 
-    def open(self, plan: RangePlan) -> Any:
-        """Ranges have lanes of their own (tests/api/ranges.py)."""
-        raise Unavailable(f"no ranges here: {plan}")
+    def open(self, plan: RangePlan) -> NoReturn:  # noqa: ARG002
+        """Ranges have their own front ends, in tests/api/ranges.py."""
+        raise Unavailable("no ranges here")
 
     def status(self) -> dict[str, Any]:
         return {"node": "node0"}
@@ -107,8 +109,8 @@ class FakeService:
         manifest = self.store.make_checkpoint(directory / "made")
         return Backup(directory / "made", manifest, partial(shutil.rmtree, directory))
 
-    def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, dict[str, Any]]:
-        raise Conflict(f"no tokens here: {plan}, {body!r}")
+    def tokens(self, plan: TokenPlan, body: bytes) -> tuple[int, dict[str, Any]]:  # noqa: ARG002
+        raise Conflict("no tokens here")
 
     def _fail(self) -> None:
         if self.store.failure is not None:
@@ -122,8 +124,14 @@ class FakeLoopService(AwaitableKeys, StoreKeys):
         super().__init__(service.store)
         self.service = service
 
-    async def open(self, plan: RangePlan) -> Any:
-        return self.service.open(plan)
+    @property
+    def scans(self) -> NoReturn:
+        raise Unavailable("no ranges here")
+
+    async def watch(self, *_: object) -> NoReturn:
+        raise Unavailable("no ranges here")
+
+    history = watch
 
     async def status(self) -> dict[str, Any]:
         return self.service.status()
@@ -143,8 +151,8 @@ class FakeLoopService(AwaitableKeys, StoreKeys):
     async def digest(self) -> Digest:
         return self.service.digest()
 
-    async def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, dict[str, Any]]:
-        return self.service.tokens(plan, body)
+    async def tokens(self, _request: TokenRequest) -> NoReturn:
+        raise Conflict("no tokens here")
 
 
 class FlaskFrontend:

@@ -7,11 +7,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from tests.api.siblings import Store
-from vaultdb.api.gateway.reads import OnValues
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome, decode_failure
-from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.gateway.writes import decode_failure
+from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.results import ReadValues, Versioned, WriteResult
+from vaultdb.api.model.results import OnOutcomes, OnValues, ReadValues, Versioned, WriteOutcome, WriteResult
 from vaultdb.errors import VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.kv.store import DONE, FAILED

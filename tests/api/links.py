@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import read, write
-from vaultdb.api.model.results import ApiCounters, ReadResult, WriteResult
+from vaultdb.api.model.results import ReadResult, WriteResult
 from vaultdb.config import ApiSettings
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns

@@ -17,14 +17,16 @@ from tests.api.conversation import Conversation, SlowClient, turns
 from tests.api.frontends import Reply
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.http.endpoints.scans import RangePlan
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.protocol.streams import BlockingStream
+from vaultdb.api.http.routing import dispatch
+from vaultdb.api.http.routing.route import RangePlan
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ApiCounters, ReadResult
+from vaultdb.api.model.results import ReadResult
 from vaultdb.config import ApiSettings
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.wire import ipc
@@ -326,7 +328,7 @@ class Blocking:
         return self._wait_for(self._node.read(key, level=level))
 
     def open(self, plan: RangePlan) -> HttpResponse | BlockingStream:
-        opened = self._wait_for(self._node.open(plan))
+        opened = self._wait_for(dispatch.execute(self._node, plan, b""))
         if isinstance(opened, HttpResponse):
             return opened
         return BlockingStream(

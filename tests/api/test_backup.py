@@ -26,10 +26,11 @@ from vaultdb import limits
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway import backup as backups
 from vaultdb.api.gateway.backup import Backup, BackupManager
-from vaultdb.api.http.endpoints.cluster import AdminRequest
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.model import node as nodes
-from vaultdb.api.model.results import ApiCounters, CheckpointInfo
+from vaultdb.api.model.admin import AdminRequest
+from vaultdb.api.model.results import CheckpointInfo
 from vaultdb.errors import Busy, IoFailed, Unavailable
 from vaultdb.runtime import checkpoint
 from vaultdb.runtime.checkpoint import Manifest

@@ -13,9 +13,9 @@ import pytest
 from tests.api.raw_http import rest_of, statuses
 from tests.certificates import made_certificates
 from tests.processes import PATIENCE_S
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.model.results import ApiCounters
 from vaultdb.api.transport.listeners import Listeners
 from vaultdb.config import ApiSettings, SecuritySettings
 from vaultdb.net import tls_listener
@@ -100,7 +100,7 @@ def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(
     could learn that nobody takes it.
     """
     monkeypatch.setattr(tls_listener, "_SHUTDOWN_GRACE_S", PATIENCE_S)
-    monkeypatch.setattr("vaultdb.api.http.server.connections.SHUTDOWN_GRACE_MS", 1_000 * PATIENCE_S)
+    monkeypatch.setattr("vaultdb.api.http.server.state.SHUTDOWN_GRACE_MS", 1_000 * PATIENCE_S)
     files: dict[str, Any] = {**made_certificates(tmp_path)}
     security = SecuritySettings(**files)
 

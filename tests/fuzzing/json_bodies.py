@@ -12,6 +12,7 @@ from vaultdb.api.auth import token_table
 from vaultdb.api.http.endpoints import batches, cluster, transactions
 from vaultdb.api.http.endpoints.writes import parse_pairs
 from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.api.model import admin
 from vaultdb.errors import Rejected
 from vaultdb.kv import hashes
 from vaultdb.kv.validation import is_valid_command
@@ -106,7 +107,7 @@ _CHANGES = (
 @target([*_CHANGES, b'{"name": "desk7", "read": ["prices/"], "may": ["metrics"], "ttl_ms": 5}'], _WORDS)
 def json_of_orders(body: bytes) -> None:
     """POST /cluster/…, and /auth/…: a document, or Rejected."""
-    for operation in (cluster.CHANGE, cluster.TRANSFER):
+    for operation in (admin.CHANGE, admin.TRANSFER):
         _outcome(lambda body, operation=operation: cluster.parse_request(_admin(operation), body), body)  # type: ignore[misc]
     _outcome(token_table.parse_token_request, body)
     _outcome(lambda body: token_table.parse_role_request("desk", body), body)

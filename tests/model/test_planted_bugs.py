@@ -15,6 +15,7 @@ from tests.model.run import Failure, run
 from tests.model.world import Mismatch
 from vaultdb import Client
 from vaultdb.api.gateway import history
+from vaultdb.api.http.endpoints.history import _versions_response
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.client.expressions import compare_of
@@ -46,26 +47,39 @@ BUGS = {
         "get_at", TimeSearch._search, "yield from self._search_last_second()", "pass"
     ),
     "a value that is not kept reads as missing": Bug(
-        "http_get_at", history._state_at, "if found.rows else", "if found.rows and type(found.rows[0][1]) is not int else"
+        "http_get_at", history._state_at,
+        "if found.rows else", "if found.rows and type(found.rows[0][1]) is not int else"
     ),
-    "a rule keeps one change too few": Bug("get_at", PruneJob._should_remove, "== rule.count > 0", "== rule.count - 1 > 0"),
+    "a rule keeps one change too few": Bug(
+        "get_at", PruneJob._should_remove, "== rule.count > 0", "== rule.count - 1 > 0"
+    ),
     "the history keeps one revision too few": Bug(
         "scan_at", EventHistory._trimmed, "revision - oldest >=", "revision - oldest + 1 >="
     ),
-    "a purge leaves the values in the history": Bug("get_many_at", PurgeRequest.affects, "return ", "return False and "),
+    "a purge leaves the values in the history": Bug(
+        "get_many_at", PurgeRequest.affects, "return ", "return False and "
+    ),
     "a resumed watch gets purged values": Bug("Watch", PurgeRequest.affects, "return ", "return False and "),
-    "a purge leaves no trace": Bug("history", history._history, "in found.purges", "in ()"),
+    "a purge leaves no trace": Bug("history", _versions_response, "in found.purges", "in ()"),
     "messages appear as keys": Bug("diff", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
     "messages block an export": Bug("export", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
-    "two unknown states count as equal": Bug("diff", RetainedRangeSearch._difference, " and type(later) is not int", ""),
+    "two unknown states count as equal": Bug(
+        "diff", RetainedRangeSearch._difference, " and type(later) is not int", ""
+    ),
     "a diff forgets ttls and leases": Bug("diff", DiffSearch._row, "after = [*present]", "pass"),
-    "messages are sorted by channel": Bug("Subscriber", PubSubBroker._deliver, "zip(flat[::2], flat[1::2], strict=True)",
-        "sorted(zip(flat[::2], flat[1::2], strict=True))"),
-    "a revoked lease counts as expired": Bug("Keyspace", PubSubBroker._deliver, "by in (TTL_OVER, LEASE_ENDED)", "bool(by)"),
+    "messages are sorted by channel": Bug(
+        "Subscriber", PubSubBroker._deliver, "zip(flat[::2], flat[1::2], strict=True)",
+        "sorted(zip(flat[::2], flat[1::2], strict=True))"
+    ),
+    "a revoked lease counts as expired": Bug(
+        "Keyspace", PubSubBroker._deliver, "by in (TTL_OVER, LEASE_ENDED)", "bool(by)"
+    ),
     "a mirror keeps deleted keys": Bug("Mirror", MirrorState._follow, "self.values.pop(key, None)", "pass"),
     "an increment drops the ttl": Bug("redis_keys", PendingTransaction.increment, "len(versioned) == 4", "False"),
     "a reverse scan runs forwards": Bug("scan", Client.scan, "limit, reverse, keys_only", "limit, False, keys_only"),
-    "tomorrow means now": Bug("future", history.HistoryClient._revisions_at, "time_ms > now_ms + _CLOCK_SKEW_MS_MAX", "False"),
+    "tomorrow means now": Bug(
+        "future", history.HistoryClient._revisions_at, "time_ms > now_ms + _CLOCK_SKEW_MS_MAX", "False"
+    ),
     "numbers are compared as text": Bug(
         "transaction", compare_of, 'what="number", operand=str(operand)', "operand=str(operand).encode()"
     ),

@@ -6,7 +6,7 @@ from typing import Any
 
 from monitor.load import NO_LOAD, LoadMeter, quantile_ms
 from tests.monitor.fakes import status, times
-from vaultdb.api.model.results import ApiCounters
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.health.node_status import NodeStatus, parse_status
 from vaultdb.runtime.clock import NS_PER_S
 

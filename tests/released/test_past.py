@@ -10,7 +10,8 @@ from bench.harness.cluster import LocalCluster
 from tests.released import past, state
 from tests.released.documents import Document
 from tests.released.releases import read
-from vaultdb.api.http.protocol.params import format_time, parse_time
+from vaultdb.api.http.protocol.params import parse_time
+from vaultdb.api.model.history import format_time
 
 pytestmark = pytest.mark.system
 

@@ -8,16 +8,13 @@ from typing import Any, TypeVar, cast
 
 from tests.api.conversation import Client
 from tests.api.keys import StoreKeys
-from vaultdb.api.gateway.scans.scanner import RangePage
-from vaultdb.api.gateway.scans.views import PageReply
-from vaultdb.api.gateway.watches.changes import ChangesReply
-from vaultdb.api.gateway.watches.stream import WatchEncoder, WatchStream
-from vaultdb.api.http.endpoints.cluster import AdminRequest
-from vaultdb.api.http.endpoints.scans import ScanSpec, WatchSpec
-from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.gateway.watches.stream import WatchStream
+from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import ReadIndex
+from vaultdb.api.model.scans import PageReply, RangePage, Row, ScanSpec, ScanState
+from vaultdb.api.model.watches import ChangesReply, WatchEncoder, WatchSpec
 from vaultdb.api.resp.connection import RedisConnection, RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.session import RedisServerIdentity
@@ -56,7 +53,7 @@ class FakeNode(StoreKeys):
         some = found[: plan.limit]
         rows = [(key, None if plan.keys_only else self.store.data[key][0], self.store.data[key][1]) for key in some]
         cursor = found[len(some)].decode() if len(some) < len(found) else None
-        return RangePage(self.store.revision, cursor, shape(rows))
+        return RangePage(ScanState(self.store.revision, self.store.applied, plan.level.name, None), cursor, shape(rows))
 
     async def watch(self, plan: WatchSpec, form: WatchEncoder) -> WatchStream:
         raise Unavailable(f"no {plan} of {form} here: see tests/api/ranges.py for a node that has watches")

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from vaultdb.api.model.results import ApiCounters
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.resp import budget
 from vaultdb.api.resp.budget import SHARED_COMMANDS_MAX, CommandBudget
 from vaultdb.runtime.clock import NS_PER_MS

@@ -10,7 +10,7 @@ from tests.api.auth.test_access import ROOT, Stage
 from tests.resp.node import Connection, FakeNode, connections_of
 from tests.resp.wire import encoded, replies_of
 from vaultdb import limits
-from vaultdb.api.http.endpoints import auth
+from vaultdb.api.model import token_requests
 from vaultdb.api.model.node import Node
 from vaultdb.runtime.clock import monotonic_ns
 
@@ -82,7 +82,7 @@ def as_desk(rights: str, story: Callable[[Connection, FakeNode], Awaitable[None]
         stage = Stage()
         node = FakeNode(stage.store)
         stage.door._node = cast(Node, node)
-        made = await stage.order(auth.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
+        made = await stage.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
         connections = connections_of(node)
         connections.authenticator = stage.door
         connection = Connection(connections=connections)

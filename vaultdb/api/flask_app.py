@@ -13,19 +13,24 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.routing import BaseConverter
 
 from vaultdb import limits
-from vaultdb.api.gateway.backup import Backup
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.endpoints.batches import BatchItems
-from vaultdb.api.http.endpoints.cluster import AdminRequest
-from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.endpoints import batches, cluster
+from vaultdb.api.http.endpoints.auth import TokenPlan
+from vaultdb.api.http.endpoints.cluster import AdminPlan
+from vaultdb.api.http.endpoints.history import HistoryPlan
+from vaultdb.api.http.endpoints.scans import ScanPlan
+from vaultdb.api.http.endpoints.watches import WatchPlan
+from vaultdb.api.http.endpoints.writes import BatchPlan
 from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
 from vaultdb.api.http.protocol.checks import BodyLimit, Headers
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.protocol.streams import BlockingStream
 from vaultdb.api.http.routing import dispatch, routes
-from vaultdb.api.http.routing.dispatch import DispatchResult
-from vaultdb.api.http.routing.route import Plan
+from vaultdb.api.http.routing.route import Plan, RangePlan
+from vaultdb.api.model import admin
+from vaultdb.api.model.admin import AdminRequest
+from vaultdb.api.model.batches import BatchItems
+from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
@@ -58,9 +63,9 @@ class Service(Protocol):
 
     def admin(self, request: AdminRequest) -> dict[str, Any]: ...
 
-    def backup(self, *, is_stale: bool) -> Backup: ...
+    def backup(self, *, is_stale: bool) -> OpenBackup: ...
 
-    def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, dict[str, Any]]: ...
+    def tokens(self, plan: TokenPlan, body: bytes) -> tuple[int, dict[str, Any]]: ...
 
 
 Authenticate = Callable[[Headers, str], tuple[Service, Headers]]
@@ -102,9 +107,8 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
         if enter is not None and not routes.is_public(method, path):
             admitted, headers = enter(headers, flask.request.remote_addr or "")
         plan = routes.plan(method, path, flask.request.query_string, headers)
-        return _to_flask_response(
-            _execute_blocking(admitted, plan, b"" if method == "OPTIONS" else _body(plan, headers))
-        )
+        body = b"" if method == "OPTIONS" else _body(plan, headers)
+        return _to_flask_response(_execute_blocking(cast(Service, admitted), plan, body))
 
     @app.after_request
     def named(response: flask.Response) -> flask.Response:
@@ -145,10 +149,13 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
 
 
 class _AsyncService:
-    """Wraps a blocking `Service` in coroutines that never suspend, so that `dispatch.execute` can use it."""
+    """Wraps a blocking `Service` in coroutines that never suspend, so that `dispatch.execute` can use it as a node."""
 
-    def __init__(self, service: Service | None) -> None:
+    def __init__(self, service: Service) -> None:
         self._service = service
+
+    async def write(self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None) -> WriteResult:
+        return self._service.write(command, queued=queued, once=idempotency_key)
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
         method = getattr(self._service, name)
@@ -159,14 +166,26 @@ class _AsyncService:
         return call
 
 
-def _execute_blocking(service: Service | None, plan: Plan, body: bytes) -> DispatchResult:
-    coroutine = dispatch.execute(cast(Node, _AsyncService(service)), plan, body)
+def _execute_blocking(service: Service, plan: Plan, body: bytes) -> HttpResponse | BlockingStream:
+    """Execute a request. The first four cases are those in which `Service` differs from `Node`."""
+    match plan:
+        case BatchPlan():
+            items = batches.parse_items(body, plan.idempotency_key)
+            return batches.response(service.batch(items, plan.idempotency_key))
+        case ScanPlan() | WatchPlan() | HistoryPlan():
+            return service.open(plan)
+        case TokenPlan():
+            status, document = service.tokens(plan, body)
+            return responses.document(document, status)
+        case AdminPlan(operation=admin.BACKUP):
+            backup = service.backup(is_stale=plan.is_stale)
+            return BlockingStream(cluster.backup_headers(backup), backup.chunks(), backup.close)
     try:
-        coroutine.send(None)
+        dispatch.execute(cast(Node, _AsyncService(service)), plan, body).send(None)
     except StopIteration as end:
-        answer: DispatchResult = end.value
-        return answer
-    raise AssertionError("a service that blocks leaves nothing to wait for")
+        response: HttpResponse = end.value
+        return response
+    raise AssertionError("the coroutines of a blocking service never suspend")
 
 
 def _path() -> bytes:
@@ -196,11 +215,10 @@ def _body(plan: BodyLimit, headers: Headers) -> bytes:
     return body
 
 
-def _to_flask_response(answer: DispatchResult) -> flask.Response:
+def _to_flask_response(answer: HttpResponse | BlockingStream) -> flask.Response:
     headers = [(name.decode("latin-1").title(), value.decode("latin-1")) for name, value in answer.headers]
     if isinstance(answer, HttpResponse):
         return _UntypedResponse(answer.body, answer.status, headers)
-    chunks: Any = answer.chunks() if callable(answer.chunks) else answer.chunks
-    response = _UntypedResponse(chunks, 200, headers)
+    response = _UntypedResponse(answer.chunks, 200, headers)
     response.call_on_close(answer.close)
     return response

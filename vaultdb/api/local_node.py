@@ -10,12 +10,13 @@ from functools import partial
 from vaultdb.api.auth.write_audit import WriteAudit
 from vaultdb.api.gateway.backup import Backup, BackupManager
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import STATUS_TIMEOUT_MS, Gateway
 from vaultdb.api.gateway.ipc.channel import IpcTransport
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.endpoints.cluster import LOG_LEVEL, AdminRequest
-from vaultdb.api.model.results import ApiCounters, Fields
+from vaultdb.api.model.admin import LOG_LEVEL, AdminRequest
+from vaultdb.api.model.idempotency import IdempotencyKeys
+from vaultdb.api.model.results import Fields, OnOutcomes
+from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.status import cluster_health, report
 from vaultdb.config import NodeConfig
 from vaultdb.errors import Unavailable
@@ -98,7 +99,7 @@ class LocalNode(Gateway):
         with self._health_check_limit:
             return await cluster_health.check_cluster(self._config, await self.status(), token)
 
-    async def tokens(self, _plan: TokenRequest, _body: bytes) -> tuple[int, Fields]:
+    async def tokens(self, _request: TokenRequest) -> Fields:
         """Always raises Unavailable. This is only reached if the node requires no tokens, and then any client could
         give itself any rights. Another node of the cluster may require tokens.
         """

@@ -14,11 +14,13 @@ import zmq
 from vaultdb import __version__
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.flask_app import create_app
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.link import DealerLink
-from vaultdb.api.http.server.connections import HttpConnections, refusal_without_tls
+from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.server.state import refusal_without_tls
 from vaultdb.api.local_node import LocalNode
-from vaultdb.api.model.results import ApiCounters, Fields
+from vaultdb.api.model.results import Fields
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.server import RedisServer

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from vaultdb import versions
-from vaultdb.api.http.endpoints import cluster
+from vaultdb.api.model import admin
 from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, ChangeRefused
 from vaultdb.kv.machine import StateMachine
@@ -142,9 +142,9 @@ class InMemoryConsensus:
         match message:
             case [ipc.STATUS, instance_id, batch]:
                 self._reply(ipc.STATUS_REPLY, instance_id, batch, {"log_time_ms": self.clock_ms})
-            case [ipc.ADMIN, instance_id, batch, _, cluster.MEMBERS | cluster.MEMBERS_HERE, _]:
+            case [ipc.ADMIN, instance_id, batch, _, admin.MEMBERS | admin.MEMBERS_HERE, _]:
                 self._reply(ipc.ADMIN_DONE, instance_id, batch, self._members)
-            case [ipc.ADMIN, instance_id, batch, _, cluster.VERSIONS, _]:
+            case [ipc.ADMIN, instance_id, batch, _, admin.VERSIONS, _]:
                 self._reply(ipc.ADMIN_DONE, instance_id, batch, {"in_use": versions.NEWEST._asdict()})
             case [ipc.ADMIN, instance_id, batch, *_]:
                 error = ChangeRefused("an in-memory node is always the only member")

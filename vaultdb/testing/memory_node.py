@@ -16,13 +16,14 @@ from typing import Any, NoReturn, Self, TypeVar
 import uvloop
 from werkzeug.exceptions import NotFound as NoPage
 
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.model.results import ApiCounters
+from vaultdb.api.model.idempotency import IdempotencyKeys
+from vaultdb.api.model.results import OnOutcomes
 from vaultdb.client._core.nodes import DEFAULT_PORT
 from vaultdb.client._core.requests import seconds_of
 from vaultdb.client._transport import in_memory
@@ -216,7 +217,7 @@ class _FaultInjectingGateway(Gateway):
     async def health(self, _token: str) -> NoReturn:
         await self.status()
 
-    async def tokens(self, _plan: object, _body: bytes) -> NoReturn:
+    async def tokens(self, _request: object) -> NoReturn:
         await self.status()
 
     async def backup(self, *, is_stale: bool) -> NoReturn:  # noqa: ARG002

@@ -20,15 +20,15 @@ from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.login_throttle import BURST, INTERVAL_NS, LoginThrottle
 from vaultdb.api.auth.rights import ALL_RIGHTS, Rights
 from vaultdb.api.flask_app import create_app
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.readiness import NotReady
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome
-from vaultdb.api.http.endpoints import auth
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.protocol.checks import RequestKind
 from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.model import token_requests
+from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, write, write_all
-from vaultdb.api.model.results import ApiCounters, ReadValues
+from vaultdb.api.model.results import OnOutcomes, ReadValues, WriteOutcome
+from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.config import SecuritySettings
 from vaultdb.errors import (
@@ -166,10 +166,10 @@ class Stage(StoreKeys):
 
     async def order(self, operation: str, name: str = "", body: bytes = b"") -> dict[str, Any]:
         root = token_table.AccessToken("root", "", ALL_RIGHTS, 0, 0)
-        return (await token_admin.handle_request(self, root, TokenRequest(RequestKind.POST, operation, name), body))[1]
+        return await token_admin.handle_request(self, root, TokenRequest(operation, name, body))
 
     async def make(self, name: str = "desk") -> str:
-        made = await self.order(auth.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode())
+        made = await self.order(token_requests.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode())
         return str(made["token"])
 
     async def enter(self, token: str, path: bytes = b"/key/a") -> str:
@@ -194,11 +194,11 @@ def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
         with monkeypatch.context() as before:
             before.setattr(Stage, "commands_in_use", 4)
             await stage.make()
-            for operation, body in ((auth.CREATE, token), (auth.SET_ROLE, role)):
+            for operation, body in ((token_requests.CREATE, token), (token_requests.SET_ROLE, role)):
                 with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
                     await stage.order(operation, "dpo", body)
-        await stage.order(auth.CREATE, body=token)
-        assert [one["purge"] for one in (await stage.order(auth.LIST))["tokens"]] == [[], ["a/"]]
+        await stage.order(token_requests.CREATE, body=token)
+        assert [one["purge"] for one in (await stage.order(token_requests.LIST))["tokens"]] == [[], ["a/"]]
 
     staged(story)
 
@@ -211,7 +211,7 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
         token = await stage.make()
         assert await stage.enter(token) == "desk"
         assert await stage.enter(ROOT) == "root"
-        await stage.order(auth.REVOKE, "desk")
+        await stage.order(token_requests.REVOKE, "desk")
         with pytest.raises(Unauthorized, match="revoked"):
             await stage.enter(token)
         assert await stage.enter(ROOT) == "root"
@@ -277,7 +277,7 @@ def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | 
 
 def test_a_token_expires_by_the_clock_on_the_wall(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(stage: Stage) -> None:
-        made = await stage.order(auth.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
+        made = await stage.order(token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
         assert await stage.enter(made["token"]) == "day"
         monkeypatch.setattr(doors, "wall_ms", lambda: made["expires_ms"])
         with pytest.raises(Unauthorized, match="expired"):
@@ -343,18 +343,18 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
             return (await stage.door.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
 
         with pytest.raises(NotFound, match="no role named"):
-            await stage.order(auth.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["a/"]}')
-        made = await stage.order(auth.CREATE, body=b'{"name": "ann", "role": "trader"}')
+            await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
+        made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
         assert (made["role"], made["read"]) == ("trader", ["a/"])
         assert (await read(b"a/1"), await read(b"b/1")) == (True, False)
-        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
         assert (await read(b"a/1"), await read(b"b/1")) == (False, True)
         with pytest.raises(Conflict, match="ann"):
-            await stage.order(auth.DELETE_ROLE, "trader")
-        await stage.order(auth.REVOKE, "ann")
-        await stage.order(auth.DELETE_ROLE, "trader")
-        assert await stage.order(auth.LIST_ROLES) == {"roles": []}
+            await stage.order(token_requests.DELETE_ROLE, "trader")
+        await stage.order(token_requests.REVOKE, "ann")
+        await stage.order(token_requests.DELETE_ROLE, "trader")
+        assert await stage.order(token_requests.LIST_ROLES) == {"roles": []}
 
     staged(story)
 
@@ -363,17 +363,17 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     """Promise: clients of Redis' protocol need not log in again. Caught: they got NOAUTH with a valid token."""
 
     async def story(stage: Stage) -> None:
-        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["a/"]}')
-        made = await stage.order(auth.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
+        made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
         login = RedisLogin(stage.door, "1.2.3.4")
         await stage.door.refresh()
         login.authenticate(made["token"].encode())
-        await stage.order(auth.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
         await stage.door.refresh()
         assert login.authorized_node() is not None
         assert login.principal is not None
         assert login.principal.rights.read == (b"b/",)
-        await stage.order(auth.REVOKE, "ann")
+        await stage.order(token_requests.REVOKE, "ann")
         await stage.door.refresh()
         assert login.authorized_node() is None
 
@@ -404,17 +404,15 @@ def test_a_role_gives_nothing_that_who_sets_it_lacks() -> None:
     """Nor does a token that is made with one."""
 
     async def story(stage: Stage) -> None:
-        await stage.order(auth.SET_ROLE, "all", b'{"read": [""]}')
+        await stage.order(token_requests.SET_ROLE, "all", b'{"read": [""]}')
         clerk = token_table.AccessToken("clerk", "", Rights(read=(b"a/",), may=frozenset({"tokens"})), 0, 0)
         for operation, name, body in (
-            (auth.SET_ROLE, "all", b'{"read": ["b/"]}'),
-            (auth.CREATE, "", b'{"name": "friend", "role": "all"}'),
+            (token_requests.SET_ROLE, "all", b'{"read": ["b/"]}'),
+            (token_requests.CREATE, "", b'{"name": "friend", "role": "all"}'),
         ):
             with pytest.raises(Forbidden):
-                await token_admin.handle_request(stage, clerk, TokenRequest(RequestKind.POST, operation, name), body)
-        await token_admin.handle_request(
-            stage, clerk, TokenRequest(RequestKind.PUT, auth.SET_ROLE, "a"), b'{"read": ["a/b"]}'
-        )
+                await token_admin.handle_request(stage, clerk, TokenRequest(operation, name, body))
+        await token_admin.handle_request(stage, clerk, TokenRequest(token_requests.SET_ROLE, "a", b'{"read": ["a/b"]}'))
 
     staged(story)
 
@@ -436,8 +434,8 @@ def test_names_are_taken_once_and_tokens_are_bounded(monkeypatch: pytest.MonkeyP
         with pytest.raises(Conflict):
             await stage.make("root")
         with pytest.raises(NotFound):
-            await stage.order(auth.REVOKE, "nobody")
-        assert [token["name"] for token in (await stage.order(auth.LIST))["tokens"]] == ["desk"]
+            await stage.order(token_requests.REVOKE, "nobody")
+        assert [token["name"] for token in (await stage.order(token_requests.LIST))["tokens"]] == ["desk"]
         monkeypatch.setattr(limits, "TOKENS_MAX", 1)
         with pytest.raises(TooMany):
             await stage.make("second")

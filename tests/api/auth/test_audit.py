@@ -9,11 +9,8 @@ from structlog.testing import capture_logs
 
 from vaultdb.api.auth.admin_audit import AdminAudit
 from vaultdb.api.auth.write_audit import WriteAudit
-from vaultdb.api.gateway.writes import WriteOutcome
-from vaultdb.api.http.endpoints import auth
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.protocol.checks import RequestKind
-from vaultdb.api.model.results import WriteResult
+from vaultdb.api.model.results import WriteOutcome, WriteResult
+from vaultdb.api.model.token_requests import CREATE
 from vaultdb.config import LoggingSettings
 from vaultdb.errors import Busy, Unknown
 from vaultdb.kv import commands
@@ -38,8 +35,7 @@ def _all_levels(_quiet_logs: None) -> None:
 )
 def test_an_order_is_said_to_be_done_only_if_it_is(status: int, event: str) -> None:
     """Promise: who looks for "token made" finds the tokens that there are. Planted bug: refused ones are among them."""
-    plan = TokenRequest(RequestKind.POST, auth.CREATE)
-    with capture_logs() as lines, AdminAudit(plan, b"/auth/tokens", b"{}", b"r1", None, "10.0.0.1") as order:
+    with capture_logs() as lines, AdminAudit(CREATE, b"/auth/tokens", b"{}", b"r1", None, "10.0.0.1") as order:
         order.status = status
     (line,) = lines
     assert (line["event"], line["status"], line["address"]) == (event, status, "10.0.0.1")
@@ -50,8 +46,7 @@ def test_the_audit_log_is_written_at_every_level(capfd: pytest.CaptureFixture[st
     """Caught: a node with `logging.level = "warning"` left no trace of who made tokens."""
     logs.configure(LoggingSettings(level="error"))
     logs.logger("api").warning("nothing of this level")
-    plan = TokenRequest(RequestKind.POST, auth.CREATE)
-    with AdminAudit(plan, b"/auth/tokens", b"{}", b"r1", None, "::1") as order:
+    with AdminAudit(CREATE, b"/auth/tokens", b"{}", b"r1", None, "::1") as order:
         order.status = 201
     written = capfd.readouterr().err
     assert '"component": "audit"' in written

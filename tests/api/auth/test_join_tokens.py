@@ -12,8 +12,8 @@ from vaultdb.api.auth import token_admin, token_table
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import JOIN, MEMBERS, TOKENS, Rights
 from vaultdb.api.auth.token_table import AccessToken, TokenTable
-from vaultdb.api.http.endpoints.cluster import CHANGE, UPGRADE, AdminRequest
 from vaultdb.api.model import node as nodes
+from vaultdb.api.model.admin import CHANGE, UPGRADE, AdminRequest
 from vaultdb.errors import BadRequest, Forbidden, Unauthorized
 
 ADD = AdminRequest(CHANGE, [{"change": "add"}])

@@ -6,7 +6,7 @@ import asyncio
 
 from tests.api.links import Node, failure_of, scripted, turn
 from vaultdb.api.gateway import gateway
-from vaultdb.api.http.endpoints.cluster import ANY_MEMBER, AdminRequest
+from vaultdb.api.model.admin import ANY_MEMBER, AdminRequest
 from vaultdb.errors import Busy, ChangeRefused, Unavailable, Unknown
 from vaultdb.wire import ipc
 

@@ -12,6 +12,7 @@ import pytest
 from tests.api.links import ME, SETTINGS, Node, ScriptedLink, failure_of, scripted, turn
 from vaultdb import limits
 from vaultdb.api.gateway import writes as writing
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import DIGESTS_MAX, Gateway
 from vaultdb.api.gateway.ipc import batcher
 from vaultdb.api.gateway.ipc.batcher import BATCH_CALLS_MAX
@@ -19,7 +20,7 @@ from vaultdb.api.gateway.reads import FETCH_RESEND_MS, INDEX_QUERY_WAIT_NS
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.node import read, write, write_all
-from vaultdb.api.model.results import ApiCounters, Digest, ReadResult, ReadValues, WriteResult
+from vaultdb.api.model.results import Digest, ReadResult, ReadValues, WriteResult
 from vaultdb.errors import FAILURES, BadRequest, BrokenInvariant, Busy, NotLeader, Rejected, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.kv.failures import MESSAGES

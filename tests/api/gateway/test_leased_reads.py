@@ -10,10 +10,11 @@ import pytest
 
 from tests.api.links import ME, SETTINGS, ScriptedLink, read_one, turn
 from vaultdb.api.gateway import reads
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.gateway.reads import LEASE_RENEWAL_NS
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
-from vaultdb.api.model.results import ApiCounters, ReadResult, ReadValues
+from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import NS_PER_US

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -12,9 +12,13 @@ from tests.api.links import read_one
 from tests.api.ranges import World, in_world
 from vaultdb.api.gateway.scans import scanner, views
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
-from vaultdb.api.http.endpoints.scans import ScanSpec
+from vaultdb.api.http.endpoints import scans
+from vaultdb.api.http.endpoints.scans import ScanPlan
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.streams import ResponseStream
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
@@ -24,8 +28,12 @@ def fill(world: World, count: int) -> None:
         world.write((b"k%05d" % number, b"v"))
 
 
-async def page(world: World, plan: ScanSpec) -> dict[str, Any]:
-    response = await world.gateway.open(plan)
+async def respond(world: World, plan: ScanPlan) -> HttpResponse | ResponseStream:
+    return await scans.respond(cast(Node, world.gateway), plan)
+
+
+async def page(world: World, scan: ScanSpec | ScanPlan) -> dict[str, Any]:
+    response = await respond(world, scan if isinstance(scan, ScanPlan) else ScanPlan(scan))
     assert isinstance(response, HttpResponse)
     found: dict[str, Any] = json.loads(response.body)
     return found
@@ -117,17 +125,17 @@ async def test_the_rest_is_never_read_from_another_state(world: World) -> None:
 @in_world
 async def test_streams_and_counts_are_bounded(world: World) -> None:
     fill(world, 5_000)
-    streams = [await world.gateway.open(ScanSpec(streamed=True)) for _ in range(scanner.STREAMS_MAX)]
-    for plan in (ScanSpec(streamed=True), ScanSpec(counted=True)):
+    streams = [await respond(world, ScanPlan(ScanSpec(), streamed=True)) for _ in range(scanner.STREAMS_MAX)]
+    for plan in (ScanPlan(ScanSpec(), streamed=True), ScanPlan(ScanSpec(), counted=True)):
         with pytest.raises(Busy, match="under way"):
-            await world.gateway.open(plan)
+            await respond(world, plan)
     assert (await page(world, ScanSpec(limit=10)))["more"]
     for stream in streams:
         assert not isinstance(stream, HttpResponse)
         stream.close()
         stream.close()
     await asyncio.sleep(0.01)
-    assert (await page(world, ScanSpec(counted=True)))["count"] == 5_000
+    assert (await page(world, ScanPlan(ScanSpec(), counted=True)))["count"] == 5_000
     assert len(world.memory.views) == 1  # the cursor's
 
 
@@ -137,7 +145,7 @@ async def test_a_count_that_nobody_waits_for_holds_its_slot(world: World) -> Non
     while storage goes on counting.
     """
     world.storage.held = True
-    plan = ScanSpec(counted=True, level=STALE)
+    plan = ScanPlan(ScanSpec(level=STALE), counted=True)
     asked = [asyncio.ensure_future(page(world, plan)) for _ in range(scanner.STREAMS_MAX)]
     await asyncio.sleep(0.01)
     for one in asked:
@@ -211,7 +219,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: World) -
     """Promise: memory of a stream is flat. Planted bug that this catches: pages that are read as fast as they come."""
     fill(world, 5_000)
     world.storage.sent.clear()
-    stream = await world.gateway.open(ScanSpec(streamed=True, level=STALE))
+    stream = await respond(world, ScanPlan(ScanSpec(level=STALE), streamed=True))
     assert not isinstance(stream, HttpResponse)
     chunks = stream.chunks()
     for _ in range(2):
@@ -224,7 +232,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: World) -
 @in_world
 async def test_a_stop_ends_a_stream_and_says_so(world: World) -> None:
     fill(world, 5_000)
-    stream = await world.gateway.open(ScanSpec(streamed=True))
+    stream = await respond(world, ScanPlan(ScanSpec(), streamed=True))
     assert not isinstance(stream, HttpResponse)
     chunks = stream.chunks()
     body = await anext(chunks)
@@ -234,7 +242,7 @@ async def test_a_stop_ends_a_stream_and_says_so(world: World) -> None:
     assert json.loads(body.splitlines()[-1])["error"]["code"] == "unavailable"
     stream.close()
     with pytest.raises(Unavailable):
-        await world.gateway.open(ScanSpec(streamed=True))
+        await respond(world, ScanPlan(ScanSpec(), streamed=True))
 
 
 @in_world

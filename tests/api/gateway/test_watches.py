@@ -18,8 +18,9 @@ from vaultdb.api.gateway.watches import hub as watches
 from vaultdb.api.gateway.watches import ring as watch_tail
 from vaultdb.api.gateway.watches import stream as watch_stream
 from vaultdb.api.gateway.watches.channel import ChannelIndex, WatchFilter
-from vaultdb.api.http.endpoints.scans import WatchSpec
+from vaultdb.api.http.protocol import sse
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.watches import WatchSpec
 from vaultdb.errors import BadRequest, Busy, Unavailable
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.runtime.clock import NS_PER_S
@@ -29,7 +30,7 @@ ALL = Range()
 
 
 async def watch(world: World, plan: WatchSpec) -> Watcher:
-    stream = await world.gateway.watches.open(plan)
+    stream = await world.gateway.watches.open(plan, sse)
     return Watcher(stream)
 
 
@@ -269,7 +270,7 @@ def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.Mo
 
     @in_world
     async def run(world: World) -> None:
-        stream = await world.gateway.watches.open(WatchSpec(ALL))
+        stream = await world.gateway.watches.open(WatchSpec(ALL), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
         world.write((b"k", b"v"))
@@ -300,7 +301,7 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
     async def run(world: World) -> None:
         for number in range(1_000):
             world.write((b"k%d" % (number % 3), b"%d" % number))
-        stream = await world.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True))
+        stream = await world.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
         if not back:
@@ -357,11 +358,11 @@ def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
     @in_world
     async def run(world: World) -> None:
-        opened = [await world.gateway.watches.open(WatchSpec(ALL)) for _ in range(3)]
+        opened = [await world.gateway.watches.open(WatchSpec(ALL), sse) for _ in range(3)]
         with pytest.raises(Busy, match="3 watches"):
-            await world.gateway.watches.open(WatchSpec(ALL))
+            await world.gateway.watches.open(WatchSpec(ALL), sse)
         opened.pop().close()
-        opened.append(await world.gateway.watches.open(WatchSpec(ALL)))
+        opened.append(await world.gateway.watches.open(WatchSpec(ALL), sse))
         for stream in opened:
             stream.close()
 
@@ -442,7 +443,9 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
     async def run(world: World) -> None:
         for _ in range(1_000):
             world.write((b"k", b"v"))
-        streams = [await world.gateway.watches.open(WatchSpec(ALL, 0)) for _ in range(3 * watch_history.FETCHES_MAX)]
+        streams = [
+            await world.gateway.watches.open(WatchSpec(ALL, 0), sse) for _ in range(3 * watch_history.FETCHES_MAX)
+        ]
         world.storage.held = True
         watchers = [Watcher(stream) for stream in streams]
         for watcher in watchers:
@@ -466,7 +469,7 @@ async def test_nobody_left_means_that_nobody_reads(world: World) -> None:
     hub = world.gateway.watches
     last = await watch(world, WatchSpec(ALL))
     await last.until(lambda: last.events)
-    failing = asyncio.ensure_future(hub.open(WatchSpec(ALL, 1_000)))
+    failing = asyncio.ensure_future(hub.open(WatchSpec(ALL, 1_000), sse))
     await asyncio.sleep(0)
     assert hub._opening == 1
     await last.close()
@@ -503,7 +506,9 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
     channels = ChannelIndex()
     keys = [b"%05d" % number for number in range(10_000)]
     for start in keys[:2_000]:
-        channels.get_or_create(WatchFilter(Range(start, start + b"\x00" if last is None else last), False))
+        channels.get_or_create(
+            WatchFilter(Range(start, start + b"\x00" if last is None else last), False, sse.change_body)
+        )
     looks = 0
 
     class Key(bytes):
@@ -522,7 +527,9 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
     assert looks <= 2_000 * 2 * 15
     assert all(frame.event is event for channel in taken for frame in channel.since(0))
     number = 1_234
-    (frame,) = channels.get_or_create(WatchFilter(Range(keys[number], last or keys[number] + b"\x00"), False)).since(0)
+    (frame,) = channels.get_or_create(
+        WatchFilter(Range(keys[number], last or keys[number] + b"\x00"), False, sse.change_body)
+    ).since(0)
     assert frame.flat[::2] == (keys[number : number + 1] if last is None else keys[number:])
 
 
@@ -601,7 +608,9 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     @in_world
     async def run(world: World) -> None:
         hub = world.gateway.watches
-        stalled = [await hub.open(WatchSpec(Range(b"", b"z%d" % number), conflate=conflate)) for number in range(3)]
+        stalled = [
+            await hub.open(WatchSpec(Range(b"", b"z%d" % number), conflate=conflate), sse) for number in range(3)
+        ]
         readers = [stream.chunks() for stream in stalled]
         for reader in readers:
             await anext(reader)
@@ -638,7 +647,7 @@ async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_w
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 1)
         patch.setattr(watch_stream, "LENT_S", -1)
-        stream = await world.gateway.watches.open(WatchSpec(ALL))
+        stream = await world.gateway.watches.open(WatchSpec(ALL), sse)
         slow = stream.chunks()
         await anext(slow)
         world.write((b"k", b"x" * 1_000_000))
@@ -694,13 +703,15 @@ async def test_a_stop_ends_every_watch_at_once(world: World) -> None:
         assert "stopping" in watcher.events[-1].data["reason"]
         await watcher.close()
     with pytest.raises(Unavailable, match="stopping"):
-        await world.gateway.watches.open(WatchSpec(ALL))
+        await world.gateway.watches.open(WatchSpec(ALL), sse)
 
 
 async def watch_at(world: World, position: int) -> Watcher:
     """Without asking storage for the present revision."""
     hub = world.gateway.watches
-    stream = watch_stream.WatchStream(hub, WatchFilter(ALL, False), position, conflates=False)
+    stream = watch_stream.WatchStream(
+        hub, WatchFilter(ALL, False, sse.change_body), position, conflates=False, encoder=sse
+    )
     hub._watches.add(stream)
     return Watcher(stream)
 
@@ -718,7 +729,7 @@ def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
     for _ in range(60):
         start = key()
         ranges = [Range(start, start + b"\x00"), Range(start, end_of_prefix(start)), Range(start, start + key(1))]
-        subject = WatchFilter(rng.choice(ranges), rng.random() < 0.5)
+        subject = WatchFilter(rng.choice(ranges), rng.random() < 0.5, sse.change_body)
         subjects.append(subject)
         channels.get_or_create(subject)
     for subject in rng.sample(sorted(set(subjects)), len(set(subjects)) // 2):

@@ -12,10 +12,9 @@ import pytest
 
 from tests.api.keys import StoreKeys
 from vaultdb import limits
-from vaultdb.api.gateway.reads import OnValues
 from vaultdb.api.http.endpoints import batches
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
-from vaultdb.api.model.results import ReadValues, Versioned
+from vaultdb.api.model.results import OnValues, ReadValues, Versioned
 from vaultdb.errors import Busy, Forbidden, Rejected, Unavailable, VaultError
 
 LARGE = b"x" * limits.VALUE_BYTES_MAX
@@ -118,7 +117,7 @@ def test_keys_that_may_not_be_read_give_the_others_no_more_room() -> None:
 
 def test_gets_that_are_slow_end_the_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: many keys that may not be read, each of which ends a message, do not keep a client for minutes."""
-    monkeypatch.setattr(batches, "GETS_TIMEOUT_MS", 0)
+    monkeypatch.setattr("vaultdb.api.model.batches.GETS_TIMEOUT_MS", 0)
     results = perform(Node(lambda key: key), *gets(2))
     assert [result["status"] for result in results] == [503] * 2
     assert "was not read" in results[-1]["detail"]

@@ -15,6 +15,7 @@ import pytest
 from tests.api.conversation import Client, Conversation, turns
 from tests.api.keys import StoreKeys
 from vaultdb import limits
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.endpoints.writes import BatchPlan
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX
@@ -22,7 +23,6 @@ from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ApiCounters
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands

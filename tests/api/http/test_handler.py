@@ -14,10 +14,11 @@ from tests.api.conversation import Conversation, turns
 from tests.api.frontends import FakeLoopService, FakeService
 from tests.api.siblings import Store
 from vaultdb.api.flask_app import create_app
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server.handler import INFO_REQUESTS_MAX, HttpHandler
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ApiCounters, Digest
+from vaultdb.api.model.results import Digest
 from vaultdb.errors import Busy
 
 

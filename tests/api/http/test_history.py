@@ -23,9 +23,9 @@ from vaultdb.api.auth.rights import Rights
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.gateway.history import QUERIES_MAX
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
-from vaultdb.api.http.endpoints.scans import HistorySpec
-from vaultdb.api.http.protocol import responses
+from vaultdb.api.http.endpoints.history import HistoryPlan
 from vaultdb.api.http.routing import routes
+from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.node import Node
 from vaultdb.errors import BadRequest, Forbidden
 from vaultdb.storage.db.engine import Engine
@@ -290,20 +290,19 @@ def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> Non
     asked = []
 
     class Inner:
-        async def open(self, plan: Any) -> Any:
-            asked.append(plan)
-            return responses.empty(204)
+        async def history(self, spec: HistorySpec) -> None:
+            asked.append(spec)
 
     visitor = Principal(AccessToken("desk", "", Rights((b"a/",), (b"",)), 0, 0))
     guard = AuthorizedNode(cast(Node, Inner()), visitor, _admits)
     path, _, query = target.partition("?")
     plan = routes.plan("GET", path.encode(), query.encode(), {})
-    assert isinstance(plan, HistorySpec)
+    assert isinstance(plan, HistoryPlan)
     if may:
-        asyncio.run(guard.open(plan))
+        asyncio.run(guard.history(plan.spec))
     else:
         with pytest.raises(Forbidden):
-            asyncio.run(guard.open(plan))
+            asyncio.run(guard.history(plan.spec))
     assert bool(asked) == may
 
 

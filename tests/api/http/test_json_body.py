@@ -13,6 +13,7 @@ from vaultdb.api.http.endpoints import cluster, transactions
 from vaultdb.api.http.endpoints.writes import parse_pairs
 from vaultdb.api.http.protocol.checks import RequestKind
 from vaultdb.api.http.protocol.json_body import parse_members
+from vaultdb.api.model import admin
 from vaultdb.errors import BadRequest
 
 ROUTES = {
@@ -26,7 +27,7 @@ ROUTES = {
     "/cluster/leader": ('{"id": 2}', "a JSON object whose fields are id"),
 }
 """A body that each takes, and what it says that it wants."""
-CHANGE = cluster.AdminPlan(RequestKind.POST, cluster.CHANGE)
+CHANGE = cluster.AdminPlan(RequestKind.POST, admin.CHANGE)
 
 OTHERS = {
     "an empty body": (b"", "it is empty"),

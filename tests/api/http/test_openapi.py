@@ -32,7 +32,6 @@ from vaultdb.api.http.endpoints import cluster as cluster_requests
 from vaultdb.api.http.routing.route import JSON
 from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.api.http.schemas import bodies as schemas
-from vaultdb.api.model import operations as single
 from vaultdb.errors import NotImplementedYet, Rejected
 from vaultdb.net import tokens
 
@@ -88,7 +87,7 @@ def test_every_field_that_the_server_parses_is_described() -> None:
     parsed = {
         "Transaction": {*transactions._SECTIONS},
         "Comparison": {*transactions._COMPARE_FIELDS},
-        "Operation": {*single.FIELDS},
+        "Operation": {*transactions.FIELDS},
         "Batch": {*batches._FIELDS},
         "BatchOperation": {*batches._OPERATION_FIELDS},
         "MemberChange": cluster_requests._TYPES.keys() - {"level"},

@@ -11,7 +11,7 @@ import pytest
 from tests.api.http.test_contract import problem
 from tests.api.ranges import Sent, WorldFrontend, events_of
 from vaultdb import limits
-from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX
+from vaultdb.api.model.scans import PAGE_KEYS_MAX
 
 NDJSON = {"Accept": "application/x-ndjson"}
 

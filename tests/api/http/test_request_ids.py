@@ -17,11 +17,11 @@ from tests.api.http.test_connection import GET, PUT, STALE, Keys
 from tests.api.links import Node as ScriptedNode
 from tests.api.links import scripted, turn
 from vaultdb.api.gateway import reads, stages, writes
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server import slow_log
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.http.server.slow_log import LINES_MAX
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ApiCounters
 from vaultdb.config import LoggingSettings
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS

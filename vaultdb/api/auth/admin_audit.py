@@ -6,30 +6,27 @@ log event of the component "audit".
 
 from __future__ import annotations
 
-from typing import Self, TypeGuard
+from typing import Self
 
 from vaultdb.api.auth.authorized_node import Principal
-from vaultdb.api.http.endpoints import auth, cluster
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.endpoints.cluster import AdminPlan
-from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.api.model import admin, token_requests
 from vaultdb.errors import Unknown
 from vaultdb.runtime.logs import audit_logger
 
 _REQUEST_CHARACTERS_MAX = 1_000
 _EVENTS = {
-    cluster.CHANGE: "change of members",
-    cluster.TRANSFER: "leadership handed over",
-    cluster.UPGRADE: "newer formats switched on",
-    cluster.BACKUP: "backup",
-    cluster.LOG_LEVEL: "log level changed",
-    cluster.RETAIN: "retention set",
-    cluster.FORGET: "retention removed",
-    cluster.PURGE: "past of a key purged",
-    auth.CREATE: "token made",
-    auth.REVOKE: "token revoked",
-    auth.SET_ROLE: "role set",
-    auth.DELETE_ROLE: "role deleted",
+    admin.CHANGE: "change of members",
+    admin.TRANSFER: "leadership handed over",
+    admin.UPGRADE: "newer formats switched on",
+    admin.BACKUP: "backup",
+    admin.LOG_LEVEL: "log level changed",
+    admin.RETAIN: "retention set",
+    admin.FORGET: "retention removed",
+    admin.PURGE: "past of a key purged",
+    token_requests.CREATE: "token made",
+    token_requests.REVOKE: "token revoked",
+    token_requests.SET_ROLE: "role set",
+    token_requests.DELETE_ROLE: "role deleted",
 }
 """The event names of admin requests that succeeded. Any other request is logged as refused or unknown, with this name
 in the field `order`.
@@ -43,7 +40,7 @@ class AdminAudit:
 
     def __init__(
         self,
-        plan: AdminPlan | TokenRequest,
+        operation: str,
         path: bytes,
         request: bytes,
         request_id: bytes,
@@ -53,7 +50,7 @@ class AdminAudit:
         """`request` is the body, or the parameters if there is no body. `principal` is None if the node requires no
         tokens.
         """
-        self._event = _EVENTS[plan.operation]
+        self._event = _EVENTS[operation]
         self._fields = {
             "identity": None if principal is None else principal.name,
             "address": address,
@@ -73,8 +70,3 @@ class AdminAudit:
         else:
             event = _UNKNOWN if self.status in (0, 500, Unknown.http_status) else _REFUSED
             audit_logger().info(event, order=self._event, status=self.status, **self._fields)
-
-
-def is_audited(plan: object) -> TypeGuard[AdminPlan | TokenRequest]:
-    """Return whether the plan is an admin request that belongs in the audit log. Reads do not."""
-    return isinstance(plan, AdminPlan | TokenRequest) and plan.kind is not RequestKind.READ

@@ -8,39 +8,35 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from vaultdb.api.auth import token_admin
 from vaultdb.api.auth.rights import BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.gateway import retention
-from vaultdb.api.gateway.backup import Backup
-from vaultdb.api.gateway.reads import OnValues
-from vaultdb.api.gateway.scans.scanner import RangePage, error_line
-from vaultdb.api.gateway.scans.views import PageReply
-from vaultdb.api.gateway.watches.stream import WatchEncoder
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.endpoints.cluster import PURGE, AdminRequest
-from vaultdb.api.http.endpoints.scans import HistorySpec, RangePlan, ScanSpec, WatchSpec
-from vaultdb.api.http.protocol import sse
-from vaultdb.api.http.protocol.json_rows import Row
-from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
-from vaultdb.api.http.protocol.streams import ResponseStream
-from vaultdb.api.model import idempotency as once_names
+from vaultdb.api.model import idempotency
+from vaultdb.api.model.admin import PURGE, AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.chunks import OpenBackup
+from vaultdb.api.model.history import HistoryResult, HistorySpec
+from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.results import Digest, Fields, ReadIndex, ReadValues
+from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, WriteOutcome
+from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
+from vaultdb.api.model.token_requests import TokenRequest
+from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Forbidden, Unauthorized
 from vaultdb.kv.commands import Command
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
+
+_TOKEN_INVALID = "the token was revoked, has expired or has other rights now, or this node cannot know"
 
 
 class Principal:
@@ -58,18 +54,13 @@ class Principal:
     def is_expired(self, wall_ms: Callable[[], int]) -> bool:
         return self.token.expires_ms > 0 and self.token.expires_ms <= wall_ms()
 
-    def scope_headers(self, headers: Mapping[bytes, bytes]) -> Mapping[bytes, bytes]:
-        """Return the headers, with the Idempotency-Key replaced by one that is private to this principal."""
-        key = headers.get(once_names.KEY_HEADER)
-        return headers if key is None else {**headers, once_names.KEY_HEADER: self.scope_idempotency_key(key)}
-
     def scope_idempotency_key(self, key: bytes) -> bytes:
         """Return an idempotency key that is derived from `key` and private to this token.
 
         Other tokens then cannot get its stored result, block it, or guess the ids that are derived from it. An invalid
         key is returned unchanged.
         """
-        if not once_names.is_valid_key(key):
+        if not idempotency.is_valid_key(key):
             return key
         secret = bytes.fromhex(self.token.sha256)
         return hashlib.blake2b(key, digest_size=32, key=secret).hexdigest().encode()
@@ -132,7 +123,7 @@ class AuthorizedNode(AwaitableKeys):
             return
         allowed = [position for position in range(len(commands)) if position not in refusals]
 
-        def tell(outcomes: list[WriteOutcome]) -> None:
+        def merge_refusals(outcomes: list[WriteOutcome]) -> None:
             remaining = iter(outcomes)
             callback(
                 [refusals[position] if position in refusals else next(remaining) for position in range(len(commands))]
@@ -143,9 +134,9 @@ class AuthorizedNode(AwaitableKeys):
                 None if idempotency_keys is None else [idempotency_keys[position] for position in allowed]
             )
             allowed_commands = [commands[position] for position in allowed]
-            self._node.propose(allowed_commands, tell, allowed_idempotency_keys, queued=queued, by=by)
+            self._node.propose(allowed_commands, merge_refusals, allowed_idempotency_keys, queued=queued, by=by)
         else:
-            asyncio.get_running_loop().call_soon(tell, [])
+            asyncio.get_running_loop().call_soon(merge_refusals, [])
 
     async def log_time_ms(self) -> int:
         return await self._node.log_time_ms()
@@ -157,52 +148,54 @@ class AuthorizedNode(AwaitableKeys):
         """This object itself, which also implements the methods that read ranges."""
         return self
 
-    def range_of(self, plan: ScanSpec) -> Range:
-        return self._node.scans.range_of(plan)
+    def range_of(self, spec: ScanSpec) -> Range:
+        return self._node.scans.range_of(spec)
 
-    async def keys(self, plan: ScanSpec) -> PageReply:
-        self._rights.check_range(*plan.range)
-        return await self._node.scans.keys(plan)
+    async def keys(self, spec: ScanSpec) -> PageReply:
+        self._rights.check_range(*spec.range)
+        return await self._node.scans.keys(spec)
 
-    async def rows(self, plan: ScanSpec) -> AsyncIterator[list[Row]]:
-        self._rights.check_range(*plan.range)
-        async for rows in self._node.scans.rows(plan):
+    async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
+        self._rights.check_range(*spec.range)
+        async for rows in self._node.scans.rows(spec):
             yield rows
 
-    async def count(self, plan: ScanSpec) -> tuple[PageReply, ReadIndex]:
-        self._rights.check_range(*plan.range)
-        return await self._node.scans.count(plan)
+    async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]:
+        self._rights.check_range(*spec.range)
+        return await self._node.scans.count(spec)
 
-    async def page(self, plan: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
-        self._check_scan(plan)
-        return await self._node.scans.page(plan, convert)
+    async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
+        self._check_scan(spec)
+        return await self._node.scans.page(spec, convert)
 
-    async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> AuthorizedStream:
-        """Watch a range of keys. The stream ends when the token becomes invalid."""
-        self._rights.check_range(*plan.range)
-        return AuthorizedStream(await self._node.watch(plan, encoder), self._is_authorized, encoder)
+    async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> AuthorizedScan:
+        """Stream a range of keys. The stream ends when the token becomes invalid."""
+        self._check_scan(spec)
+        return AuthorizedScan(await self._node.scans.stream(spec, encoder), self._is_authorized, encoder)
 
-    def _check_scan(self, plan: ScanSpec) -> None:
+    def check_watch(self, spec: WatchSpec) -> None:
+        self._rights.check_range(*spec.range)
+        self._node.check_watch(spec)
+
+    async def watch(self, spec: WatchSpec, encoder: WatchEncoder) -> AuthorizedWatch:
+        """Watch a range of keys. The watch ends when the token becomes invalid: nothing that was written after the
+        revocation is sent.
+        """
+        self._rights.check_range(*spec.range)
+        return AuthorizedWatch(await self._node.watch(spec, encoder), self._is_authorized, encoder)
+
+    def _check_scan(self, spec: ScanSpec) -> None:
         """Check the right to the whole range of a scan. With a cursor, this is the range of the first page, which may
         have been read with another token.
         """
-        self._rights.check_range(*self._node.scans.range_of(plan))
+        self._rights.check_range(*self._node.scans.range_of(spec))
 
-    async def open(self, plan: RangePlan) -> HttpResponse | ResponseStream:
-        """Open a scan, a watch or a historical read. A stream ends when the token becomes invalid: nothing that was
-        written after the revocation is sent.
-        """
-        if isinstance(plan, ScanSpec):
-            self._check_scan(plan)
-        elif isinstance(plan, HistorySpec) and plan.what != ipc.DIFFERENCES:
-            self._rights.check_read(plan.range.start)
+    async def history(self, spec: HistorySpec) -> HistoryResult:
+        if spec.what == ipc.DIFFERENCES:
+            self._rights.check_range(*spec.range)
         else:
-            self._rights.check_range(*plan.range)
-        opened = await self._node.open(plan)
-        if isinstance(opened, HttpResponse):
-            return opened
-        encoder = None if isinstance(plan, ScanSpec) else sse
-        return AuthorizedStream(opened, self._is_authorized, encoder)
+            self._rights.check_read(spec.range.start)
+        return await self._node.history(spec)
 
     # The node and its cluster.
 
@@ -236,48 +229,59 @@ class AuthorizedNode(AwaitableKeys):
             self._rights.check(MEMBERS)
         return await self._node.admin(request)
 
-    async def backup(self, *, is_stale: bool) -> Backup:
+    async def backup(self, *, is_stale: bool) -> OpenBackup:
         self._rights.check(BACKUP)
         return await self._node.backup(is_stale=is_stale)
 
-    async def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
-        return await token_admin.handle_request(self._node, self._principal.token, plan, body)
+    async def tokens(self, request: TokenRequest) -> Fields:
+        return await token_admin.handle_request(self._node, self._principal.token, request)
 
 
-class AuthorizedStream:
-    """A stream that ends, between two changes or rows, when its reader's token becomes invalid."""
+class AuthorizedScan:
+    """A streamed scan that ends with an error, between two rows, when its reader's token becomes invalid."""
 
-    def __init__(self, stream: Any, is_authorized: Callable[[], Awaitable[bool]], encoder: WatchEncoder | None) -> None:
-        """`form` encodes the events of a watch, and is None for a scan."""
-        self._stream = stream
+    def __init__(self, scan: OpenScan, is_authorized: Callable[[], Awaitable[bool]], encoder: ScanEncoder) -> None:
+        self.state = scan.state
+        self._scan = scan
+        self._is_authorized = is_authorized
+        self._encoder = encoder
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        async for chunk in self._scan.chunks():
+            if not await self._is_authorized():
+                yield self._encoder.error(Unauthorized(_TOKEN_INVALID))
+                return
+            yield chunk
+
+    def close(self) -> None:
+        self._scan.close()
+
+
+class AuthorizedWatch:
+    """A watch that ends when its reader's token becomes invalid: with a last event if it is between two changes."""
+
+    def __init__(self, watch: OpenWatch, is_authorized: Callable[[], Awaitable[bool]], encoder: WatchEncoder) -> None:
+        self._watch = watch
         self._is_authorized = is_authorized
         self._encoder = encoder
 
     @property
-    def headers(self) -> HeaderList:
-        headers: HeaderList = self._stream.headers
-        return headers
-
-    @property
     def position(self) -> int:
-        position: int = self._stream.position
-        return position
+        return self._watch.position
 
     @property
     def is_mid_change(self) -> bool:
-        """Whether the last chunk ended in the middle of a change."""
-        return self._encoder is not None and bool(self._stream.is_mid_change)
+        return self._watch.is_mid_change
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        was_within = False
-        async for chunk in self._stream.chunks():
+        was_mid_change = False
+        async for chunk in self._watch.chunks():
             if not await self._is_authorized():
-                reason = "the token was revoked, has expired or has other rights now, or this node cannot know"
-                if not was_within:
-                    yield error_line(Unauthorized(reason)) if self._encoder is None else self._encoder.dropped(reason)
+                if not was_mid_change:
+                    yield self._encoder.dropped(_TOKEN_INVALID)
                 return
-            was_within = self.is_mid_change
+            was_mid_change = self.is_mid_change
             yield chunk
 
     def close(self) -> None:
-        self._stream.close()
+        self._watch.close()

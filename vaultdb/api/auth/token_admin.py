@@ -11,42 +11,42 @@ from vaultdb import limits
 from vaultdb.api.auth import token_table
 from vaultdb.api.auth.rights import TOKENS, Rights
 from vaultdb.api.auth.token_table import AccessToken, TokenSpec, TokenTable
-from vaultdb.api.http.endpoints import auth
-from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.model import token_requests
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key
 from vaultdb.api.model.results import Fields
+from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.errors import ChangeRefused, Forbidden
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.versions import COMMANDS_WITH_PURGE_RIGHT
 
 
-async def handle_request(node: KeyAccess, caller: AccessToken, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
-    """Execute a request about tokens or roles for `caller`, and return the HTTP status and the response document.
+async def handle_request(node: KeyAccess, caller: AccessToken, request: TokenRequest) -> Fields:
+    """Execute a request about tokens or roles for `caller`, and return its result.
 
     Raises Rejected, or Unknown if a change may have happened.
     """
-    operation, name = plan.operation, plan.name
-    if operation == auth.SELF:
-        return 200, caller.document()
+    operation, name, body = request
+    if operation == token_requests.SELF:
+        return caller.document()
     caller.rights.check(TOKENS)
-    if operation in (auth.LIST, auth.LIST_ROLES):
+    if operation in (token_requests.LIST, token_requests.LIST_ROLES):
         found = token_table.decode((await read(node, (limits.TOKENS_KEY,), LINEARIZABLE)).result().value)
-        if operation == auth.LIST:
-            return 200, {"tokens": [token.document() for token in found.tokens]}
-        return 200, {"roles": [role.document() for role in found.roles]}
-    if operation == auth.CREATE:
-        return 201, await _create(node, caller, token_table.parse_token_request(body))
-    if operation == auth.SET_ROLE:
+        if operation == token_requests.LIST:
+            return {"tokens": [token.document() for token in found.tokens]}
+        return {"roles": [role.document() for role in found.roles]}
+    if operation == token_requests.CREATE:
+        return await _create(node, caller, token_table.parse_token_request(body))
+    if operation == token_requests.SET_ROLE:
         role = token_table.parse_role_request(name, body)
         _check_may_grant(caller, role.rights)
-        return 200, {
+        return {
             **role.document(),
             "revision": await _update_table(node, lambda current: token_table.with_role(current, role)),
         }
-    without = token_table.without_token if operation == auth.REVOKE else token_table.without_role
-    return 200, {"name": name, "revision": await _update_table(node, lambda current: without(current, name))}
+    without = token_table.without_token if operation == token_requests.REVOKE else token_table.without_role
+    return {"name": name, "revision": await _update_table(node, lambda current: without(current, name))}
 
 
 async def _create(node: KeyAccess, caller: AccessToken, spec: TokenSpec) -> Fields:

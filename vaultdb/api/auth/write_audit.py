@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from vaultdb import limits
-from vaultdb.api.gateway.writes import OnOutcomes, WriteOutcome
+from vaultdb.api.model.results import OnOutcomes, WriteOutcome
 from vaultdb.errors import Unknown, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command, end_of_prefix

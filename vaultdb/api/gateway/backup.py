@@ -26,8 +26,7 @@ from typing import Protocol, TypeVar
 
 from vaultdb import __version__, limits
 from vaultdb.api.gateway.ipc.query import IpcQuery
-from vaultdb.api.http.endpoints.cluster import MEMBERS_HERE, AdminRequest
-from vaultdb.api.http.protocol.responses import API_HEADER
+from vaultdb.api.model.admin import MEMBERS_HERE, AdminRequest
 from vaultdb.api.model.results import CheckpointInfo, Fields
 from vaultdb.errors import Busy, CorruptData, IoFailed, Unavailable
 from vaultdb.runtime import checkpoint, disks
@@ -106,19 +105,6 @@ class Backup:
         sizes = [len(self._manifest_bytes), *(file.bytes for file in self.manifest.files)]
         blocks = sum(1 + -(-size // _BLOCK_BYTES) for size in sizes)
         return (blocks + _END_BLOCKS) * _BLOCK_BYTES
-
-    @property
-    def headers(self) -> list[tuple[bytes, bytes]]:
-        manifest = self.manifest
-        name = f"vaultdb-{manifest.cluster}-{manifest.revision}.tar"
-        return [
-            API_HEADER,
-            (b"content-type", b"application/x-tar"),
-            (b"content-length", b"%d" % self.size_bytes),
-            (b"content-disposition", f'attachment; filename="{name}"'.encode()),
-            (b"vaultdb-revision", b"%d" % manifest.revision),
-            (b"vaultdb-applied-index", b"%d" % manifest.index),
-        ]
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the tar in chunks, reading the disk on demand.

@@ -18,27 +18,34 @@ from typing import Any, TypeVar
 from vaultdb import limits
 from vaultdb.api.gateway import backup, retention
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.history import HistoryClient
 from vaultdb.api.gateway.ipc.batcher import TickBatcher
 from vaultdb.api.gateway.ipc.channel import IpcChannel, IpcTransport, PendingMessage
 from vaultdb.api.gateway.ipc.query import IpcQuery
-from vaultdb.api.gateway.reads import OnValues, ReadBatcher
+from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.scans.scanner import Scanner
 from vaultdb.api.gateway.scans.views import ViewRegistry
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
-from vaultdb.api.gateway.watches.changes import ChangesReply
 from vaultdb.api.gateway.watches.hub import WatchHub
-from vaultdb.api.gateway.watches.stream import WatchEncoder, WatchStream
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteBatcher, WriteOutcome
-from vaultdb.api.http.endpoints.cluster import AdminRequest
-from vaultdb.api.http.endpoints.scans import HistorySpec, RangePlan, ScanSpec, WatchSpec
-from vaultdb.api.http.protocol import responses
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import ResponseStream
+from vaultdb.api.gateway.watches.stream import WatchStream
+from vaultdb.api.gateway.writes import WriteBatcher
+from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.history import HistoryResult, HistorySpec
+from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import read
-from vaultdb.api.model.results import ApiCounters, CheckpointInfo, Digest, Fields, ProcessStatuses
+from vaultdb.api.model.results import (
+    CheckpointInfo,
+    Digest,
+    Fields,
+    OnOutcomes,
+    OnValues,
+    ProcessStatuses,
+    WriteOutcome,
+)
+from vaultdb.api.model.watches import ChangesReply, WatchEncoder, WatchSpec
 from vaultdb.config import ApiSettings
 from vaultdb.errors import REJECTIONS, BadRequest, BrokenInvariant, Busy, Rejected, Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
@@ -110,7 +117,7 @@ class Gateway(AwaitableKeys):
         self.readiness = self._reads.readiness
         views = ViewRegistry(self._storage, self._reads, counters)
         self._history = HistoryClient(self._storage, self._reads, settings.request_timeout_ms)
-        self.scans = Scanner(views, self._history, settings.request_timeout_ms)
+        self.scans = Scanner(views, self._history, settings.request_timeout_ms, self._before_range_read)
         self.watches = WatchHub(
             loop,
             self._storage,
@@ -169,25 +176,18 @@ class Gateway(AwaitableKeys):
         self._reads_seen = -1
         return await self.watches.changes.fetch(from_revision)
 
-    async def open(self, plan: RangePlan) -> HttpResponse | ResponseStream:
-        """Scan or watch a range of keys, or look into its past. Raises Rejected."""
-        self._check_open()
-        if isinstance(plan, WatchSpec) and plan.is_over:
-            return responses.empty(204)
-        self._reads_seen = -1
-        if isinstance(plan, HistorySpec):
-            return await self._history.open(plan)
-        opened = await (self.scans.open(plan) if isinstance(plan, ScanSpec) else self.watches.open(plan))
-        if not plan.head or isinstance(opened, HttpResponse):
-            return opened
-        opened.close()
-        return HttpResponse(200, opened.headers, b"")
+    async def history(self, spec: HistorySpec) -> HistoryResult:
+        """Read earlier revisions. Raises Rejected."""
+        self._before_range_read()
+        return await self._history.read(spec)
 
-    async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> WatchStream:
-        """Open a watch whose events are encoded by `encoder`. Raises Rejected."""
+    def check_watch(self, spec: WatchSpec) -> None:  # noqa: ARG002
         self._check_open()
-        self._reads_seen = -1
-        return await self.watches.open(plan, encoder)
+
+    async def watch(self, spec: WatchSpec, encoder: WatchEncoder) -> WatchStream:
+        """Open a watch whose events are encoded by `encoder`. Raises Rejected."""
+        self._before_range_read()
+        return await self.watches.open(spec, encoder)
 
     async def wait_until_serving(self, timeout_ms: int) -> None:
         """Wait until a linearizable read has succeeded or failed, for at most `timeout_ms`."""
@@ -302,6 +302,11 @@ class Gateway(AwaitableKeys):
     def _check_open(self) -> None:
         if self.closed:
             raise Unavailable("this node is stopping")
+
+    def _before_range_read(self) -> None:
+        """Raise Unavailable if the node has stopped. Otherwise note the read, which the read counter does not show."""
+        self._check_open()
+        self._reads_seen = -1
 
     def _admission_error(self, count: int = 1) -> Callable[[], Rejected] | None:
         """Return None if `count` more operations can be accepted, and otherwise a function that creates the error."""

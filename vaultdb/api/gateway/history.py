@@ -4,21 +4,13 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
-
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
-from vaultdb.api.gateway.scans import cursors
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
-from vaultdb.api.http.endpoints.scans import HistorySpec
-from vaultdb.api.http.protocol import params, responses
-from vaultdb.api.http.protocol.json_rows import author_members, member
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.model.results import ReadIndex, ReadResult
+from vaultdb.api.model.history import HistoryReply, HistoryResult, HistorySpec, State, format_time
+from vaultdb.api.model.results import ReadIndex, Versioned
 from vaultdb.errors import BadRequest, Busy, Compacted, Unavailable
 from vaultdb.runtime.clock import deadline_after_ms, wall_ms
 from vaultdb.wire import ipc
@@ -27,20 +19,6 @@ QUERIES_MAX = 8
 """The maximum number of history queries in flight. Each may read the whole history."""
 _CLOCK_SKEW_MS_MAX = 30_000
 """A requested time up to this far in the future is treated as "now", because the client's clock may be ahead."""
-
-State = Sequence[Any] | int | None
-"""See storage/history/search.py."""
-
-
-class HistoryReply(NamedTuple):
-    """HISTORY_REPLY, as storage sends it."""
-
-    applied_index: int
-    revision: int
-    oldest: int
-    rows: list[Any]
-    next: Any
-    purges: Sequence[Any] = ()
 
 
 class HistoryClient:
@@ -52,15 +30,19 @@ class HistoryClient:
         self._timeout_ms = timeout_ms
         self._limit = ConcurrencyLimit(QUERIES_MAX, "questions about the past are under way on this node")
 
-    async def open(self, spec: HistorySpec) -> HttpResponse:
-        """Answer a request."""
+    async def read(self, spec: HistorySpec) -> HistoryResult:
+        """Execute a VALUE, VERSIONS or DIFFERENCES query. Raises Compacted if the requested state is no longer kept."""
         with self._limit:
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
-            if spec.what == ipc.VERSIONS and spec.revision >= 0 and not found.rows:
+            if spec.what == ipc.VALUE:
+                return HistoryResult(spec, found, index.age_ms, _state_at(spec, found))
+            if spec.what == ipc.DIFFERENCES:
+                _check_differences(spec, found)
+            elif spec.revision >= 0 and not found.rows:
                 # No versions: the key did not exist, or its value predates the history. The latter raises Compacted.
                 _state_at(spec, (await self._query(spec._replace(what=ipc.VALUE)))[0])
-            return _ANSWERS[spec.what](spec, found, index)
+            return HistoryResult(spec, found, index.age_ms)
 
     async def keys(self, spec: HistorySpec) -> tuple[int, HistoryReply, ReadIndex]:
         """Read one page of the keys at an earlier revision. Returns that revision, the reply and the read index. The
@@ -77,8 +59,8 @@ class HistoryClient:
 
     async def _resolve_times(self, spec: HistorySpec) -> HistorySpec:
         """Return `spec` with its times replaced by the corresponding revisions."""
-        if spec.moment_ms is not None:
-            spec = spec._replace(revision=(await self._revisions_at(spec, spec.moment_ms))[0])
+        if spec.time_ms is not None:
+            spec = spec._replace(revision=(await self._revisions_at(spec, spec.time_ms))[0])
         if spec.until_ms is not None:
             revisions = await self._revisions_at(spec, spec.until_ms)
             spec = spec._replace(until=spec.revision if spec.revision in revisions else revisions[0])
@@ -94,7 +76,7 @@ class HistoryClient:
         found, _ = await self._query(lookup)
         now_ms = max(wall_ms(), found.rows[0][2] if found.rows else 0)
         if time_ms > now_ms + _CLOCK_SKEW_MS_MAX and found.next is None:
-            raise BadRequest(f"the requested time is in the future; the cluster's time is {params.format_time(now_ms)}")
+            raise BadRequest(f"the requested time is in the future; the cluster's time is {format_time(now_ms)}")
         if found.rows:
             first, last, _ = found.rows[0]
             return range(first, last + 1)
@@ -105,11 +87,11 @@ class HistoryClient:
         oldest, oldest_ms = found.next
         if oldest == ipc.AMBIGUOUS_TIME:
             raise Compacted(
-                f"it is not certain what was at {params.format_time(time_ms)}, because the clocks of two leaders"
+                f"it is not certain what was at {format_time(time_ms)}, because the clocks of two leaders"
                 " differed by more than 5 s; ask for a revision, which the history of a key has"
             )
-        error = _compacted(f"what was at {params.format_time(time_ms)} is not kept on this node", oldest)
-        raise error.naming(oldest_time=params.format_time(oldest_ms))
+        error = _compacted(f"what was at {format_time(time_ms)} is not kept on this node", oldest)
+        raise error.naming(oldest_time=format_time(oldest_ms))
 
     async def _query(self, spec: HistorySpec) -> tuple[HistoryReply, ReadIndex]:
         deadline_ns = deadline_after_ms(self._timeout_ms)
@@ -153,77 +135,21 @@ def _compacted(message: str, oldest_revision: int) -> Compacted:
     return error.naming(oldest_revision=oldest_revision)
 
 
-def _state_at(spec: HistorySpec, found: HistoryReply) -> Sequence[Any] | None:
-    """Return the key's state from the reply to a VALUE query, or None if it did not exist. Raises Compacted."""
+def _state_at(spec: HistorySpec, found: HistoryReply) -> Versioned | None:
+    """Return the key's value from the reply to a VALUE query, or None if it did not exist. Raises Compacted."""
     state: State = found.rows[0][1] if found.rows else None
     if isinstance(state, int):
         reason = "is no longer kept on this node"
         if later := [purge for purge in found.purges if purge[0] > spec.revision]:
             revision, time_ms, by = later[-1]
-            reason = f"was purged at {params.format_time(time_ms) if time_ms else f'revision {revision}'}"
+            reason = f"was purged at {format_time(time_ms) if time_ms else f'revision {revision}'}"
             reason += f" by {by}" if by else ""
         raise _compacted(f"what the key was at revision {spec.revision}, if it existed, {reason}", state)
     return state
 
 
-def _value(spec: HistorySpec, found: HistoryReply, index: ReadIndex) -> HttpResponse:
-    assert spec.read is not None
-    value, revision, *_ = _state_at(spec, found) or (None, 0)
-    result = ReadResult(value, revision, found.applied_index, found.revision, index.age_ms)
-    return responses.read(spec.read, result, at=spec.revision)
-
-
-def _history(spec: HistorySpec, found: HistoryReply, _: ReadIndex) -> HttpResponse:
-    rows = []
-    for revision, clock_ms, value, time_ms, by in found.rows:
-        time = f',"time":"{params.format_time(time_ms)}"' if time_ms else ""
-        time += f',"time_ms":{clock_ms}' if clock_ms else ""
-        what = '"deleted":true' if value is None else member("value", value)
-        rows.append(f'{{"revision":{revision}{time}{author_members(by)},{what}}}')
-    fields = {
-        "revision": found.revision if spec.revision < 0 else spec.revision,
-        "oldest_revision": found.oldest - 1,
-        "more": found.next is not None,
-        "next_revision": found.next,
-        "purges": [_purge(*purge) for purge in found.purges],
-    }
-    return _document(member("key", spec.range.start), "changes", rows, fields)
-
-
-def _purge(revision: int, time_ms: int, by: str | None) -> dict[str, Any]:
-    fields = {"revision": revision, "time": time_ms and params.format_time(time_ms), "by": by}
-    return {name: value for name, value in fields.items() if value}
-
-
-def _diff(spec: HistorySpec, found: HistoryReply, _: ReadIndex) -> HttpResponse:
-    until = found.revision if spec.until < 0 else spec.until
+def _check_differences(spec: HistorySpec, found: HistoryReply) -> None:
+    """Raise Compacted if the newer state of a key in the reply to a DIFFERENCES query was purged."""
     if purged := [after for _, _, after in found.rows if isinstance(after, int)]:
+        until = found.revision if spec.until < 0 else spec.until
         raise _compacted(f"what some keys were at revision {until} is no longer kept on this node", max(purged))
-    rows = [
-        f'{{{member("key", key)},"before":{_state(before)},"after":{_state(after)}}}'
-        for key, before, after in found.rows
-        if isinstance(before, int) or (before and before[0]) != (after and after[0])
-    ]
-    fields = {"more": found.next is not None, "cursor": None if found.next is None else cursors.to_base64(found.next)}
-    return _document(f'"from_revision":{spec.revision},"to_revision":{until}', "keys", rows, fields)
-
-
-def _state(state: State) -> str:
-    if state is None:
-        return "null"
-    if isinstance(state, int):
-        return f'{{"oldest_revision":{state}}}'
-    value, revision, *bounds = state
-    bound = ',"bound":true' if bounds else ""
-    return f'{{{member("value", value)},"revision":{revision}{bound}}}'
-
-
-def _document(first: str, name: str, rows: Sequence[str], fields: dict[str, Any]) -> HttpResponse:
-    return responses.json_text(f'{{{first},"{name}":[{",".join(rows)}],{json.dumps(fields)[1:-1]}}}')
-
-
-_ANSWERS: dict[int, Callable[[HistorySpec, HistoryReply, ReadIndex], HttpResponse]] = {
-    ipc.VALUE: _value,
-    ipc.VERSIONS: _history,
-    ipc.DIFFERENCES: _diff,
-}

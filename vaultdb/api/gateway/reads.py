@@ -17,13 +17,14 @@ from functools import partial
 from typing import NamedTuple
 
 from vaultdb.api.gateway.cache.read_cache import ReadCache
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel
 from vaultdb.api.gateway.ipc.query import storage_timeout_message
 from vaultdb.api.gateway.readiness import Readiness
 from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
 from vaultdb.api.model.callbacks import resolve, run_callbacks
 from vaultdb.api.model.levels import CONSENSUS_LEVELS, LINEARIZABLE, NO_BOUND, ConsistencyLevel
-from vaultdb.api.model.results import ApiCounters, ReadIndex, ReadValues, Versioned
+from vaultdb.api.model.results import OnValues, ReadIndex, ReadValues, Versioned
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US, boot_ns, deadline_after_ms, monotonic_ns
@@ -56,8 +57,6 @@ time.
 
 _UNCONFIRMED = "no leader confirmed the read in time"
 
-OnValues = Callable[[ReadValues | None, Exception | None], None]
-"""The callback of a read. It gets either the values and None, or None and the error."""
 _ErrorFactory = Callable[[], Exception]
 """Creates a new error for each read, because a shared exception would accumulate tracebacks."""
 

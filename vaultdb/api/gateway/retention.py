@@ -7,7 +7,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints.cluster import FORGET, PURGE, RETAIN, RETENTION, VERSIONS, AdminRequest
+from vaultdb.api.model.admin import FORGET, PURGE, RETAIN, RETENTION, VERSIONS, AdminRequest
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key, write
 from vaultdb.api.model.results import Fields

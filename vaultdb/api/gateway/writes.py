@@ -10,11 +10,12 @@ from functools import partial
 from typing import Any
 
 from vaultdb import limits
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
 from vaultdb.api.model.callbacks import run_callbacks
-from vaultdb.api.model.idempotency import IdempotencyKey
-from vaultdb.api.model.results import ApiCounters, WriteResult
+from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
+from vaultdb.api.model.results import OnOutcomes, WriteOutcome, WriteResult
 from vaultdb.errors import FAILURES, Busy, ChangeRefused, Rejected, Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import monotonic_ns
@@ -34,15 +35,6 @@ _COMMAND_BYTES = 32
 """The maximum encoded size of a command, not counting its keys and values."""
 _IDEMPOTENCY_KEY_BYTES = 384
 """The maximum encoded size of an idempotency key with its fingerprint."""
-
-WriteOutcome = WriteResult | VaultError
-"""The outcome of one command."""
-OnOutcomes = Callable[[list[WriteOutcome]], None]
-"""Called with the outcomes of all commands, in their order."""
-IdempotencyKeys = Sequence[IdempotencyKey | None] | None
-"""The idempotency key of each command, or None if no command has one. A command with a key is executed at most once,
-however often it is proposed.
-"""
 
 
 @dataclass(slots=True, eq=False)

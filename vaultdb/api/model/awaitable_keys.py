@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from vaultdb.api.http.endpoints import batches
-from vaultdb.api.http.endpoints.batches import BatchItems
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read, write
@@ -16,9 +14,6 @@ class AwaitableKeys:
         return (await read(self, (key,), level)).result(with_lease=self.reveals_leases)
 
     async def write(
-        self: KeyAccess, command: Command, *, queued: bool, once: IdempotencyKey | None = None
+        self: KeyAccess, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None = None
     ) -> WriteResult:
-        return await write(self, command, once, queued=queued)
-
-    async def batch(self: KeyAccess, items: BatchItems, idempotency_key: IdempotencyKey | None) -> list[str]:
-        return await batches.execute_as_json(self, items, idempotency_key)
+        return await write(self, command, idempotency_key, queued=queued)

@@ -15,17 +15,13 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv.commands import DELETE_RANGE, Command
 from vaultdb.wire.codec import pack, packer
-
-KEY_HEADER = b"idempotency-key"
-SESSION_HEADER = b"vaultdb-session"
-HEADERS: frozenset[bytes] = frozenset((KEY_HEADER, SESSION_HEADER))
 
 SEQUENCE_MAX = 2**63 - 1
 
@@ -35,7 +31,6 @@ _packed = packer()
 _BY_KEY = 0
 _BY_SESSION = 1
 _KEY = re.compile(rb"[!-+\--~]+")
-_SESSION = re.compile(rb"([0-9A-Fa-f]+)[ \t]*;[ \t]*seq=([0-9]{1,19})[ \t]*;[ \t]*lowest=([0-9]{1,19})")
 
 
 class IdempotencyKey(NamedTuple):
@@ -77,25 +72,6 @@ class IdempotencyKey(NamedTuple):
 def is_valid_key(value: bytes) -> bool:
     """Return whether `value` is a valid idempotency key."""
     return 1 <= len(value) <= limits.IDEMPOTENCY_KEY_BYTES_MAX and _KEY.fullmatch(value) is not None
-
-
-def parse_idempotency(headers: Mapping[bytes, bytes]) -> IdempotencyKey | None:
-    """Return the idempotency key or session number from a request's headers, or None. Raises BadRequest, naming the
-    header.
-    """
-    if HEADERS.isdisjoint(headers):
-        return None
-    key, session = headers.get(KEY_HEADER), headers.get(SESSION_HEADER)
-    if key is not None and session is not None:
-        raise BadRequest("Idempotency-Key and Vaultdb-Session exclude each other; send one of them")
-    if key is not None:
-        return from_key(key)
-    assert session is not None, "one of the headers is there"
-    found = _SESSION.fullmatch(session)
-    if found is None:
-        form = "<session in hex>; seq=<number>; lowest=<lowest unacknowledged number>"
-        raise BadRequest(f"Vaultdb-Session is {shown(session.decode('latin-1'))}; it must be {form}")
-    return from_session(found[1], int(found[2]), int(found[3]))
 
 
 def parse_session(text: bytes) -> bytes:
@@ -142,3 +118,9 @@ def _checked_sequence(sequence: int) -> int:
     if not 1 <= sequence <= SEQUENCE_MAX:
         raise BadRequest(f"Vaultdb-Session: seq is {sequence}; it must be from 1 to {SEQUENCE_MAX}")
     return sequence
+
+
+IdempotencyKeys = Sequence[IdempotencyKey | None] | None
+"""The idempotency key of each command, or None if no command has one. A command with a key is executed at most once,
+however often it is proposed.
+"""

@@ -10,7 +10,6 @@ Every level may have a `min_revision`. The read then also waits for that revisio
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
 
 from vaultdb.errors import BadRequest
@@ -26,12 +25,6 @@ REVISION_MAX = (1 << 56) - 1
 LEVELS = ("linearizable", "bounded", "session", "stale")
 CONSENSUS_LEVELS = ("linearizable", "bounded")
 """The levels that need a read index from consensus."""
-
-PARAMETERS: Mapping[str, tuple[str, ...] | None] = {
-    "consistency": LEVELS,
-    "max_staleness_ms": None,
-    "min_revision": None,
-}
 
 
 class ConsistencyLevel(NamedTuple):
@@ -51,29 +44,6 @@ class ConsistencyLevel(NamedTuple):
 
 LINEARIZABLE = ConsistencyLevel()
 STALE = ConsistencyLevel("stale")
-
-
-def parse_level(parameters: Mapping[str, str]) -> ConsistencyLevel:
-    """Return the consistency level that the query parameters request. Raises BadRequest if a parameter is missing, or
-    does not apply to the level.
-    """
-    name = parameters.get("consistency", DEFAULT)
-    if name == "bounded" and "max_staleness_ms" not in parameters:
-        raise BadRequest("consistency=bounded needs max_staleness_ms=")
-    if name != "bounded" and "max_staleness_ms" in parameters:
-        raise BadRequest("max_staleness_ms belongs to consistency=bounded")
-    if name == "session" and "min_revision" not in parameters:
-        raise BadRequest("consistency=session needs min_revision=, the revision that the answer must have reached")
-    return ConsistencyLevel(
-        name,
-        optional_number(parameters, "max_staleness_ms", 0, STALENESS_MS_MAX, default=NO_BOUND),
-        optional_number(parameters, "min_revision", 0, REVISION_MAX, default=0),
-    )
-
-
-def optional_number(parameters: Mapping[str, str], name: str, lowest: int, highest: int, *, default: T) -> int | T:
-    """Like `parse_number`, for a parameter that may be missing."""
-    return parse_number(name, parameters[name], lowest, highest) if name in parameters else default
 
 
 def parse_number(name: str, text: str, lowest: int, highest: int) -> int:

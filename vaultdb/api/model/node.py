@@ -10,26 +10,30 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.gateway.backup import Backup
-from vaultdb.api.gateway.reads import OnValues
-from vaultdb.api.gateway.scans.scanner import RangePage
-from vaultdb.api.gateway.scans.views import PageReply
-from vaultdb.api.gateway.watches.stream import WatchEncoder
-from vaultdb.api.gateway.writes import IdempotencyKeys, OnOutcomes, WriteOutcome
-from vaultdb.api.http.endpoints.auth import TokenRequest
-from vaultdb.api.http.endpoints.cluster import AdminRequest
-from vaultdb.api.http.endpoints.scans import RangePlan, ScanSpec, WatchSpec
-from vaultdb.api.http.protocol.json_rows import Row
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import ResponseStream
+from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.callbacks import resolve
-from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.chunks import OpenBackup
+from vaultdb.api.model.history import HistoryResult, HistorySpec
+from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.results import Digest, Fields, ReadIndex, ReadResult, ReadValues, WriteResult
+from vaultdb.api.model.results import (
+    Digest,
+    Fields,
+    OnOutcomes,
+    OnValues,
+    ReadIndex,
+    ReadResult,
+    ReadValues,
+    WriteOutcome,
+    WriteResult,
+)
+from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
+from vaultdb.api.model.token_requests import TokenRequest
+from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
@@ -93,15 +97,17 @@ class KeyAccess(Protocol):
 class RangeReader(Protocol):
     """Reads ranges of keys. `Scanner` implements it, and documents the methods."""
 
-    def range_of(self, plan: ScanSpec) -> Range: ...
+    def range_of(self, spec: ScanSpec) -> Range: ...
 
-    async def keys(self, plan: ScanSpec) -> PageReply: ...
+    async def keys(self, spec: ScanSpec) -> PageReply: ...
 
-    def rows(self, plan: ScanSpec) -> AsyncIterator[list[Row]]: ...
+    def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]: ...
 
-    async def count(self, plan: ScanSpec) -> tuple[PageReply, ReadIndex]: ...
+    async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]: ...
 
-    async def page(self, plan: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]: ...
+    async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]: ...
+
+    async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> OpenScan: ...
 
 
 class Node(KeyAccess, Protocol):
@@ -111,20 +117,22 @@ class Node(KeyAccess, Protocol):
 
     async def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult: ...
 
-    async def write(self, command: Command, *, queued: bool, once: IdempotencyKey | None = None) -> WriteResult: ...
-
-    async def batch(self, items: list[Any], idempotency_key: IdempotencyKey | None) -> list[str]:
-        """Carry out a batch. See api/http/endpoints/batches.py."""
-        ...
+    async def write(
+        self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None = None
+    ) -> WriteResult: ...
 
     @property
     def scans(self) -> RangeReader: ...
 
-    async def open(self, plan: RangePlan) -> HttpResponse | ResponseStream:
-        """Scan or watch a range of keys, with the answer in the form for HTTP."""
+    async def history(self, spec: HistorySpec) -> HistoryResult:
+        """Read an earlier value of a key, its versions, or the differences between two revisions."""
         ...
 
-    async def watch(self, plan: WatchSpec, encoder: WatchEncoder) -> OpenWatch:
+    def check_watch(self, spec: WatchSpec) -> None:
+        """Raise Rejected if the caller may not watch this range, or if the node has stopped."""
+        ...
+
+    async def watch(self, spec: WatchSpec, encoder: WatchEncoder) -> OpenWatch:
         """Open a watch whose events are encoded by `encoder`."""
         ...
 
@@ -132,8 +140,8 @@ class Node(KeyAccess, Protocol):
         """Execute an admin request, such as a change of members or of a retention rule."""
         ...
 
-    async def tokens(self, plan: TokenRequest, body: bytes) -> tuple[int, Fields]:
-        """Carry out a request about tokens or roles. Returns the HTTP status and the document to answer with."""
+    async def tokens(self, request: TokenRequest) -> Fields:
+        """Execute a request about tokens or roles."""
         ...
 
     async def status(self) -> Fields: ...
@@ -154,21 +162,7 @@ class Node(KeyAccess, Protocol):
         """Return the log time, or a slightly earlier time."""
         ...
 
-    async def backup(self, *, is_stale: bool) -> Backup: ...
-
-
-class OpenWatch(ResponseStream, Protocol):
-    """A watch that is being sent."""
-
-    @property
-    def position(self) -> int:
-        """The revision up to which everything has been sent."""
-        ...
-
-    @property
-    def is_mid_change(self) -> bool:
-        """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
-        ...
+    async def backup(self, *, is_stale: bool) -> OpenBackup: ...
 
 
 def read(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> asyncio.Future[ReadValues]:

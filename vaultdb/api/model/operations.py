@@ -10,29 +10,15 @@ A conditional write becomes a transaction, so that the state machine checks the 
 
 from __future__ import annotations
 
-import base64
 import re
+from collections.abc import Sequence
 from typing import Any
 
-from vaultdb.api.http.protocol import json_body
-from vaultdb.errors import BadRequest, shown
+from vaultdb.api.model.idempotency import IdempotencyKey, derive_id
+from vaultdb.api.model.results import WriteResult
+from vaultdb.errors import BadRequest, PreconditionFailed, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command, Op
-
-FIELDS: dict[str, json_body.FieldParser] = {
-    "put": json_body.utf8,
-    "delete": json_body.utf8,
-    "get": json_body.utf8,
-    "increment": json_body.utf8,
-    "value": json_body.utf8,
-    "value_base64": json_body.base64,
-    "ttl_ms": json_body.integer,
-    "lease": json_body.string,
-    "by": json_body.integer,
-    "min": json_body.integer,
-    "max": json_body.integer,
-}
-"""The parsers for the JSON fields of any operation. `parse_operation` checks which of them belong together."""
 
 _FIELDS_BY_VERB = {
     "put": frozenset(("put", "value", "value_base64", "ttl_ms", "lease")),
@@ -96,9 +82,47 @@ def format_lease(lease: int) -> str:
     return f"{lease:x}"
 
 
-def value_fields(value: bytes) -> dict[str, str]:
-    """The JSON fields for a value: as text, or in base64 if it is not text."""
-    try:
-        return {"value": value.decode()}
-    except UnicodeDecodeError:
-        return {"value_base64": base64.b64encode(value).decode()}
+def conditional(compares: Sequence[Any], operation: Any, key: bytes) -> Command:
+    """Return a transaction that executes the operation if all of `compares` hold, and otherwise returns the revision of
+    `key`.
+    """
+    return commands.txn(compares, [operation], [commands.op_get_revision(key)])
+
+
+def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
+    """Convert the result of a `conditional` command to that of its operation alone. `keys` is only exact for a
+    deletion.
+
+    Raises PreconditionFailed, with the key's current revision, if the condition did not hold.
+    """
+    succeeded, answers = result.body
+    if succeeded:
+        answer = answers[0]
+        return result._replace(keys=answer if type(answer) is int else 1, body=answer)
+    error = precondition_failed(key, answers[0])
+    error.revision = result.revision
+    error.replayed = result.replayed
+    raise error
+
+
+def precondition_failed(key: bytes, revision: int) -> PreconditionFailed:
+    """Return the error for a failed condition. `revision` is the key's actual revision, or 0 if it does not exist."""
+    state = f"has revision {revision}" if revision else "does not exist"
+    return PreconditionFailed(f"the condition does not hold: the key {shown(key.decode())} {state}", revision)
+
+
+SESSION_BYTES = 16
+_LEASE_BYTES = 8
+
+
+def grant_lease(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
+    """Return the command that grants a new lease. Every retry with the same idempotency key gets the same lease id."""
+    bits = int.from_bytes(derive_id(idempotency_key, b"lease", _LEASE_BYTES), "big")
+    return commands.lease_grant((bits >> 1) or 1, ttl_ms)
+
+
+def open_session(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
+    """Return the command that opens a new session. Every retry with the same idempotency key gets the same
+    session id.
+    """
+    return commands.session_open(derive_id(idempotency_key, b"session", SESSION_BYTES), ttl_ms)

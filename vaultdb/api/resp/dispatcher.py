@@ -21,10 +21,9 @@ from functools import partial
 from itertools import islice
 
 from vaultdb import limits
-from vaultdb.api.gateway.writes import WriteOutcome
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ReadValues
+from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.budget import CommandBudget
 from vaultdb.api.resp.command import NodeHandler, RedisCommand

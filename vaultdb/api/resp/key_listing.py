@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints.scans import ScanSpec
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.replies import CommandError
 

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from functools import partial
 
 from vaultdb import limits
-from vaultdb.api.gateway.writes import WriteOutcome, message_bytes
+from vaultdb.api.gateway.writes import message_bytes
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess
-from vaultdb.api.model.results import ReadValues, WriteResult
+from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
 from vaultdb.api.resp.replies import CommandError, Reply, error_reply

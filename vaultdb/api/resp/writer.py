@@ -9,7 +9,7 @@ import asyncio
 from dataclasses import dataclass
 
 from vaultdb import limits
-from vaultdb.api.model.node import OpenWatch
+from vaultdb.api.model.watches import OpenWatch
 
 
 class RespWriter:

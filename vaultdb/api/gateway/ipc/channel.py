@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
-from vaultdb.api.model.results import ApiCounters
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.wire.codec import pack

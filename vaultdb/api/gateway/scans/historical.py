@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from vaultdb.api.gateway.history import HistoryClient
 from vaultdb.api.gateway.scans.cursors import ScanCursor
-from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX, HistorySpec
-from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.scans import PAGE_KEYS_MAX, Row
 from vaultdb.wire import ipc
 
 
@@ -23,7 +23,7 @@ class HistoricalScan:
         history: HistoryClient,
         begin: ScanCursor,
         level: ConsistencyLevel,
-        moment_ms: int | None,
+        time_ms: int | None,
         limit: int | None,
     ) -> None:
         self.cursor = begin
@@ -31,7 +31,7 @@ class HistoricalScan:
         self.staleness_ms: int | None = None
         self._history = history
         self._level = level
-        self._moment_ms = moment_ms
+        self._time_ms = time_ms
         self._keys_max = min(limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         self._rows: list[Row] = []
         self._next: bytes | None = begin.start
@@ -49,10 +49,8 @@ class HistoricalScan:
 
     async def _fetch(self) -> None:
         cursor = self.cursor
-        span, self._moment_ms, moment_ms = Range(cursor.start, cursor.end), None, self._moment_ms
-        spec = HistorySpec(
-            ipc.KEYS, span, cursor.revision, level=self._level, limit=self._keys_max, moment_ms=moment_ms
-        )
+        span, self._time_ms, time_ms = Range(cursor.start, cursor.end), None, self._time_ms
+        spec = HistorySpec(ipc.KEYS, span, cursor.revision, level=self._level, limit=self._keys_max, time_ms=time_ms)
         revision, found, index = await self._history.keys(spec)
         if cursor.revision < 0:
             self.staleness_ms = index.age_ms

@@ -8,33 +8,22 @@ expired.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Any, NamedTuple
+from typing import Any
 
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.scans.cursors import ScanCursor
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
-from vaultdb.api.http.protocol.json_rows import Row
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.results import ApiCounters, ReadIndex
+from vaultdb.api.model.results import ReadIndex
+from vaultdb.api.model.scans import PageReply, Row
 from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
 CURSORS_MAX = 32
 """The maximum number of views kept for cursors. A new one evicts the least recently used."""
-
-
-class PageReply(NamedTuple):
-    """The fields of a PAGE message from storage (wire/ipc.py)."""
-
-    applied_index: int
-    revision: int
-    view: int
-    rows: list[Row]
-    more: bool
-    keys: int
-    next: bytes
 
 
 class ViewRegistry:

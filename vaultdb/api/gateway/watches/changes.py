@@ -7,12 +7,12 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 from vaultdb import limits
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
-from vaultdb.api.http.protocol.sse import ChangeEvent
+from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
 
@@ -25,16 +25,6 @@ PAGES_KEPT = 8
 FETCHES_MAX = 4
 """The maximum number of concurrent queries for older changes, for all watches together."""
 _TIMEOUT_MARGIN_MS = 2_000
-
-
-class ChangesReply(NamedTuple):
-    """The fields of a CHANGES message from storage (wire/ipc.py)."""
-
-    revision: int
-    oldest: int
-    events: list[ChangeEvent]
-    purges: bool = False
-    """Whether one of the events purged a key. Cached events may then contain purged values, and must be dropped."""
 
 
 class ChangeReader:

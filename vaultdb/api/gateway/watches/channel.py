@@ -9,21 +9,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple, Protocol
 
 from vaultdb import limits
-from vaultdb.api.http.protocol import sse
-from vaultdb.api.http.protocol.sse import ChangeEvent
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.watches import ChangeEvent, EncodeBody
 from vaultdb.kv.commands import end_of_prefix
-from vaultdb.kv.store import Author
-
-EncodeBody = Callable[[int, list[bytes | None], bool, Author | None], bytes]
-"""Encodes the part of a change that all watches of a channel share. The arguments are the log time, [key, value or
-None, …], whether to omit the values, and the author.
-"""
 
 LARGE_BYTES = 16 * limits.KIB
 """A change above this size is sent in chunks. A smaller one hardly exceeds one chunk, even if JSON escapes every
@@ -82,7 +75,7 @@ class WatchFilter(NamedTuple):
 
     range: Range
     keys_only: bool
-    encode_body: EncodeBody = sse.change_body
+    encode_body: EncodeBody
 
     @property
     def _hides_messages(self) -> bool:

@@ -16,9 +16,8 @@ from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import ChannelIndex, Waiter, WatchChannel, WatchFilter
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
-from vaultdb.api.gateway.watches.stream import PROGRESS_S, WatchEncoder, WatchStream
-from vaultdb.api.http.endpoints.scans import WatchSpec
-from vaultdb.api.http.protocol import sse
+from vaultdb.api.gateway.watches.stream import PROGRESS_S, WatchStream
+from vaultdb.api.model.watches import WatchEncoder, WatchSpec
 from vaultdb.errors import BadRequest, Busy, Unavailable
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
@@ -71,7 +70,7 @@ class WatchHub:
     def __len__(self) -> int:
         return len(self._watches)
 
-    async def open(self, spec: WatchSpec, encoder: WatchEncoder = sse) -> WatchStream:
+    async def open(self, spec: WatchSpec, encoder: WatchEncoder) -> WatchStream:
         """Open a watch. Raises Busy, Unavailable, or BadRequest for a position in the future."""
         if self.stopping:
             raise Unavailable("this node is stopping")

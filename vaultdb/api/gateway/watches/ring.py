@@ -13,10 +13,10 @@ from collections.abc import Callable
 from itertools import islice
 
 from vaultdb import limits
-from vaultdb.api.gateway.watches.changes import ChangeReader, ChangesReply
+from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import ChannelIndex, MatchedChange, WatchChannel
-from vaultdb.api.http.protocol.sse import ChangeEvent
 from vaultdb.api.model.callbacks import critical_task
+from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns
 
 RING_EVENTS_MAX = 16_384

@@ -12,11 +12,10 @@ from typing import Protocol
 
 from vaultdb import limits
 from vaultdb.api.gateway.watches.changes import ChangeReader
-from vaultdb.api.gateway.watches.channel import EncodeBody, MatchedChange, WatchChannel, WatchFilter
+from vaultdb.api.gateway.watches.channel import MatchedChange, WatchChannel, WatchFilter
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
-from vaultdb.api.http.protocol import sse
-from vaultdb.api.http.protocol.responses import API_HEADER, HeaderList
+from vaultdb.api.model.watches import WatchEncoder
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
@@ -34,13 +33,6 @@ PAGE_S = PROGRESS_S
 BEHIND_S = 120
 """A watch that does not catch up with the ring in this time is dropped."""
 
-_HEADERS: HeaderList = [
-    API_HEADER,
-    (b"content-type", sse.CONTENT_TYPE),
-    (b"cache-control", b"no-store"),
-    (b"x-accel-buffering", b"no"),
-]
-
 
 class HubInterface(Protocol):
     """The part of the hub that a single watch needs."""
@@ -57,23 +49,6 @@ class HubInterface(Protocol):
     def unsubscribe(self, watch: WatchStream, channel: WatchChannel) -> None: ...
 
     def remove(self, watch: WatchStream) -> None: ...
-
-
-class WatchEncoder(Protocol):
-    """Encodes the events of a watch for one protocol, such as Server-Sent Events."""
-
-    @property
-    def change_body(self) -> EncodeBody:
-        """The function that encodes the part of a change that all watches of a channel share."""
-        ...
-
-    def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes: ...
-
-    def progress(self, revision: int, previous: int) -> bytes: ...
-
-    def compacted(self, oldest_revision: int, reason: str) -> bytes: ...
-
-    def dropped(self, reason: str) -> bytes: ...
 
 
 class _WatchEnded(Exception):
@@ -117,7 +92,7 @@ class WatchStream:
         position: int,
         *,
         conflates: bool,
-        encoder: WatchEncoder = sse,
+        encoder: WatchEncoder,
     ) -> None:
         """`watch_filter.encode_body` must be the encoder's `change_body`."""
         self._hub = hub
@@ -142,10 +117,6 @@ class WatchStream:
         self.is_mid_change = False
         """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
         self.sent_ns = monotonic_ns()
-
-    @property
-    def headers(self) -> HeaderList:
-        return [*_HEADERS, (b"vaultdb-revision", b"%d" % self.position)]
 
     async def chunks(self) -> AsyncIterator[bytes]:
         yield self._encoder.progress(self.position, self.previous)
@@ -312,7 +283,7 @@ class WatchStream:
 
     def _encode_conflated(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
         first = last = None
-        latest = sse.ConflatedChange()
+        latest = ConflatedChange()
         taken = 0
         for change in matched:
             taken += 1
@@ -344,3 +315,23 @@ class WatchStream:
             self._borrowed = change
         self.position = self.previous = revision
         return head
+
+
+class ConflatedChange:
+    """Joins several changes into one, with the latest state of every key."""
+
+    def __init__(self) -> None:
+        self._values: dict[bytes, bytes | None] = {}
+        self.size_bytes = 0
+
+    def add(self, flat: list[bytes | None]) -> None:
+        for key, value in zip(flat[::2], flat[1::2], strict=True):
+            assert key is not None
+            if key in self._values:
+                self.size_bytes -= len(key) + len(self._values.pop(key) or b"")
+            self._values[key] = value
+            self.size_bytes += len(key) + len(value or b"")
+
+    @property
+    def flat(self) -> list[bytes | None]:
+        return [part for pair in self._values.items() for part in pair]

@@ -17,13 +17,16 @@ from functools import partial
 from typing import NamedTuple
 
 from vaultdb import limits
+from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.checks import Headers, RequestKind, admin_parameters, parameters
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.model.node import Node
+from vaultdb.api.model.token_requests import CREATE, DELETE_ROLE, LIST, LIST_ROLES, REVOKE, SELF, SET_ROLE, TokenRequest
 
-LIST, SELF, CREATE, REVOKE = "list", "self", "create", "revoke"
-LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
 
+class TokenPlan(NamedTuple):
+    """The plan of a request under /auth."""
 
-class TokenRequest(NamedTuple):
     kind: RequestKind
     operation: str
     name: str = ""
@@ -33,13 +36,13 @@ class TokenRequest(NamedTuple):
 
 def plan(
     kind: RequestKind, operation: str, body_bytes_max: int, name: bytes, query: bytes, headers: Headers
-) -> TokenRequest:
+) -> TokenPlan:
     """Plan a request under /auth. Raises Rejected."""
     if kind is RequestKind.READ:
         parameters(query, {})
     else:
         admin_parameters(query, headers, {})
-    return TokenRequest(kind, operation, name.decode("latin-1"), body_bytes_max)
+    return TokenPlan(kind, operation, name.decode("latin-1"), body_bytes_max)
 
 
 plan_list = partial(plan, RequestKind.READ, LIST, 0)
@@ -49,3 +52,9 @@ plan_list_roles = partial(plan, RequestKind.READ, LIST_ROLES, 0)
 plan_set_role = partial(plan, RequestKind.PUT, SET_ROLE, limits.ADMIN_BODY_BYTES_MAX)
 plan_delete_role = partial(plan, RequestKind.DELETE, DELETE_ROLE, 0)
 plan_self = partial(plan, RequestKind.READ, SELF, 0)
+
+
+async def respond(node: Node, plan: TokenPlan, body: bytes) -> HttpResponse:
+    """Execute a request about tokens or roles. Raises VaultError."""
+    document = await node.tokens(TokenRequest(plan.operation, plan.name, body))
+    return responses.document(document, 201 if plan.operation == CREATE else 200)

@@ -34,19 +34,23 @@ from vaultdb.api.http.protocol.json_body import (
     parse_members,
     string,
 )
+from vaultdb.api.http.protocol.responses import API_HEADER, HeaderList
+from vaultdb.api.model.admin import (
+    ANY_MEMBER,
+    BACKUP,
+    CHANGE,
+    LOG_LEVEL,
+    MEMBERS,
+    MEMBERS_HERE,
+    TRANSFER,
+    UPGRADE,
+    VERSIONS,
+    AdminRequest,
+)
+from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.config import Host, LogLevel, MemberId, Name, Port
 from vaultdb.errors import BadRequest, shown
 
-MEMBERS = "members"
-MEMBERS_HERE = "members_here"
-CHANGE = "change"
-TRANSFER = "transfer"
-VERSIONS = "versions"
-UPGRADE = "upgrade"
-BACKUP = "backup"
-LOG_LEVEL = "log_level"
-RETENTION, RETAIN, FORGET, PURGE = "retention", "retain", "forget", "purge"
-ANY_MEMBER = -1
 CHANGES_MAX = 64
 
 CONSISTENCY: Parameters = {"consistency": ("linearizable", "stale")}
@@ -65,28 +69,6 @@ class AdminPlan(NamedTuple):
     """Whether a backup may be stale, and so needs no leader."""
     argument: Any = None
     """The argument of the AdminRequest, if it comes from the URL and not from the body."""
-
-
-class AdminRequest(NamedTuple):
-    """An administrative operation and its argument, as the ADMIN message carries them (wire/ipc.py)."""
-
-    operation: str
-    argument: Any
-
-    @property
-    def is_mutation(self) -> bool:
-        return self.operation in (CHANGE, TRANSFER, UPGRADE, LOG_LEVEL, RETAIN, FORGET, PURGE)
-
-    @property
-    def needs_no_right(self) -> bool:
-        """Whether any token may make this request. Listing retention rules needs a right, because they reveal key
-        prefixes.
-        """
-        return not self.is_mutation and self.operation != RETENTION
-
-    @property
-    def adds_one_member(self) -> bool:
-        return self.operation == CHANGE and [change["change"] for change in self.argument] == ["add"]
 
 
 def plan_members(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
@@ -207,3 +189,17 @@ def _abbreviated(value: Any) -> str:
     """Return a JSON value as text of at most 60 characters, for an error message."""
     text = json.dumps(value)
     return text if len(text) <= 60 else text[:57] + "..."
+
+
+def backup_headers(backup: OpenBackup) -> HeaderList:
+    """Return the headers of the response to POST /cluster/backup."""
+    manifest = backup.manifest
+    name = f"vaultdb-{manifest.cluster}-{manifest.revision}.tar"
+    return [
+        API_HEADER,
+        (b"content-type", b"application/x-tar"),
+        (b"content-length", b"%d" % backup.size_bytes),
+        (b"content-disposition", f'attachment; filename="{name}"'.encode()),
+        (b"vaultdb-revision", b"%d" % manifest.revision),
+        (b"vaultdb-applied-index", b"%d" % manifest.index),
+    ]

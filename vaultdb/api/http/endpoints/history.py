@@ -2,39 +2,54 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
 from vaultdb.api.gateway.scans import cursors
 from vaultdb.api.http.endpoints import reads
 from vaultdb.api.http.endpoints.reads import HttpReadPlan
-from vaultdb.api.http.endpoints.scans import HistorySpec
-from vaultdb.api.http.protocol.checks import Headers, Parameters, parameters
-from vaultdb.api.http.protocol.params import parse_revision_or_time
-from vaultdb.api.model import levels, ranges
-from vaultdb.api.model.levels import optional_number, parse_level
+from vaultdb.api.http.protocol import params, responses
+from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind, parameters
+from vaultdb.api.http.protocol.json_rows import author_members, member
+from vaultdb.api.http.protocol.params import optional_number, parse_level, parse_revision_or_time
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.model.history import HistoryReply, HistorySpec, State, format_time
+from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.results import ReadResult
 from vaultdb.errors import BadRequest
 from vaultdb.wire import ipc
 
 ROWS_DEFAULT = 100
 ROWS_MAX = 1_000
-"""The most changes or keys in one page."""
+"""The maximum number of changes or keys in one page."""
 
-READ_PARAMETERS: Parameters = {**levels.PARAMETERS, "revision": None, "at": None}
-HISTORY_PARAMETERS: Parameters = {"key": None, "revision": None, "at": None, "limit": None, **levels.PARAMETERS}
+READ_PARAMETERS: Parameters = {**params.LEVEL_PARAMETERS, "revision": None, "at": None}
+HISTORY_PARAMETERS: Parameters = {"key": None, "revision": None, "at": None, "limit": None, **params.LEVEL_PARAMETERS}
 DIFF_PARAMETERS: Parameters = {
-    **ranges.PARAMETERS,
+    **params.RANGE_PARAMETERS,
     "from_revision": None,
     "from": None,
     "to_revision": None,
     "to": None,
     "limit": None,
     "cursor": None,
-    **levels.PARAMETERS,
+    **params.LEVEL_PARAMETERS,
 }
 
 
-def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | HistorySpec:
+class HistoryPlan(NamedTuple):
+    """The plan of a request for earlier revisions."""
+
+    spec: HistorySpec
+    read: HttpReadPlan | None = None
+    """For an earlier value of a key, the plan of the same read without a revision. It selects the response's format."""
+    kind: RequestKind = RequestKind.READ
+    body_bytes_max: int = 0
+
+
+def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | HistoryPlan:
     """Plan GET and HEAD /key/<key>, for the current or an earlier revision. Like all planners here, it raises
     Rejected.
     """
@@ -47,21 +62,23 @@ def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | Hist
     if plan.if_match:
         raise BadRequest("If-Match does not go with revision= or at=, which name the state to read")
     plan = plan._replace(level=parse_level(given))
-    revision, moment_ms = parse_revision_or_time(given, "revision", "at")
-    return HistorySpec(ipc.VALUE, Range.of_key(key), revision, level=plan.level, moment_ms=moment_ms, read=plan)
+    revision, time_ms = parse_revision_or_time(given, "revision", "at")
+    spec = HistorySpec(ipc.VALUE, Range.of_key(key), revision, level=plan.level, time_ms=time_ms)
+    return HistoryPlan(spec, plan)
 
 
-def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
+def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
     """Plan GET /history."""
     given = parameters(query, HISTORY_PARAMETERS)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose history is wanted")
-    key = Range.of_key(ranges.parse_key("key", given["key"]))
-    revision, moment_ms = parse_revision_or_time(given, "revision", "at")
-    return HistorySpec(ipc.VERSIONS, key, revision, level=parse_level(given), limit=_limit(given), moment_ms=moment_ms)
+    key = Range.of_key(params.parse_key("key", given["key"]))
+    revision, time_ms = parse_revision_or_time(given, "revision", "at")
+    spec = HistorySpec(ipc.VERSIONS, key, revision, level=parse_level(given), limit=_limit(given), time_ms=time_ms)
+    return HistoryPlan(spec)
 
 
-def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
+def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
     """Plan GET /diff."""
     given = parameters(query, DIFF_PARAMETERS)
     if given.keys().isdisjoint(("from_revision", "from")):
@@ -71,10 +88,11 @@ def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistorySpec:
     )
     if begin > until != ipc.NOW:
         raise BadRequest(f"from_revision is {begin}, which is after to_revision, {until}")
-    compared = ranges.parse_range(given) or Range()
+    compared = params.parse_range(given) or Range()
     start = _start_of(given["cursor"], compared) if "cursor" in given else None
     level, limit = parse_level(given), _limit(given)
-    return HistorySpec(ipc.DIFFERENCES, compared, begin, until, level, limit, start, begin_ms, until_ms)
+    spec = HistorySpec(ipc.DIFFERENCES, compared, begin, until, level, limit, start, begin_ms, until_ms)
+    return HistoryPlan(spec)
 
 
 def _start_of(cursor: str, compared: Range) -> bytes:
@@ -87,3 +105,60 @@ def _start_of(cursor: str, compared: Range) -> bytes:
 
 def _limit(given: Mapping[str, str]) -> int:
     return optional_number(given, "limit", 1, ROWS_MAX, default=ROWS_DEFAULT)
+
+
+async def respond(node: Node, plan: HistoryPlan) -> HttpResponse:
+    """Read earlier revisions, and return the response. Raises Rejected."""
+    spec, found, staleness_ms, versioned = await node.history(plan.spec)
+    if plan.read is None:
+        return _versions_response(spec, found) if spec.what == ipc.VERSIONS else _diff_response(spec, found)
+    value, revision, *_ = versioned or (None, 0)
+    result = ReadResult(value, revision, found.applied_index, found.revision, staleness_ms)
+    return reads.read_response(plan.read, result, at=spec.revision)
+
+
+def _versions_response(spec: HistorySpec, found: HistoryReply) -> HttpResponse:
+    rows = []
+    for revision, clock_ms, value, time_ms, by in found.rows:
+        time = f',"time":"{format_time(time_ms)}"' if time_ms else ""
+        time += f',"time_ms":{clock_ms}' if clock_ms else ""
+        what = '"deleted":true' if value is None else member("value", value)
+        rows.append(f'{{"revision":{revision}{time}{author_members(by)},{what}}}')
+    fields = {
+        "revision": found.revision if spec.revision < 0 else spec.revision,
+        "oldest_revision": found.oldest - 1,
+        "more": found.next is not None,
+        "next_revision": found.next,
+        "purges": [_purge_fields(*purge) for purge in found.purges],
+    }
+    return _document(member("key", spec.range.start), "changes", rows, fields)
+
+
+def _purge_fields(revision: int, time_ms: int, by: str | None) -> dict[str, Any]:
+    fields = {"revision": revision, "time": time_ms and format_time(time_ms), "by": by}
+    return {name: value for name, value in fields.items() if value}
+
+
+def _diff_response(spec: HistorySpec, found: HistoryReply) -> HttpResponse:
+    until = found.revision if spec.until < 0 else spec.until
+    rows = [
+        f'{{{member("key", key)},"before":{_state_json(before)},"after":{_state_json(after)}}}'
+        for key, before, after in found.rows
+        if isinstance(before, int) or (before and before[0]) != (after and after[0])
+    ]
+    fields = {"more": found.next is not None, "cursor": None if found.next is None else cursors.to_base64(found.next)}
+    return _document(f'"from_revision":{spec.revision},"to_revision":{until}', "keys", rows, fields)
+
+
+def _state_json(state: State) -> str:
+    if state is None:
+        return "null"
+    if isinstance(state, int):
+        return f'{{"oldest_revision":{state}}}'
+    value, revision, *bounds = state
+    bound = ',"bound":true' if bounds else ""
+    return f'{{{member("value", value)},"revision":{revision}{bound}}}'
+
+
+def _document(first: str, name: str, rows: Sequence[str], fields: dict[str, Any]) -> HttpResponse:
+    return responses.json_text(f'{{{first},"{name}":[{",".join(rows)}],{json.dumps(fields)[1:-1]}}}')

@@ -11,10 +11,11 @@ gateway/retention.py executes them.
 from __future__ import annotations
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints.cluster import FORGET, PURGE, RETAIN, RETENTION, AdminPlan
+from vaultdb.api.http.endpoints.cluster import AdminPlan
+from vaultdb.api.http.protocol import params
 from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind, admin_parameters, parameters
-from vaultdb.api.model import ranges
-from vaultdb.api.model.levels import optional_number
+from vaultdb.api.http.protocol.params import optional_number
+from vaultdb.api.model.admin import FORGET, PURGE, RETAIN, RETENTION
 from vaultdb.errors import BadRequest
 from vaultdb.kv.retention import PrefixRule
 
@@ -49,10 +50,10 @@ def plan_purge(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
     given = admin_parameters(query, headers, KEY)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose past is to be erased")
-    return AdminPlan(RequestKind.DELETE, PURGE, argument=ranges.parse_key("key", given["key"]))
+    return AdminPlan(RequestKind.DELETE, PURGE, argument=params.parse_key("key", given["key"]))
 
 
 def _prefix_in(given: dict[str, str]) -> bytes:
     if "prefix" not in given:
         raise BadRequest("prefix= is missing: what the keys begin with; an empty prefix is every key")
-    return ranges.parse_key("prefix", given["prefix"], may_be_empty=True)
+    return params.parse_key("prefix", given["prefix"], may_be_empty=True)

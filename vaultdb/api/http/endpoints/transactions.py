@@ -12,6 +12,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.api.http.protocol import json_body
+from vaultdb.api.http.protocol.json_rows import value_fields
 from vaultdb.api.model import operations as single
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import BadRequest, shown
@@ -65,7 +66,7 @@ def _operation_result(operation: list[Any], answer: Any, revision: int) -> dict[
     if kind == commands.GET:
         if answer is None:
             return {"key": key, "value": None, "revision": 0}
-        return {"key": key, **single.value_fields(answer[0]), "revision": answer[1]}
+        return {"key": key, **value_fields(answer[0]), "revision": answer[1]}
     if kind == commands.DELETE:
         return {"key": key, "deleted": answer}
     if kind == commands.INCREMENT:
@@ -96,7 +97,7 @@ def _parse_compare(members: Any) -> Any:
 
 
 def _parse_operation(members: Any) -> Any:
-    return single.parse_operation(json_body.parse_fields(members, single.FIELDS))
+    return single.parse_operation(json_body.parse_fields(members, FIELDS))
 
 
 _SECTIONS = {
@@ -104,3 +105,18 @@ _SECTIONS = {
     "then": json_body.array("then", _parse_operation),
     "else": json_body.array("else", _parse_operation),
 }
+
+FIELDS: dict[str, json_body.FieldParser] = {
+    "put": json_body.utf8,
+    "delete": json_body.utf8,
+    "get": json_body.utf8,
+    "increment": json_body.utf8,
+    "value": json_body.utf8,
+    "value_base64": json_body.base64,
+    "ttl_ms": json_body.integer,
+    "lease": json_body.string,
+    "by": json_body.integer,
+    "min": json_body.integer,
+    "max": json_body.integer,
+}
+"""The parsers for the JSON fields of any operation. `parse_operation` checks which of them belong together."""

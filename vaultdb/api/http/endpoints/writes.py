@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.api.http.endpoints import transactions
-from vaultdb.api.http.protocol import conditions, json_body, responses
+from vaultdb.api.http.protocol import conditions, json_body, params, responses
 from vaultdb.api.http.protocol.checks import (
     UNSUPPORTED_ON_KEY_WRITES,
     UNSUPPORTED_ON_OTHER_WRITES,
@@ -27,17 +27,19 @@ from vaultdb.api.http.protocol.checks import (
     parameters,
     reject_unsupported,
 )
-from vaultdb.api.http.protocol.json_body import parse_members, too_many_operations, type_name
+from vaultdb.api.http.protocol.idempotency_headers import parse_idempotency
+from vaultdb.api.http.protocol.json_body import parse_members, type_name
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.model import levels, operations, ranges
-from vaultdb.api.model.idempotency import IdempotencyKey, derive_id, parse_idempotency, parse_session
-from vaultdb.api.model.operations import format_lease, parse_lease
+from vaultdb.api.model import operations
+from vaultdb.api.model.errors import too_many_operations
+from vaultdb.api.model.idempotency import IdempotencyKey, parse_session
+from vaultdb.api.model.operations import conditional, format_lease, grant_lease, open_session, parse_lease
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 
-DELETE_RANGE_PARAMETERS: Parameters = {**ranges.PARAMETERS, "limit": None}
+DELETE_RANGE_PARAMETERS: Parameters = {**params.RANGE_PARAMETERS, "limit": None}
 
 
 class HttpWritePlan(NamedTuple):
@@ -133,7 +135,7 @@ def _key_write_plan(
             operation = commands.op_delete(key)
         else:
             operation = commands.op_put(key, body, ttl_ms=ttl_ms, lease=lease)
-        return conditions.conditional(compares, operation, key) if compares else operations.as_command(operation)
+        return conditional(compares, operation, key) if compares else operations.as_command(operation)
 
     answer = partial(responses.written, kind, queued)
     return HttpWritePlan(kind, body_bytes_max, command_of, answer, idempotency_key, key, queued, not compares)
@@ -152,7 +154,7 @@ PUT_PARAMETERS: Parameters = {**DELETE_PARAMETERS, "ttl_ms": None, "lease": None
 def _write_parameters(query: bytes, kind: RequestKind) -> tuple[bool, int, int]:
     """Parse the query string of a write, and return (queued, ttl_ms, lease)."""
     given = parameters(query, DELETE_PARAMETERS if kind is RequestKind.DELETE else PUT_PARAMETERS)
-    ttl_ms = levels.optional_number(given, "ttl_ms", 1, limits.TTL_MS_MAX, default=0)
+    ttl_ms = params.optional_number(given, "ttl_ms", 1, limits.TTL_MS_MAX, default=0)
     lease = operations.parse_lease(given["lease"]) if "lease" in given else 0
     if ttl_ms and lease:
         raise BadRequest("ttl_ms and lease exclude each other; a key has one of them at most")
@@ -216,11 +218,11 @@ def plan_increment(key: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
 def plan_delete_range(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
     """Plan DELETE /keys."""
     given = _write_query(query, headers, DELETE_RANGE_PARAMETERS)
-    bounds = ranges.parse_range(given)
+    bounds = params.parse_range(given)
     if bounds is None:
         raise BadRequest("no range is given; name prefix, or start and end, or prefix= for every key")
     limit = limits.COMMAND_OPERATIONS_MAX
-    command = commands.delete_range(*bounds, levels.optional_number(given, "limit", 1, limit, default=limit))
+    command = commands.delete_range(*bounds, params.optional_number(given, "limit", 1, limit, default=limit))
 
     def answer(_command: Command, result: WriteResult) -> HttpResponse:
         return responses.write_document(
@@ -248,23 +250,6 @@ def _write_query(query: bytes, headers: Headers, allowed: Parameters = MappingPr
 
 
 # Leases and sessions.
-
-
-SESSION_BYTES = 16
-_LEASE_BYTES = 8
-
-
-def grant_lease(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
-    """Return the command that grants a new lease. Every retry with the same idempotency key gets the same lease id."""
-    bits = int.from_bytes(derive_id(idempotency_key, b"lease", _LEASE_BYTES), "big")
-    return commands.lease_grant((bits >> 1) or 1, ttl_ms)
-
-
-def open_session(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
-    """Return the command that opens a new session. Every retry with the same idempotency key gets the same
-    session id.
-    """
-    return commands.session_open(derive_id(idempotency_key, b"session", SESSION_BYTES), ttl_ms)
 
 
 def _created_response(command: Command, result: WriteResult) -> HttpResponse:

@@ -7,8 +7,7 @@ from enum import Enum
 from typing import Protocol
 from urllib.parse import parse_qsl
 
-from vaultdb.api.http.protocol import conditions
-from vaultdb.api.model import idempotency
+from vaultdb.api.http.protocol import conditions, idempotency_headers
 from vaultdb.errors import BadRequest, Forbidden, NotImplementedYet, TooLarge, UnsupportedMedia, shown
 from vaultdb.kv import commands
 from vaultdb.net import hosts
@@ -18,7 +17,7 @@ JSON_TYPE = b"application/json"
 UNSUPPORTED_ON_KEY_WRITES = frozenset((b"content-range",))
 UNSUPPORTED_ON_OTHER_WRITES = UNSUPPORTED_ON_KEY_WRITES | conditions.HEADERS
 """The headers that are refused on writes other than PUT and DELETE of one key. They include the conditional headers."""
-_UNSUPPORTED_ON_ADMIN = UNSUPPORTED_ON_OTHER_WRITES | idempotency.HEADERS
+_UNSUPPORTED_ON_ADMIN = UNSUPPORTED_ON_OTHER_WRITES | idempotency_headers.HEADERS
 """The headers that are refused on admin requests, which support neither conditions nor idempotency keys."""
 
 _NO_BODY = "this request takes no body"

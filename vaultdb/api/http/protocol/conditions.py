@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Any
 
-from vaultdb.api.model.results import WriteResult
-from vaultdb.errors import BadRequest, PreconditionFailed, shown
+from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
-from vaultdb.kv.commands import Command
 
 IF_MATCH = b"if-match"
 IF_NONE_MATCH = b"if-none-match"
@@ -47,35 +44,6 @@ def if_match_revisions(if_match: bytes) -> tuple[int, ...]:
     weak tags match nothing. Empty for `*`. Raises BadRequest.
     """
     return () if if_match.strip() == b"*" else _revisions("If-Match", if_match, may_be_weak=False)
-
-
-def conditional(compares: Sequence[Comparison], operation: Any, key: bytes) -> Command:
-    """Return a transaction that executes the operation if all of `compares` hold, and otherwise returns the revision of
-    `key`.
-    """
-    return commands.txn(compares, [operation], [commands.op_get_revision(key)])
-
-
-def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
-    """Convert the result of a `conditional` command to that of its operation alone. `keys` is only exact for a
-    deletion.
-
-    Raises PreconditionFailed, with the key's current revision, if the condition did not hold.
-    """
-    succeeded, answers = result.body
-    if succeeded:
-        answer = answers[0]
-        return result._replace(keys=answer if type(answer) is int else 1, body=answer)
-    error = precondition_failed(key, answers[0])
-    error.revision = result.revision
-    error.replayed = result.replayed
-    raise error
-
-
-def precondition_failed(key: bytes, revision: int) -> PreconditionFailed:
-    """Return the error for a failed condition. `revision` is the key's actual revision, or 0 if it does not exist."""
-    state = f"has revision {revision}" if revision else "does not exist"
-    return PreconditionFailed(f"the condition does not hold: the key {shown(key.decode())} {state}", revision)
 
 
 def _revisions(name: str, value: bytes, *, may_be_weak: bool = True) -> tuple[int, ...]:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from vaultdb import limits
+from vaultdb.api.model.errors import too_many_operations, with_position
 from vaultdb.errors import BadRequest, TooLarge, shown
 from vaultdb.kv.commands import INTEGER_MAX, INTEGER_MIN
 
@@ -99,11 +100,6 @@ def _check_parts(text: str, operations_max: int) -> None:
             break  # the parser will fail here too
     if parts > operations_max * _OPERATION_PARTS:
         raise too_many_operations(operations_max)
-
-
-def too_many_operations(operations_max: int) -> TooLarge:
-    """Return the error for a request with too many operations."""
-    return TooLarge(f"the request has more than {operations_max} operations; that is the limit")
 
 
 def type_name(value: Any) -> str:
@@ -213,11 +209,6 @@ def array(name: str, parse_item: Callable[[Any], T]) -> FieldParser:
         return items
 
     return taken
-
-
-def with_position(error: BadRequest | TooLarge, place: str) -> BadRequest | TooLarge:
-    """Return a copy of the error that names the position of the failed operation, such as `then[3]`."""
-    return type(error)(f"{place}: {error}").naming(operation=place, **error.about)
 
 
 def integer(value: Any) -> int:

@@ -5,14 +5,14 @@ A key or value that is not UTF-8 is encoded as base64, in a member whose name en
 
 from __future__ import annotations
 
+import base64
 import json
 from base64 import b64encode
 from collections.abc import Callable, Iterable
 
-from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED, Author
-
-Row = tuple[bytes, bytes | None, int]
-"""One key of a scan: the key, its value and its revision. The value is None if only keys were requested."""
+from vaultdb.api.model.scans import Row
+from vaultdb.api.model.watches import author_of
+from vaultdb.kv.store import Author
 
 quoted: Callable[[str], str] = json.encoder.encode_basestring
 """Returns a JSON string in which only the mandatory characters are escaped."""
@@ -24,15 +24,6 @@ def member(name: str, content: bytes) -> str:
         return f'"{name}":{quoted(content.decode())}'
     except UnicodeDecodeError:
         return f'"{name}_base64":"{b64encode(content).decode()}"'
-
-
-_CAUSES = {TTL_EXPIRED: "ttl_over", LEASE_ENDED: "lease_ended", LEASE_REVOKED: "lease_revoked"}
-
-
-def author_of(by: Author | None) -> tuple[str | None, str | None]:
-    """Return the name of the token that made a change, and the cause of an automatic deletion. Either may be None."""
-    cause, name = by if isinstance(by, list) else (by, None) if isinstance(by, int) else (None, by)
-    return name, None if cause is None else _CAUSES[cause]
 
 
 def author_members(by: Author | None) -> str:
@@ -75,3 +66,11 @@ def changes(flat: list[bytes | None], keys_only: bool) -> str:
         else:
             parts.append(f"{{{named},{member('value', value)}}}")
     return f"[{','.join(parts)}]"
+
+
+def value_fields(value: bytes) -> dict[str, str]:
+    """The JSON fields for a value: as text, or in base64 if it is not text."""
+    try:
+        return {"value": value.decode()}
+    except UnicodeDecodeError:
+        return {"value_base64": base64.b64encode(value).decode()}

@@ -7,17 +7,13 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from vaultdb.api.http.endpoints.reads import HttpReadPlan
-from vaultdb.api.http.protocol import conditions
 from vaultdb.api.http.protocol.checks import RequestKind
-from vaultdb.api.http.protocol.json_rows import quoted
-from vaultdb.api.model.results import ReadResult, WriteResult
+from vaultdb.api.model.errors import outcome_of
+from vaultdb.api.model.operations import conditional_result
+from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import (
     MethodNotAllowed,
-    NotAcceptable,
-    NotFound,
     PreconditionFailed,
-    Rejected,
     Unauthorized,
     VaultError,
 )
@@ -28,12 +24,10 @@ HeaderList = list[tuple[bytes, bytes]]
 
 API_HEADER = (b"vaultdb-api", b"1")
 """A header in every response, by which clients can distinguish a node from a proxy or another server."""
-_JSON = (b"content-type", b"application/json")
-_RAW = (b"content-type", b"application/octet-stream")
+JSON_CONTENT = (b"content-type", b"application/json")
+RAW_CONTENT = (b"content-type", b"application/octet-stream")
 _PROBLEM = (b"content-type", b"application/problem+json")
 _REPLAYED = (b"idempotent-replayed", b"true")
-_UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
-"""Headers that forbid caching. A value has the same ETag as JSON and as raw bytes, so a cache could confuse the two."""
 
 
 class HttpResponse(NamedTuple):
@@ -47,11 +41,11 @@ def written(kind: RequestKind, queued: bool, command: Command, result: WriteResu
     PreconditionFailed.
     """
     if result.queued:
-        return _with_body(202, [_JSON, (b"vaultdb-ack", b"queued")], b'{"ack": "queued"}')
+        return with_body(202, [JSON_CONTENT, (b"vaultdb-ack", b"queued")], b'{"ack": "queued"}')
     if command[0] == commands.TXN:
-        result = conditions.conditional_result(result, command[2][0][1])
+        result = conditional_result(result, command[2][0][1])
     revision = b"%d" % result.revision
-    headers = [_JSON]
+    headers = [JSON_CONTENT]
     body = b'{"revision": %s' % revision
     if kind is RequestKind.DELETE:
         body += b', "deleted": %d' % result.keys
@@ -62,7 +56,7 @@ def written(kind: RequestKind, queued: bool, command: Command, result: WriteResu
         body += b', "ack": "committed"'
     if result.replayed:
         headers.append(_REPLAYED)
-    return _with_body(200, headers, body + b"}")
+    return with_body(200, headers, body + b"}")
 
 
 def write_document(
@@ -71,39 +65,7 @@ def write_document(
     """Return the response to any other successful write, with `document` as its JSON body."""
     replayed = [_REPLAYED] if result.replayed else []
     body = json.dumps(document, ensure_ascii=False).encode()
-    return _with_body(status, [_JSON, *headers, *replayed], body)
-
-
-def read(plan: HttpReadPlan, result: ReadResult, at: int | None = None) -> HttpResponse:
-    """The response to a read: the value, 304 if the client has it already, 404, or 406 if JSON cannot represent it.
-    `at` is the revision whose state was read, if that is not the current one.
-    """
-    position = [*state_headers(result.revision, result.applied_index, plan.level.name, result.staleness_ms), *_UNCACHED]
-    if result.value is None:
-        message = f"there is no key {_shown_key(plan.key)}"
-        if at is not None:
-            message = f"there was no key {_shown_key(plan.key)} at revision {at}"
-        return problem(NotFound(message), position)
-    if plan.if_match and result.value_revision not in plan.if_match:
-        return problem(conditions.precondition_failed(plan.key, result.value_revision))
-    etag = b'"%d"' % result.value_revision
-    position.append((b"etag", etag))
-    if result.deadline_ms:
-        position.append((b"vaultdb-expires-at", b"%d" % result.deadline_ms))
-    if result.lease:
-        position.append((b"vaultdb-lease", b"%x" % result.lease))
-    if plan.if_none_match is not None and _matches(plan.if_none_match, etag):
-        return empty(304, position)
-    if plan.raw:
-        return _with_body(200, [_RAW, *position], result.value)
-    try:
-        text = result.value.decode()
-    except UnicodeDecodeError:
-        if plan.may_be_raw:
-            return _with_body(200, [_RAW, *position], result.value)
-        message = "the value is not UTF-8 text, so JSON cannot hold it; use Accept: application/octet-stream"
-        return problem(NotAcceptable(message), position)
-    return _with_body(200, [_JSON, *position], f"{{{quoted(plan.key.decode())}: {quoted(text)}}}".encode())
+    return with_body(status, [JSON_CONTENT, *headers, *replayed], body)
 
 
 def state_headers(revision: int, applied_index: int, level: str, staleness_ms: int | None) -> HeaderList:
@@ -116,17 +78,6 @@ def state_headers(revision: int, applied_index: int, level: str, staleness_ms: i
     if staleness_ms is not None:
         headers.append((b"vaultdb-staleness-ms", b"%d" % staleness_ms))
     return headers
-
-
-def read_template(plan: HttpReadPlan) -> bytes:
-    """Return a %-template of the response after its preamble, for an existing key without ttl or lease. The
-    placeholders are: revision, applied index, the staleness header if known, the value's revision, the length of the
-    body, and the body.
-    """
-    counted = [(b"vaultdb-revision", b"%d"), (b"vaultdb-applied-index", b"%d")]
-    before = [_RAW if plan.raw else _JSON, *counted, (b"vaultdb-consistency", plan.level.name.encode())]
-    after = [*_UNCACHED, (b"etag", b'"%d"'), API_HEADER, (b"content-length", b"%d")]
-    return header_lines(before) + b"%b" + header_lines(after) + b"\r\n%b"
 
 
 def header_lines(headers: HeaderList) -> bytes:
@@ -148,25 +99,15 @@ def problem(error: VaultError, headers: HeaderList | None = None) -> HttpRespons
         extra.append(_REPLAYED)
     if error.retry_after_s is not None:
         extra.append((b"retry-after", b"%d" % error.retry_after_s))
-    fields = (error.http_status, error.code, error.title, str(error), _outcome_of(error))
+    fields = (error.http_status, error.code, error.title, str(error), outcome_of(error))
     body = _problem_body(*fields, **error.about) if error.about else _cached_problem_body(*fields)
-    return _with_body(error.http_status, [_PROBLEM, *extra], body)
-
-
-def error_fields(error: VaultError) -> dict[str, Any]:
-    """Return the machine-readable fields of an error, for batch results and for protocols without headers."""
-    fields = {"code": error.code, "outcome": _outcome_of(error), **error.about}
-    if isinstance(error, PreconditionFailed):
-        fields["revision"] = error.key_revision
-    if error.replayed:
-        fields["replayed"] = True
-    return fields
+    return with_body(error.http_status, [_PROBLEM, *extra], body)
 
 
 def internal_error() -> HttpResponse:
     """The response to an internal error, without details. A write may or may not have happened."""
     detail = "the server met a fault that it did not expect; its log has the details"
-    return _with_body(500, [_PROBLEM], _problem_body(500, "internal_error", "internal error", detail, "unknown"))
+    return with_body(500, [_PROBLEM], _problem_body(500, "internal_error", "internal error", detail, "unknown"))
 
 
 def document(value: dict[str, Any], status: int = 200) -> HttpResponse:
@@ -174,21 +115,17 @@ def document(value: dict[str, Any], status: int = 200) -> HttpResponse:
 
 
 def json_text(text: str, status: int = 200) -> HttpResponse:
-    return _with_body(status, [_JSON], text.encode())
+    return with_body(status, [JSON_CONTENT], text.encode())
 
 
 def page(kind: bytes, content: bytes, headers: Sequence[tuple[bytes, bytes]] = ()) -> HttpResponse:
     """Return a response with status 200 and the media type `kind`."""
-    return _with_body(200, [(b"content-type", kind), *headers], content)
+    return with_body(200, [(b"content-type", kind), *headers], content)
 
 
 def empty(status: int, headers: Sequence[tuple[bytes, bytes]] = ()) -> HttpResponse:
     """A response without a body."""
     return HttpResponse(status, [*headers, API_HEADER], b"")
-
-
-def _outcome_of(error: VaultError) -> str:
-    return "rejected" if isinstance(error, Rejected) else "unknown"
 
 
 def _problem_body(status: int, code: str, title: str, detail: str, outcome: str, /, **about: Any) -> bytes:
@@ -209,16 +146,5 @@ _cached_problem_body = lru_cache(maxsize=16)(_problem_body)
 """A cache of error bodies. An overloaded node sends the same error again and again, which should be cheap."""
 
 
-def _with_body(status: int, headers: HeaderList, body: bytes) -> HttpResponse:
+def with_body(status: int, headers: HeaderList, body: bytes) -> HttpResponse:
     return HttpResponse(status, [*headers, API_HEADER, (b"content-length", b"%d" % len(body))], body)
-
-
-def _matches(condition: bytes, etag: bytes) -> bool:
-    """Whether If-None-Match has this tag. It compares weakly (RFC 9110, 13.1.2)."""
-    tags = (tag.strip().removeprefix(b"W/") for tag in condition.split(b","))
-    return any(tag in (etag, b"*") for tag in tags)
-
-
-def _shown_key(key: bytes) -> str:
-    text = key.decode()
-    return json.dumps(text if len(text) <= 60 else text[:57] + "...", ensure_ascii=False)

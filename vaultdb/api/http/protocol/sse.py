@@ -24,11 +24,6 @@ COMPACTED_ID = -1
 revision.
 """
 
-ChangeEvent = tuple[int, int, list[bytes | None], Author | None]
-"""One revision: its number, its log time in ms, [key, value or None if deleted, …], and its author if known
-(kv/store.py).
-"""
-
 
 def change_head(revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes:  # noqa: ARG001
     """Encode the start of a change event, which `change_body` completes. `from_revision` is set for a conflated change.
@@ -42,26 +37,6 @@ def change_body(clock_ms: int, flat: list[bytes | None], keys_only: bool, by: Au
     """Encode the part of a change event that is the same for all watches of a range."""
     author, changes = json_rows.author_members(by), json_rows.changes(flat, keys_only)
     return f',"time_ms":{clock_ms}{author},"changes":{changes}}}\n\n'.encode()
-
-
-class ConflatedChange:
-    """Joins several changes into one, with the latest state of every key."""
-
-    def __init__(self) -> None:
-        self._values: dict[bytes, bytes | None] = {}
-        self.size_bytes = 0
-
-    def add(self, flat: list[bytes | None]) -> None:
-        for key, value in zip(flat[::2], flat[1::2], strict=True):
-            assert key is not None
-            if key in self._values:
-                self.size_bytes -= len(key) + len(self._values.pop(key) or b"")
-            self._values[key] = value
-            self.size_bytes += len(key) + len(value or b"")
-
-    @property
-    def flat(self) -> list[bytes | None]:
-        return [part for pair in self._values.items() for part in pair]
 
 
 def progress(revision: int, previous: int) -> bytes:

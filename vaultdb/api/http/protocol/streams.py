@@ -1,26 +1,25 @@
-"""HTTP response bodies that are sent in chunks."""
+"""HTTP responses with status 200 whose body is sent in chunks."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-from vaultdb.api.http.protocol.responses import HeaderList
+from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
 
 
-class ResponseStream(Protocol):
-    """A body that is produced while it is sent. The caller must `close` it, in the event loop."""
+class ResponseStream(NamedTuple):
+    """A response whose body is produced while it is sent. The caller must `close` it, in the event loop."""
 
-    @property
-    def headers(self) -> HeaderList: ...
+    headers: HeaderList
+    chunks: Callable[[], AsyncIterator[bytes]]
+    """Returns the chunks of the body. Call it only once."""
+    close: Callable[[], None]
 
-    def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the chunks of the body. Call this only once. It never raises: errors are reported in the body."""
-        ...
-
-    def close(self) -> None:
-        """Release all resources. Idempotent."""
-        ...
+    def without_body(self) -> HttpResponse:
+        """Close the stream, and return the response to a HEAD request."""
+        self.close()
+        return HttpResponse(200, self.headers, b"")
 
 
 class BlockingStream(NamedTuple):

@@ -6,10 +6,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from vaultdb.api.http.endpoints.auth import TokenRequest
+from vaultdb.api.http.endpoints.auth import TokenPlan
 from vaultdb.api.http.endpoints.cluster import AdminPlan
+from vaultdb.api.http.endpoints.history import HistoryPlan
 from vaultdb.api.http.endpoints.reads import HttpReadPlan
-from vaultdb.api.http.endpoints.scans import RangePlan
+from vaultdb.api.http.endpoints.scans import ScanPlan
+from vaultdb.api.http.endpoints.watches import WatchPlan
 from vaultdb.api.http.endpoints.writes import BatchPlan, HttpWritePlan, MultiMatchPlan
 from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind
 from vaultdb.api.http.protocol.responses import HttpResponse
@@ -33,7 +35,8 @@ class InfoPlan(NamedTuple):
     body_bytes_max: int = 0
 
 
-Plan = HttpReadPlan | HttpWritePlan | MultiMatchPlan | BatchPlan | RangePlan | AdminPlan | TokenRequest | InfoPlan
+RangePlan = ScanPlan | WatchPlan | HistoryPlan
+Plan = HttpReadPlan | HttpWritePlan | MultiMatchPlan | BatchPlan | RangePlan | AdminPlan | TokenPlan | InfoPlan
 """A request that has been parsed and checked up to its body. `dispatch.execute` executes it."""
 Planner = Callable[[bytes, bytes, Headers], Plan]
 """A function that plans a request. It takes the percent-decoded part of the path that `<key>`, `<id>` or `<name>`

@@ -12,8 +12,9 @@ from itertools import groupby
 
 from vaultdb import __version__
 from vaultdb.api.auth.rights import BACKUP, MEMBERS, METRICS, TOKENS
-from vaultdb.api.http.endpoints import auth, cluster, history, retention, scans, writes
-from vaultdb.api.http.endpoints.scans import ScanSpec, WatchSpec
+from vaultdb.api.http.endpoints import auth, cluster, history, retention, scans, watches, writes
+from vaultdb.api.http.endpoints.scans import ScanPlan
+from vaultdb.api.http.endpoints.watches import WatchPlan
 from vaultdb.api.http.protocol import head as http_head
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.checks import Headers, parameters
@@ -187,9 +188,9 @@ _OPERATIONS = (
         "deletes a range of up to 10,000 keys in one revision",
         {**_DELETED, "more": False}, query=writes.DELETE_RANGE_PARAMETERS,
         returns="RangeDeleted", headers=header_schemas.WRITE),
-    Endpoint("GET", "/watch", scans.plan_watch, KEYS,
+    Endpoint("GET", "/watch", watches.plan_watch, KEYS,
         "every change of a range of keys, as Server-Sent Events; `Last-Event-ID` resumes on any node",
-        query=scans.WATCH_PARAMETERS, types=("text/event-stream",), page="watch.md",
+        query=watches.WATCH_PARAMETERS, types=("text/event-stream",), page="watch.md",
         items="WatchEvent", headers=header_schemas.WATCH),
     Endpoint("GET", "/history", history.plan_history, KEYS,
         "the changes of a key, the last one first",
@@ -334,7 +335,7 @@ def plan(method: str, path: bytes, query: bytes, headers: Headers) -> Plan:
     operation = route.operations.get("GET" if method == "HEAD" else method)
     if operation is not None:
         planned = operation.plan(name, query, headers)
-        if method == "HEAD" and isinstance(planned, ScanSpec | WatchSpec):
+        if method == "HEAD" and isinstance(planned, ScanPlan | WatchPlan):
             return planned._replace(head=True)
         return planned
     if method != "OPTIONS":

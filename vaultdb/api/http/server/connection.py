@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import httptools
 
@@ -24,12 +24,10 @@ from vaultdb.api.http.protocol.checks import BodyLimit
 from vaultdb.api.http.protocol.responses import HeaderList
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan
+from vaultdb.api.http.server.state import HttpServerState
 from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-
-if TYPE_CHECKING:
-    from vaultdb.api.http.server.connections import HttpConnections
 
 LINGER_MS = 1_000
 """How long a refused client may keep sending before the connection is aborted."""
@@ -50,7 +48,7 @@ _REDIS_CLIENT_ERROR = b"-ERR this port speaks HTTP; Redis' protocol has a port o
 class HttpConnection(asyncio.Protocol):
     transport: asyncio.Transport
 
-    def __init__(self, shared: HttpConnections) -> None:
+    def __init__(self, shared: HttpServerState[HttpConnection]) -> None:
         self._shared = shared
         self._parser: Any = httptools.HttpRequestParser(self)
         self._requests: deque[HttpRequest] = deque()

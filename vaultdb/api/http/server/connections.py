@@ -1,87 +1,16 @@
-"""The limits, counters and coarse clock that all HTTP connections of a server share, and how the server stops."""
+"""Creates the HTTP connections of a server, and aborts them when it stops."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from email.utils import formatdate
-from http import HTTPStatus
-
-from vaultdb.api.auth.authenticator import Authenticator
-from vaultdb.api.http.protocol import responses
-from vaultdb.api.http.protocol.responses import HeaderList
 from vaultdb.api.http.server.connection import HttpConnection
-from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.http.server.request_cache import RequestCache
-from vaultdb.api.model.results import ApiCounters
-from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
-from vaultdb.config import ApiSettings
-from vaultdb.errors import BadRequest
-from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.api.http.server.state import HttpServerState
 
 
-class HttpConnections(ConnectionSet[HttpConnection]):
-    """All HTTP connections of a server."""
-
-    def __init__(
-        self,
-        handle: Callable[[HttpRequest], HttpAnswer | None],
-        settings: ApiSettings,
-        counters: ApiCounters,
-        authenticator: Authenticator | None = None,
-        request_cache: RequestCache | None = None,
-    ) -> None:
-        """`handle` is called for each request in order. It returns the response, or None if it will reply later.
-
-        The setting `body_timeout_ms` limits each of these: receiving the headers, receiving the body, and the client
-        reading its response. An idle connection is closed after `idle_timeout_ms`.
-        """
-        super().__init__(settings.connections_max, settings.body_timeout_ms)
-        self.handle = handle
-        self.counters = counters
-        self.authenticator = authenticator
-        self.request_cache = request_cache or RequestCache()
-        self.unfinished_bytes = 0
-        """The size of all bodies that have not fully arrived."""
-        self.idle_until_ns = 0
-        """The deadline for a connection that becomes idle now. Each sweep updates it, which saves reading the clock for
-        each request.
-        """
-        self._idle_ns = settings.idle_timeout_ms * NS_PER_MS
-        self._preambles: dict[tuple[int, bool], bytes] = {}
-        """Cached preambles by status and `is_last`. They contain the date, so the cache is cleared every second."""
-        self._preambles_until_ns = 0
-        self.sweep(monotonic_ns())
+class HttpConnections(HttpServerState[HttpConnection]):
+    """All HTTP connections of a server. Calling it creates one, so it serves as asyncio's protocol factory."""
 
     def __call__(self) -> HttpConnection:
         return HttpConnection(self)
-
-    def preamble(self, status: int, *, is_last: bool, request_id: bytes = b"") -> bytes:
-        """Return the first lines of a response: the status line and the headers that every response has."""
-        preamble = self._preambles.get((status, is_last))
-        if preamble is None:
-            close = b"connection: close\r\n" if is_last else b""
-            date = b"date: %b\r\n" % formatdate(usegmt=True).encode()
-            preamble = self._preambles[status, is_last] = _status_line(status) + date + close
-        return preamble + b"x-request-id: %b\r\n" % request_id if request_id else preamble
-
-    def head(self, status: int, headers: HeaderList, *, is_last: bool, request_id: bytes = b"") -> bytes:
-        """Return the status line and all headers of a response. `is_last` adds "Connection: close"."""
-        parts = [self.preamble(status, is_last=is_last, request_id=request_id)]
-        for name, value in headers:
-            parts += (name, b": ", value, b"\r\n")
-        parts.append(b"\r\n")
-        return b"".join(parts)
-
-    def arrival_deadline_ns(self) -> int:
-        """Return the deadline for receiving a request's head or body. It is short while the server is stopping."""
-        return monotonic_ns() + (SHUTDOWN_GRACE_MS if self.is_stopping else self.timeout_ms) * NS_PER_MS
-
-    def sweep(self, now_ns: int) -> None:
-        self.idle_until_ns = now_ns + self._idle_ns
-        if now_ns >= self._preambles_until_ns:
-            self._preambles_until_ns = now_ns + NS_PER_S
-            self._preambles.clear()
-        super().sweep(now_ns)
 
     def abort_all(self, *, stalled_only: bool = False) -> None:
         """Abort connections immediately. With `stalled_only`, abort only those whose clients are not reading their
@@ -90,15 +19,3 @@ class HttpConnections(ConnectionSet[HttpConnection]):
         for connection in list(self.open):
             if connection.is_stalled or not stalled_only:
                 connection.transport.abort()
-
-
-def refusal_without_tls() -> bytes:
-    """Return the response to a client that sends plain HTTP to a TLS port."""
-    advice = "write https:// in place of http://; VaultDB's commands and clients want --cacert or VAULTDB_CACERT"
-    response = responses.problem(BadRequest(f"this port speaks TLS: {advice}"))
-    lines = responses.header_lines([*response.headers, (b"connection", b"close")])
-    return _status_line(response.status) + lines + b"\r\n" + response.body
-
-
-def _status_line(status: int) -> bytes:
-    return f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\n".encode()

@@ -7,36 +7,35 @@ everything else by an asyncio task.
 from __future__ import annotations
 
 import asyncio
-import io
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
-from werkzeug.test import Client
-
 from vaultdb.api.auth import admin_audit
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
-from vaultdb.api.gateway.backup import Backup
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
-from vaultdb.api.gateway.writes import WriteOutcome
-from vaultdb.api.http.endpoints.cluster import BACKUP, AdminPlan
+from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http.endpoints.auth import TokenPlan
+from vaultdb.api.http.endpoints.cluster import AdminPlan
 from vaultdb.api.http.endpoints.reads import HttpReadPlan
-from vaultdb.api.http.endpoints.scans import HistorySpec, ScanSpec, WatchSpec
 from vaultdb.api.http.endpoints.writes import HttpWritePlan
 from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
+from vaultdb.api.http.protocol.checks import Headers, RequestKind
+from vaultdb.api.http.protocol.idempotency_headers import KEY_HEADER
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import BlockingStream
+from vaultdb.api.http.protocol.streams import ResponseStream
 from vaultdb.api.http.routing import dispatch, routes
-from vaultdb.api.http.routing.route import InfoPlan, Plan
-from vaultdb.api.http.server import request_cache
+from vaultdb.api.http.routing.route import InfoPlan, Plan, RangePlan
+from vaultdb.api.http.server import request_cache, wsgi
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
 from vaultdb.api.http.server.slow_log import SlowRequestLog
+from vaultdb.api.model.admin import BACKUP
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ApiCounters, ReadValues, WriteResult
+from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.errors import VaultError
 from vaultdb.runtime.logs import logger
 
@@ -65,7 +64,7 @@ class HttpHandler:
     def __init__(
         self,
         node: Node,
-        flask_app: Callable[..., Iterable[bytes]],
+        flask_app: wsgi.WsgiApp,
         counters: ApiCounters,
         authenticator: Authenticator | None = None,
         slow_ms: int = 0,
@@ -74,7 +73,7 @@ class HttpHandler:
         a token. Requests that take at least `slow_ms` are logged, unless it is 0.
         """
         self._node = node
-        self._flask = Client(flask_app, use_cookies=False)
+        self._flask_app = flask_app
         self._counters = counters
         self._authenticator = authenticator
         self.request_cache = RequestCache()
@@ -106,7 +105,7 @@ class HttpHandler:
     def _begin(self, request: HttpRequest) -> HttpAnswer | None:
         path = unquote_to_bytes(request.path) if b"%" in request.path else request.path
         if path in _PAGES:
-            return self._page(request, path)
+            return wsgi.call(self._flask_app, request, path)
         if self._authenticator is None or routes.is_public(request.method, path):
             return self._plan(request, path, None)
         principal = self._authenticator.cached_principal(request.headers)
@@ -116,17 +115,14 @@ class HttpHandler:
         return self._plan(request, path, principal)
 
     async def _authenticate(self, request: HttpRequest, path: bytes, authenticator: Authenticator) -> HttpAnswer | None:
-        return self._plan(
-            request,
-            path,
-            await authenticator.refresh_and_authenticate(request.headers, request.connection.address, path),
-        )
+        principal = await authenticator.refresh_and_authenticate(request.headers, request.connection.address, path)
+        return self._plan(request, path, principal)
 
     def _plan(self, request: HttpRequest, path: bytes, principal: Principal | None) -> HttpAnswer | None:
         """Plan a request, and execute it if its body has arrived."""
         node, headers = self._node, request.headers
         if principal is not None:
-            node, headers = principal.node, principal.scope_headers(headers)
+            node, headers = principal.node, _scoped_headers(headers, principal)
         if request.cached is not None:
             return self._execute_cached(request, node, *request.cached)
         plan = routes.plan(request.method, path, request.query, headers)
@@ -155,7 +151,7 @@ class HttpHandler:
         node, plan = planned.node, planned.plan
         if not isinstance(plan, HttpReadPlan | HttpWritePlan):
             is_backup = isinstance(plan, AdminPlan) and plan.operation == BACKUP
-            cancel_on_disconnect = is_backup or isinstance(plan, ScanSpec | WatchSpec | HistorySpec)
+            cancel_on_disconnect = is_backup or isinstance(plan, RangePlan)
             self._start_task(
                 request, self._execute_audited(request, planned), cancel_on_disconnect=cancel_on_disconnect
             )
@@ -235,33 +231,12 @@ class HttpHandler:
         self._log.error("request failed", path=path, request_id=name, exc_info=error)
         return responses.internal_error()
 
-    def _page(self, request: HttpRequest, path: bytes) -> HttpResponse:
-        """Have Flask serve a documentation page. The request id is withheld, because the connection adds it to the
-        response.
-        """
-        length = request.headers.get(b"content-length")
-        answer = self._flask.open(
-            path.decode(),
-            method=request.method,
-            query_string=request.query.decode("latin-1"),
-            headers=[
-                (name.decode("latin-1"), value.decode("latin-1"))
-                for name, value in request.headers.items()
-                if name != request_id.HEADER
-            ],
-            # The client would make a body for some types, and tell its length. The pages refuse any without reading it.
-            input_stream=io.BytesIO(),
-            environ_overrides=None if length is None else {"CONTENT_LENGTH": length.decode("latin-1")},
-        )
-        headers = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in answer.headers]
-        return HttpResponse(answer.status_code, headers, answer.data)
-
     # Requests that have to wait in a coroutine.
 
     def _start_task(
         self,
         request: HttpRequest,
-        answering: Coroutine[Any, Any, HttpAnswer | None],
+        coroutine: Coroutine[Any, Any, HttpAnswer | None],
         *,
         cancel_on_disconnect: bool = False,
     ) -> None:
@@ -269,15 +244,15 @@ class HttpHandler:
         elsewhere.
         """
         self._slow_log.start(request)
-        task = asyncio.get_running_loop().create_task(self._reply_when_done(request, answering))
+        task = asyncio.get_running_loop().create_task(self._reply_when_done(request, coroutine))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         if cancel_on_disconnect:
             request.task = task
 
-    async def _reply_when_done(self, request: HttpRequest, answering: Coroutine[Any, Any, HttpAnswer | None]) -> None:
+    async def _reply_when_done(self, request: HttpRequest, coroutine: Coroutine[Any, Any, HttpAnswer | None]) -> None:
         try:
-            answer = await answering
+            answer = await coroutine
         except Exception as error:  # noqa: BLE001  as in `handle`
             answer = self._error_response(request, error)
         if answer is not None:
@@ -285,11 +260,12 @@ class HttpHandler:
 
     async def _execute_audited(self, request: HttpRequest, planned: _PlannedRequest) -> HttpResponse | None:
         _, plan, path, principal = planned
-        if not admin_audit.is_audited(plan):
+        if not isinstance(plan, AdminPlan | TokenPlan) or plan.kind is RequestKind.READ:
             return await self._send_if_stream(request, await self._execute_limited(request, planned))
         name = request.id or request_id.new()
         arguments = request.body or request.query
-        with admin_audit.AdminAudit(plan, path, arguments, name, principal, request.connection.address) as entry:
+        address = request.connection.address
+        with admin_audit.AdminAudit(plan.operation, path, arguments, name, principal, address) as entry:
             try:
                 answer = await self._execute_limited(request, planned)
             except Exception as error:  # noqa: BLE001  as in `handle`
@@ -297,26 +273,29 @@ class HttpHandler:
             entry.status = answer.status if isinstance(answer, HttpResponse) else 200
             return await self._send_if_stream(request, answer)
 
-    async def _execute_limited(self, request: HttpRequest, planned: _PlannedRequest) -> dispatch.DispatchResult:
+    async def _execute_limited(self, request: HttpRequest, planned: _PlannedRequest) -> HttpResponse | ResponseStream:
         node, plan, path, _ = planned
         if not isinstance(plan, InfoPlan) or request.method == "OPTIONS":  # OPTIONS is cheap, and may have any path
             return await dispatch.execute(node, plan, request.body)
-        with self._info_limits.setdefault(
-            path, ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {path.decode()} are under way")
-        ):
+        limit = ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {path.decode()} are under way")
+        with self._info_limits.setdefault(path, limit):
             return await dispatch.execute(node, plan, request.body)
 
-    async def _send_if_stream(self, request: HttpRequest, answer: dispatch.DispatchResult) -> HttpResponse | None:
+    async def _send_if_stream(self, request: HttpRequest, answer: HttpResponse | ResponseStream) -> HttpResponse | None:
         """Send a streamed body and return None, or return a complete response unchanged."""
         if isinstance(answer, HttpResponse):
             return answer
-        assert not isinstance(answer, BlockingStream), "a node of this process does not block"
         self._counters.count(200)
         try:
-            chunks = answer.chunks_from_thread() if isinstance(answer, Backup) else answer.chunks()
-            await request.connection.send(request, answer.headers, chunks)
+            await request.connection.send(request, answer.headers, answer.chunks())
         except (OSError, VaultError) as error:
             self._log.error("an answer was broken off", error=str(error))
         finally:
             answer.close()
         return None
+
+
+def _scoped_headers(headers: Headers, principal: Principal) -> Headers:
+    """Return the headers, with the Idempotency-Key replaced by one that is private to this principal."""
+    key = headers.get(KEY_HEADER)
+    return headers if key is None else {**headers, KEY_HEADER: principal.scope_idempotency_key(key)}

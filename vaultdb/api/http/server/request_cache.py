@@ -11,9 +11,10 @@ import re
 from typing import NamedTuple
 
 from vaultdb import limits
+from vaultdb.api.http.endpoints import reads
 from vaultdb.api.http.endpoints.reads import HttpReadPlan
 from vaultdb.api.http.endpoints.writes import HttpWritePlan
-from vaultdb.api.http.protocol import request_id, responses
+from vaultdb.api.http.protocol import request_id
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.json_rows import quoted
 from vaultdb.api.http.protocol.responses import HttpResponse
@@ -84,7 +85,7 @@ class RequestCache:
         elif plan.if_none_match is not None or plan.if_match:
             return
         else:
-            cached_plan = cached_plan._replace(template=responses.read_template(plan))
+            cached_plan = cached_plan._replace(template=reads.read_template(plan))
         if len(self._plans) >= _ENTRIES_MAX:
             self._plans.clear()
         self._plans[before, data[begin.end() : end]] = cached_plan
@@ -106,4 +107,4 @@ def read_response(key: bytes, cached_plan: CachedPlan, values: ReadValues, *, wi
             return cached_plan.template % (revision, index, staleness, value_revision, len(body), body)
         except UnicodeDecodeError:
             pass  # JSON cannot hold the value
-    return responses.read(plan._replace(key=key), values.result(with_lease=with_lease))
+    return reads.read_response(plan._replace(key=key), values.result(with_lease=with_lease))

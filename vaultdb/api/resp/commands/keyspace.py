@@ -7,9 +7,9 @@ import secrets
 from collections import OrderedDict
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX, ScanSpec
 from vaultdb.api.model.node import Node, write
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.scans import PAGE_KEYS_MAX, ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import command
 from vaultdb.api.resp.commands.hashes import scan_options, type_of

@@ -11,9 +11,9 @@ from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 
-from vaultdb.api.http.endpoints.scans import ScanSpec
 from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import RedisCommand, SessionHandler, Subcommands, command, reply_ok
 from vaultdb.api.resp.replies import OK, CommandError, Reply

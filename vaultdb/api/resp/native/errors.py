@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from vaultdb.api.http.protocol.responses import error_fields
+from vaultdb.api.model.errors import error_fields
 from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand, command
 from vaultdb.api.resp.replies import CommandError, EncodedReply, error, error_code, error_reply
 from vaultdb.errors import VaultError

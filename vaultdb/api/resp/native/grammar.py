@@ -10,8 +10,8 @@ from functools import lru_cache
 from typing import Any, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.http.protocol import json_body
 from vaultdb.api.model import levels, operations, ranges
+from vaultdb.api.model.errors import too_many_operations, with_position
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.ranges import Range
 from vaultdb.errors import BadRequest, TooLarge, shown
@@ -197,11 +197,11 @@ def parse_each(
     count = 0
     while words and words.peek() not in _SECTIONS:
         if count == operations_max:
-            raise json_body.too_many_operations(operations_max)
+            raise too_many_operations(operations_max)
         try:
             yield parse(words)
         except (BadRequest, TooLarge) as error:
-            raise json_body.with_position(error, f"{location}[{count}]") from error
+            raise with_position(error, f"{location}[{count}]") from error
         count += 1
 
 

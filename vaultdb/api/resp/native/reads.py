@@ -7,12 +7,11 @@ from functools import partial
 from itertools import accumulate
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints.cluster import MEMBERS_HERE, AdminRequest
-from vaultdb.api.http.endpoints.scans import PAGE_KEYS_MAX, ScanSpec
-from vaultdb.api.http.protocol.json_rows import Row
+from vaultdb.api.model.admin import MEMBERS_HERE, AdminRequest
 from vaultdb.api.model.node import Node, read_parts
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import ReadValues, Versioned
+from vaultdb.api.model.scans import PAGE_KEYS_MAX, Row, ScanSpec
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.native import grammar
 from vaultdb.api.resp.native.errors import native_command
@@ -112,9 +111,9 @@ async def _read_page(node: Node, session: RedisSession, plan: ScanSpec) -> Reply
             for key, value, revision in rows
         ]
 
-    revision, cursor, rows = await node.scans.page(plan, encoded)
+    state, cursor, rows = await node.scans.page(plan, encoded)
     end = null if cursor is None else b"$%d\r\n%b\r\n" % (len(cursor), cursor.encode())
-    return EncodedReply(b"*%d\r\n:%d\r\n%b%b" % (2 + 3 * len(rows), revision, end, b"".join(rows)))
+    return EncodedReply(b"*%d\r\n:%d\r\n%b%b" % (2 + 3 * len(rows), state.revision, end, b"".join(rows)))
 
 
 # The cluster.

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from vaultdb.api.gateway.watches.channel import EncodeBody
-from vaultdb.api.http.endpoints.scans import WatchSpec
-from vaultdb.api.http.protocol.json_rows import author_of
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.watches import EncodeBody, WatchSpec, author_of
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.native import grammar
 from vaultdb.api.resp.native.errors import native_command

@@ -9,13 +9,18 @@ from functools import partial
 from itertools import count
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints import batches, writes
-from vaultdb.api.http.endpoints.batches import BatchItem, BatchOutcome
-from vaultdb.api.http.protocol import conditions
-from vaultdb.api.model import operations
+from vaultdb.api.model import batches, operations
+from vaultdb.api.model.batches import BatchItem, BatchOutcome
 from vaultdb.api.model.idempotency import IdempotencyKey, parse_session
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.operations import format_lease, parse_lease
+from vaultdb.api.model.operations import (
+    conditional,
+    conditional_result,
+    format_lease,
+    grant_lease,
+    open_session,
+    parse_lease,
+)
 from vaultdb.api.model.results import WriteResult
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.native import grammar
@@ -46,8 +51,8 @@ def _plan_single(verb: bytes, arguments: Arguments) -> WritePlan:
     condition = (  # the same comparison as over HTTP, so that a retry may use either protocol
         commands.compare_revision(key, if_revision) if if_revision else commands.compare_exists(key, False)
     )
-    command = conditions.conditional([condition], operation, key)
-    return WritePlan(command, lambda result: answer(conditions.conditional_result(result, key)))
+    command = conditional([condition], operation, key)
+    return WritePlan(command, lambda result: answer(conditional_result(result, key)))
 
 
 _SINGLE_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
@@ -147,7 +152,7 @@ def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = No
     """Plan VAULT.LEASE. The id of a new lease is derived from the idempotency key, if there is one."""
     action, argument = arguments[0].upper(), arguments[1]
     if action == b"GRANT":
-        command = writes.grant_lease(idempotency_key, grammar.integer("the ttl", argument))
+        command = grant_lease(idempotency_key, grammar.integer("the ttl", argument))
         return WritePlan(command, lambda result: [result.revision, format_lease(command[1]).encode()])
     lease_id = parse_lease(argument.decode("latin-1"))
     if action == b"KEEP":
@@ -161,7 +166,7 @@ def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = 
     """Plan VAULT.SESSION. The id of a new session is derived from the idempotency key, if there is one."""
     action, argument = arguments[0].upper(), arguments[1]
     if action == b"OPEN":
-        command = writes.open_session(idempotency_key, grammar.integer("the ttl", argument))
+        command = open_session(idempotency_key, grammar.integer("the ttl", argument))
     elif action in (b"KEEP", b"CLOSE"):
         make = commands.session_keep if action == b"KEEP" else commands.session_close
         command = make(parse_session(argument))

@@ -15,9 +15,8 @@ from typing import NamedTuple
 
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, channel_of
-from vaultdb.api.gateway.watches.changes import ChangesReply
-from vaultdb.api.http.protocol.sse import ChangeEvent
 from vaultdb.api.model.callbacks import critical_task
+from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, RedisLogin
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED

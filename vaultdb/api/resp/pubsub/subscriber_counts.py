@@ -14,10 +14,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints.scans import ScanSpec
 from vaultdb.api.model.node import Node, write_all
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import WriteResult
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns

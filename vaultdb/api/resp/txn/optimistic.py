@@ -23,10 +23,10 @@ from typing import Any, NamedTuple
 from vaultdb import limits
 from vaultdb.api.auth.rights import MESSAGE_PREFIX
 from vaultdb.api.gateway.ipc.batcher import TickBatcher
-from vaultdb.api.gateway.writes import WriteOutcome as Written
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read_parts
 from vaultdb.api.model.results import ReadValues, Versioned, WriteResult
+from vaultdb.api.model.results import WriteOutcome as Written
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.lua.jobs import ExploredKeys, JobDone, JobOutcome, JobRefused, MissingData, ScriptJob
 from vaultdb.api.resp.lua.process_client import ScriptProcess

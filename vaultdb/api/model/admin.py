@@ -1,0 +1,38 @@
+"""Administrative requests: membership, upgrades, backups, the log level and retention."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+MEMBERS = "members"
+MEMBERS_HERE = "members_here"
+CHANGE = "change"
+TRANSFER = "transfer"
+VERSIONS = "versions"
+UPGRADE = "upgrade"
+BACKUP = "backup"
+LOG_LEVEL = "log_level"
+RETENTION, RETAIN, FORGET, PURGE = "retention", "retain", "forget", "purge"
+ANY_MEMBER = -1
+
+
+class AdminRequest(NamedTuple):
+    """An administrative operation and its argument, as the ADMIN message carries them (wire/ipc.py)."""
+
+    operation: str
+    argument: Any
+
+    @property
+    def is_mutation(self) -> bool:
+        return self.operation in (CHANGE, TRANSFER, UPGRADE, LOG_LEVEL, RETAIN, FORGET, PURGE)
+
+    @property
+    def needs_no_right(self) -> bool:
+        """Whether any token may make this request. Listing retention rules needs a right, because they reveal key
+        prefixes.
+        """
+        return not self.is_mutation and self.operation != RETENTION
+
+    @property
+    def adds_one_member(self) -> bool:
+        return self.operation == CHANGE and [change["change"] for change in self.argument] == ["add"]

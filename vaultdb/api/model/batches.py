@@ -1,0 +1,123 @@
+"""Executes batches: many independent operations, each with its own outcome.
+
+A batch is not a transaction. Some operations may succeed while others fail, and each write has its own revision. Writes
+are proposed together, and take effect in their order. It is undefined which writes of the same batch a get sees. Gets
+are read together, as many as fit into one message from storage, until the values reach the size limit of a response.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import accumulate
+
+from vaultdb import limits
+from vaultdb.api.model import operations as single
+from vaultdb.api.model.idempotency import IdempotencyKey
+from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.node import KeyAccess, read, write_all
+from vaultdb.api.model.operations import conditional, conditional_result
+from vaultdb.api.model.results import Versioned, WriteResult
+from vaultdb.errors import BadRequest, Forbidden, PreconditionFailed, TooLarge, Unavailable, VaultError, shown
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Command, Op
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
+
+GETS_TIMEOUT_MS = 5_000
+"""The time limit for all gets of a batch. Gets that have not started by then fail."""
+_RESULT_OVERHEAD_BYTES = 256
+"""The approximate size of a get's result in JSON, not counting its value."""
+BatchItem = tuple[int, bytes, int | None, Command | None]
+"""One operation of a batch: its kind (kv.commands), its key, the revision that the key must have, and its command (None
+for a get). It is a plain tuple for speed, because a batch has up to a thousand.
+"""
+BatchItems = list[BatchItem]
+BatchOutcome = WriteResult | Versioned | VaultError | None
+"""The outcome of one operation. That of a get is the value, or None if the key does not exist."""
+
+
+def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
+    """Return the batch item for an operation. `if_revision` is the revision that the key must have, 0 if the key must
+    not exist, or None for no condition. Raises BadRequest or TooLarge.
+    """
+    kind, key = operation[:2]
+    if if_revision is not None and if_revision < 0:
+        raise BadRequest(f"if_revision is {if_revision}; it must be 0 (no such key) or a revision")
+    if kind == commands.GET:
+        return kind, key, if_revision, None
+    if if_revision is None:
+        return kind, key, None, single.as_command(operation)
+    compares = [commands.compare_revision(key, if_revision)]
+    return kind, key, if_revision, conditional(compares, operation, key)
+
+
+async def execute_batch(
+    node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None
+) -> list[BatchOutcome]:
+    """Execute a batch, and return the outcome of each item. The gets are read while the writes are in flight."""
+    gets = [key for _, key, _, command in items if command is None]
+    if len(gets) == len(items):
+        outcomes = await _read(node, gets)
+    else:
+        writes = [(position, item[3]) for position, item in enumerate(items) if item[3] is not None]
+        idempotency_keys = (
+            None if idempotency_key is None else [idempotency_key.nth(position) for position, _ in writes]
+        )
+        pending = write_all(node, [command for _, command in writes], idempotency_keys)
+        outcomes = await _read(node, gets) if gets else []
+        for (position, _), outcome in zip(writes, await pending, strict=True):
+            outcomes.insert(position, outcome)
+    for position in [position for position, item in enumerate(items) if item[2] is not None]:
+        outcomes[position] = _check_revision(items[position], outcomes[position])
+    return outcomes
+
+
+async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
+    """Read the keys until their values reach the size limit of a response. A forbidden key does not affect the others.
+    If several reads are needed, the later ones are at least as fresh as the first.
+    """
+    found: list[BatchOutcome] = []
+    level, free_bytes = LINEARIZABLE, limits.BATCH_ANSWER_BYTES_MAX
+    deadline_ns = deadline_after_ms(GETS_TIMEOUT_MS)
+    while len(found) < len(keys):
+        if ms_until(deadline_ns) <= 0:
+            late = Unavailable(f"the gets before this one took {GETS_TIMEOUT_MS} ms; it was not read")
+            return [*found, *[late] * (len(keys) - len(found))]
+        try:
+            values = await read(node, keys[len(found) :], level)
+        except Forbidden as refusal:
+            found.append(refusal)
+            continue
+        except VaultError as refusal:
+            return [*found, *[refusal] * (len(keys) - len(found))]
+        level = ConsistencyLevel("session", min_revision=values.revision)
+        sizes = [
+            _RESULT_OVERHEAD_BYTES if one is None else _RESULT_OVERHEAD_BYTES + len(one[0]) for one in values.found
+        ]
+        if sum(sizes) > free_bytes:
+            too_large = TooLarge(f"the values are over the limit of {limits.BATCH_ANSWER_BYTES_MAX} bytes of an answer")
+            fitting = sum(size <= free_bytes for size in accumulate(sizes))
+            found += values.found[:fitting]
+            return [*found, *[too_large] * (len(keys) - len(found))]
+        found += values.found
+        free_bytes -= sum(sizes)
+    return found
+
+
+def _check_revision(item: BatchItem, outcome: BatchOutcome) -> BatchOutcome:
+    """Return the outcome of an operation with `if_revision`, which is PreconditionFailed if the key had another
+    revision.
+    """
+    _, key, if_revision, command = item
+    if isinstance(outcome, VaultError):
+        return outcome
+    if command is not None:
+        assert isinstance(outcome, WriteResult), "it is a write"
+        try:
+            return conditional_result(outcome, key)
+        except VaultError as refusal:
+            return refusal
+    revision = 0 if outcome is None else outcome[1]
+    if revision == if_revision:
+        return outcome
+    message = f"the key {shown(key.decode(errors='replace'))} has revision {revision}, not {if_revision}"
+    return PreconditionFailed(message, revision)

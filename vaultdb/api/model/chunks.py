@@ -1,0 +1,36 @@
+"""The interface of results that are sent in chunks: streamed scans, watches and backups."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from typing import Protocol
+
+from vaultdb.runtime.checkpoint import Manifest
+
+
+class ChunkSource(Protocol):
+    """Produces an encoded stream while it is being sent. The caller must `close` it, in the event loop."""
+
+    def chunks(self) -> AsyncIterator[bytes]:
+        """Yield the chunks. Call this only once. It never raises: an error is encoded as the last chunk."""
+        ...
+
+    def close(self) -> None:
+        """Release all resources. Idempotent."""
+        ...
+
+
+class OpenBackup(Protocol):
+    """A backup that is being sent as a tar file. `Backup` implements it, and documents the methods."""
+
+    @property
+    def manifest(self) -> Manifest: ...
+
+    @property
+    def size_bytes(self) -> int: ...
+
+    def chunks(self) -> Iterator[bytes]: ...
+
+    def chunks_from_thread(self) -> AsyncIterator[bytes]: ...
+
+    def close(self) -> None: ...

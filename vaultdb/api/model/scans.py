@@ -1,0 +1,98 @@
+"""The types of range scans: what to read, and the pages and streams that a scan returns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from vaultdb.api.model.chunks import ChunkSource
+from vaultdb.api.model.levels import LINEARIZABLE, REVISION_MAX, ConsistencyLevel
+from vaultdb.api.model.ranges import Range
+from vaultdb.errors import VaultError
+from vaultdb.wire import ipc
+
+T = TypeVar("T")
+
+Row = tuple[bytes, bytes | None, int]
+"""One key of a scan: the key, its value and its revision. The value is None if only keys were requested."""
+
+PAGE_KEYS_DEFAULT = 1_000
+PAGE_KEYS_MAX = 10_000
+"""The maximum number of keys in one page. Streams have no such limit."""
+STREAM_KEYS_MAX = REVISION_MAX
+
+
+class ScanSpec(NamedTuple):
+    """Describes a scan of a range of keys."""
+
+    range: Range = Range()
+    level: ConsistencyLevel = LINEARIZABLE
+    limit: int | None = None
+    """The maximum number of keys to return. None means PAGE_KEYS_DEFAULT for a page, and all keys for a stream."""
+    cursor: str | None = None
+    """The cursor of an earlier page. The scan then continues that one, and ignores all other fields except `limit`."""
+    keys_only: bool = False
+    reverse: bool = False
+    revision_at_least: int = 0
+    """Keys that were last written before this revision are skipped."""
+    revision: int = ipc.NOW
+    """The earlier revision to read, or ipc.NOW for the current state."""
+    time_ms: int | None = None
+    """A wall-clock time that selects the revision, instead of `revision`."""
+
+
+class ScanState(NamedTuple):
+    """Identifies the state of the store that a scan reads."""
+
+    revision: int
+    applied_index: int
+    consistency: str
+    """The name of the consistency level at which the scan began."""
+    staleness_ms: int | None
+    """The maximum age of the state when the scan began, or None if it is unknown."""
+
+
+class PageReply(NamedTuple):
+    """The fields of a PAGE message from storage (wire/ipc.py)."""
+
+    applied_index: int
+    revision: int
+    view: int
+    rows: list[Row]
+    more: bool
+    keys: int
+    next: bytes
+
+
+class RangePage(NamedTuple, Generic[T]):
+    """One page of a scan, with its rows in the form that the caller asked for."""
+
+    state: ScanState
+    cursor: str | None
+    """The cursor for the next page, or None if there are no more keys."""
+    rows: list[T]
+
+
+class ScanEncoder(Protocol):
+    """Encodes a streamed scan for one protocol."""
+
+    def begin(self, revision: int) -> bytes: ...
+
+    def rows(self, rows: list[Row]) -> Iterable[bytes]:
+        """Encode a batch of rows as chunks. No row is split between two chunks."""
+        ...
+
+    def end(self, count: int, cursor: str | None) -> bytes:
+        """Encode the end of a scan that returned `count` rows. `cursor` is set if it stopped at its limit."""
+        ...
+
+    def error(self, error: VaultError) -> bytes:
+        """Encode the end of a scan that failed."""
+        ...
+
+
+class OpenScan(ChunkSource, Protocol):
+    """A scan that is being streamed."""
+
+    @property
+    def state(self) -> ScanState: ...

@@ -1,0 +1,18 @@
+"""Requests that manage tokens and roles. auth/token_admin.py executes them."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+LIST, SELF, CREATE, REVOKE = "list", "self", "create", "revoke"
+LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
+
+
+class TokenRequest(NamedTuple):
+    """One of the operations above, with its arguments."""
+
+    operation: str
+    name: str = ""
+    """The name of the token or role, for REVOKE, SET_ROLE and DELETE_ROLE."""
+    body: bytes = b""
+    """The JSON that describes the new token or role, for CREATE and SET_ROLE."""

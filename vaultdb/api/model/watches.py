@@ -1,0 +1,82 @@
+"""The types of watches: what to watch, the events, and how a front end encodes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+from vaultdb.api.model.chunks import ChunkSource
+from vaultdb.api.model.ranges import Range
+from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED, Author
+
+
+class WatchSpec(NamedTuple):
+    """Describes a watch of a range of keys."""
+
+    range: Range
+    position: int | None = None
+    """The watch reports the changes after this revision. None means the current revision."""
+    keys_only: bool = False
+    conflate: bool = False
+    """Whether a client that falls behind gets only the latest value of each key."""
+
+
+ChangeEvent = tuple[int, int, list[bytes | None], Author | None]
+"""One revision: its number, its log time in ms, [key, value or None if deleted, …], and its author if known
+(kv/store.py).
+"""
+
+EncodeBody = Callable[[int, list[bytes | None], bool, Author | None], bytes]
+"""Encodes the part of a change that all watches of a channel share. The arguments are the log time, [key, value or
+None, …], whether to omit the values, and the author.
+"""
+
+
+class ChangesReply(NamedTuple):
+    """The fields of a CHANGES message from storage (wire/ipc.py)."""
+
+    revision: int
+    oldest: int
+    events: list[ChangeEvent]
+    purges: bool = False
+    """Whether one of the events purged a key. Cached events may then contain purged values, and must be dropped."""
+
+
+class WatchEncoder(Protocol):
+    """Encodes the events of a watch for one protocol, such as Server-Sent Events."""
+
+    @property
+    def change_body(self) -> EncodeBody:
+        """The function that encodes the part of a change that all watches of a channel share."""
+        ...
+
+    def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes: ...
+
+    def progress(self, revision: int, previous: int) -> bytes: ...
+
+    def compacted(self, oldest_revision: int, reason: str) -> bytes: ...
+
+    def dropped(self, reason: str) -> bytes: ...
+
+
+class OpenWatch(ChunkSource, Protocol):
+    """A watch that is being sent."""
+
+    @property
+    def position(self) -> int:
+        """The revision up to which everything has been sent."""
+        ...
+
+    @property
+    def is_mid_change(self) -> bool:
+        """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
+        ...
+
+
+_CAUSES = {TTL_EXPIRED: "ttl_over", LEASE_ENDED: "lease_ended", LEASE_REVOKED: "lease_revoked"}
+
+
+def author_of(by: Author | None) -> tuple[str | None, str | None]:
+    """Return the name of the token that made a change, and the cause of an automatic deletion. Either may be None."""
+    cause, name = by if isinstance(by, list) else (by, None) if isinstance(by, int) else (None, by)
+    return name, None if cause is None else _CAUSES[cause]
