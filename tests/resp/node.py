@@ -1,4 +1,6 @@
-"""A node without processes: the real state machine in memory, and answers that come when the test lets them."""
+"""A node without processes for tests of the Redis port. It runs the real state machine in memory, and a test can delay
+its replies.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +28,10 @@ IDENTITY = RedisServerIdentity("node0", "local", "1.2.3", 13000, 5)
 
 
 class FakeNode(StoreKeys):
-    """With what commands need beside keys."""
+    """Adds the scans, admin requests and log time that Redis commands need beside keys."""
 
     oldest = 1
-    """The first revision of its history."""
+    """The oldest revision in the node's history."""
 
     @property
     def scans(self) -> FakeNode:
@@ -46,7 +48,7 @@ class FakeNode(StoreKeys):
         return PageReply(1, 1, 0, rows, more, len(rows), found[limit] if more else b"")
 
     async def page(self, plan: ScanSpec, shape: Callable[[list[Row]], list[T]]) -> RangePage[T]:
-        """`cursor` is the key with which the next page begins."""
+        """Return one page. The cursor is the key with which the next page begins."""
         _, end = plan.range
         plan = plan if plan.cursor is None else plan._replace(range=Range(plan.cursor.encode(), end))
         found = self._keys(plan)
@@ -97,7 +99,7 @@ class Connection:
     """A client's connection to a fake node, without a socket."""
 
     def __init__(self, node: FakeNode | None = None, connections: RedisConnections | None = None) -> None:
-        """`connections` may be those of another node."""
+        """`connections` lets several clients share the state of one port."""
         self.node = node or FakeNode()
         self.connections = connections or connections_of(self.node)
         self.client = Client()

@@ -1,4 +1,4 @@
-"""How much the port does before others have their turn."""
+"""The number of commands that the Redis port executes before it yields to other clients."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from vaultdb.api.resp.budget import SHARED_COMMANDS_MAX, CommandBudget
 from vaultdb.runtime.clock import NS_PER_MS
 
 
-def test_turns_are_shorter_while_http_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: its clients hardly feel that the port is busy, also those who look for keys that are
-    not there. Planted bug: nobody looks whether HTTP is still used.
+def test_the_budget_is_smaller_while_http_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: HTTP clients hardly notice that the Redis port is busy, even if they read only missing keys. Planted
+    bug: the budget does not check whether HTTP is still in use.
     """
     counters, now_ns = ApiCounters(), 0
     monkeypatch.setattr(budget, "monotonic_ns", lambda: now_ns)
 
     async def is_short() -> bool:
-        """The turn behind the next one."""
+        """Return whether the iteration after the next one has the small budget."""
         shared.spend(1)
         await asyncio.sleep(0)
         shared.spend(SHARED_COMMANDS_MAX)

@@ -1,4 +1,4 @@
-"""Connections to a node that wants a token, before they have shown one."""
+"""Connections to a node that requires a token, before and after they log in."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ async def ask(connection: Connection, data: bytes, answer: bytes) -> None:
             await asyncio.sleep(0)
 
 
-def test_who_shows_no_token_is_not_waited_for() -> None:
-    """Promise: connections that nobody answers for cannot take the places of others. Planted bug: a deadline that each
-    refused command begins anew.
+def test_a_client_that_does_not_log_in_times_out() -> None:
+    """Promise: unauthenticated connections cannot use up the connection limit. Planted bug: each refused command
+    restarts the deadline.
     """
 
     async def story(connection: Connection) -> None:
@@ -50,7 +50,7 @@ def test_who_shows_no_token_is_not_waited_for() -> None:
     connected(story)
 
 
-def test_who_has_shown_a_token_may_be_idle() -> None:
+def test_a_client_that_has_logged_in_may_be_idle() -> None:
     async def story(connection: Connection) -> None:
         await ask(connection, encoded("AUTH", ROOT), b"+OK")
         connection.connections.sweep(monotonic_ns() + _LATER_NS)
@@ -60,7 +60,7 @@ def test_who_has_shown_a_token_may_be_idle() -> None:
 
 
 def test_a_large_command_needs_a_token_first() -> None:
-    """Promise: nobody else fills the node's memory."""
+    """Promise: unauthenticated clients cannot fill the node's memory."""
     large = encoded("SET", "a", "x" * (2 * limits.REDIS_UNAUTHENTICATED_BYTES_MAX))
 
     async def refused(connection: Connection) -> None:
@@ -76,7 +76,7 @@ def test_a_large_command_needs_a_token_first() -> None:
 
 
 def as_desk(rights: str, story: Callable[[Connection, FakeNode], Awaitable[None]]) -> None:
-    """Over a connection that has shown a token with these rights."""
+    """Run `story` on a connection that is logged in with a token that has these rights."""
 
     async def tell() -> None:
         stage = Stage()
@@ -93,8 +93,8 @@ def as_desk(rights: str, story: Callable[[Connection, FakeNode], Awaitable[None]
 
 
 def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
-    """Promise: each names its own key. A client sends the puts of all its tasks together. Planted bug: the refusal of
-    one for all.
+    """Promise: each error names its own key, because a client batches the puts of all its tasks. Planted bug: one
+    forbidden put fails all.
     """
 
     async def story(connection: Connection, node: FakeNode) -> None:
@@ -109,7 +109,7 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
 
 
 def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
-    """Each with its own name, in its place."""
+    """Each error names its own key, and has the position of its request."""
 
     async def story(connection: Connection, _: FakeNode) -> None:
         gets = [encoded("GET", key) for key in ("a/1", "a/2", "b/1", "b/2", "a/3")]
@@ -122,8 +122,8 @@ def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
 
 
 def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
-    """Promise: the key goes with its lease, also when the token may not know the name of that. Planted bug: the guard
-    hides the lease from the command too, which then writes the key without one.
+    """Promise: the key still expires with its lease, even if the token may not see the lease's id. Planted bug: the
+    lease is hidden from the command too, which then writes the key without one.
     """
 
     async def story(connection: Connection, node: FakeNode) -> None:

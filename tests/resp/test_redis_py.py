@@ -42,7 +42,7 @@ def test_ordinary_use(client: redis.Redis) -> None:
 
 
 def test_pipelines_over_a_pool(client: redis.Redis) -> None:
-    """Many threads, each with pipelines of reads and writes: everybody gets his own answers."""
+    """Many threads send pipelines of reads and writes, and each gets its own replies."""
 
     def use(worker: int) -> None:
         for round_ in range(20):
@@ -73,7 +73,7 @@ def test_no_increment_is_lost_with_watch(client: redis.Redis) -> None:
 
 
 def test_increments_within_transactions_of_many(client: redis.Redis) -> None:
-    """All want the same key at the same time, and nobody is told to try again."""
+    """All clients change the same key at the same time, and none gets TRYAGAIN."""
 
     def use(_: int) -> None:
         for _ in range(10):
@@ -88,7 +88,7 @@ def test_increments_within_transactions_of_many(client: redis.Redis) -> None:
 
 
 def test_messages_cross_the_cluster() -> None:
-    """From one node to the subscribers of another, all of them and in order."""
+    """All messages published at one node reach the subscribers of another, in order."""
     with LocalCluster(2) as cluster:
         publisher, listener = (redis.Redis(port=cluster.ports(node)["native"]) for node in range(2))
         with listener.pubsub(ignore_subscribe_messages=True) as subscription:
@@ -112,7 +112,7 @@ def test_asyncio(node: LocalCluster) -> None:
 
 
 def test_the_programs_of_the_documentation(node: LocalCluster, client: redis.Redis) -> None:
-    """As they stand, but for the port."""
+    """The programs run unchanged, except for the port."""
     for block in blocks("docs/redis.md"):
         if block.language == "python":
             exec(block.text.replace("13000", str(node.ports(0)["native"])), {})
