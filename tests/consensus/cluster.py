@@ -249,7 +249,7 @@ class Member:
     def submit(self, write: LogWrite) -> None:
         self.writes.append(write)
 
-    def finish_turn(self) -> list[Completion]:
+    def write_pending(self) -> list[Completion]:
         return []
 
     def busy_ms(self, _now_ns: int) -> float:

@@ -12,7 +12,7 @@ def entries(first: int, bytes_max: int) -> list[Entry]:
     return [Entry(1, index, EntryKind.COMMAND, b"p" * 100) for index in range(first, 101)][: max(1, bytes_max // 100)]
 
 
-class World:
+class PacerHarness:
     def __init__(self, window_bytes: int = 1 << 20) -> None:
         self.sent: list[int] = []
         """The last index of each message."""
@@ -31,55 +31,55 @@ class World:
 
 
 def test_a_quiet_node_gets_the_commits_of_a_step_at_once() -> None:
-    world = World()
-    world.commit(11, at_ns=1_000)
-    world.commit(12, at_ns=1_000 + APPLY_DELAY_NS - 1)
-    assert world.sent == []
-    assert world.steps.wakes_at_ns(1_000) == 1_000 + APPLY_DELAY_NS
-    world.commit(13, at_ns=1_000 + APPLY_DELAY_NS)
-    assert world.sent == [13]
-    assert world.steps.wakes_at_ns(1_000 + APPLY_DELAY_NS) is None
-    world.commit(14, at_ns=1_001 + APPLY_DELAY_NS)
-    assert world.sent == [13]
+    harness = PacerHarness()
+    harness.commit(11, at_ns=1_000)
+    harness.commit(12, at_ns=1_000 + APPLY_DELAY_NS - 1)
+    assert harness.sent == []
+    assert harness.steps.wakes_at_ns(1_000) == 1_000 + APPLY_DELAY_NS
+    harness.commit(13, at_ns=1_000 + APPLY_DELAY_NS)
+    assert harness.sent == [13]
+    assert harness.steps.wakes_at_ns(1_000 + APPLY_DELAY_NS) is None
+    harness.commit(14, at_ns=1_001 + APPLY_DELAY_NS)
+    assert harness.sent == [13]
 
 
 def test_who_waits_gets_it_at_once_and_the_next_commit_waits_again() -> None:
-    world = World()
-    world.commit(11, at_ns=1)
-    world.steps.expedite(12)
-    world.commit(12, at_ns=2)
-    assert world.sent == [12]
-    world.commit(13, at_ns=3)
-    assert world.sent == [12]
+    harness = PacerHarness()
+    harness.commit(11, at_ns=1)
+    harness.steps.expedite(12)
+    harness.commit(12, at_ns=2)
+    assert harness.sent == [12]
+    harness.commit(13, at_ns=3)
+    assert harness.sent == [12]
 
 
 def test_a_read_index_that_is_not_committed_here_yet_is_sent_when_it_is() -> None:
     """Planted bug: the hurry is over with the next commit, and the read waits for a step."""
-    world = World()
-    world.steps.expedite(13)
-    world.commit(12, at_ns=1)
-    world.commit(13, at_ns=2)
-    assert world.sent == [12, 13]
-    world.commit(14, at_ns=3)
-    assert world.sent == [12, 13]
+    harness = PacerHarness()
+    harness.steps.expedite(13)
+    harness.commit(12, at_ns=1)
+    harness.commit(13, at_ns=2)
+    assert harness.sent == [12, 13]
+    harness.commit(14, at_ns=3)
+    assert harness.sent == [12, 13]
 
 
 def test_where_clients_read_nothing_waits() -> None:
-    world = World()
-    world.is_read = True
-    world.commit(11, at_ns=1)
-    world.commit(12, at_ns=2)
-    assert world.sent == [11, 12]
+    harness = PacerHarness()
+    harness.is_read = True
+    harness.commit(11, at_ns=1)
+    harness.commit(12, at_ns=2)
+    assert harness.sent == [11, 12]
 
 
 def test_what_storage_had_no_room_for_follows_without_another_step() -> None:
     """Planted bug: a new step for the rest makes a replay after a crash last for minutes."""
-    world = World(window_bytes=1_000)
-    world.commit(100, at_ns=0)
-    world.commit(100, at_ns=APPLY_DELAY_NS)
-    assert world.steps.wakes_at_ns(APPLY_DELAY_NS) is None
-    while world.sent[-1] < 100:
-        before = world.sent[-1]
-        world.storage.applied(9, before, 0)
-        world.commit(100, at_ns=APPLY_DELAY_NS + 1)
-        assert world.sent[-1] > before
+    harness = PacerHarness(window_bytes=1_000)
+    harness.commit(100, at_ns=0)
+    harness.commit(100, at_ns=APPLY_DELAY_NS)
+    assert harness.steps.wakes_at_ns(APPLY_DELAY_NS) is None
+    while harness.sent[-1] < 100:
+        before = harness.sent[-1]
+        harness.storage.applied(9, before, 0)
+        harness.commit(100, at_ns=APPLY_DELAY_NS + 1)
+        assert harness.sent[-1] > before

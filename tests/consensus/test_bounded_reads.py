@@ -15,7 +15,7 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.wire import ipc
 
 
-class Divided(Cluster):
+class PartitionedCluster(Cluster):
     """Nodes of different sides do not reach each other, and no connection breaks."""
 
     sides: tuple[set[NodeId], ...] = ()
@@ -25,8 +25,8 @@ class Divided(Cluster):
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Divided]:
-    made = Divided(3, tmp_path)
+def cluster(tmp_path: Path) -> Iterator[PartitionedCluster]:
+    made = PartitionedCluster(3, tmp_path)
     yield made
     made.close()
 
@@ -38,7 +38,7 @@ def ask(member: Member, batch: int, max_staleness_ms: int) -> list[list[Any]]:
     return member.answers_to(batch)
 
 
-def test_the_first_waits_for_a_leader_and_the_next_are_answered_alone(cluster: Divided) -> None:
+def test_the_first_waits_for_a_leader_and_the_next_are_answered_alone(cluster: PartitionedCluster) -> None:
     cluster.elect()
     follower = cluster.follower()
     follower.propose(1)
@@ -58,7 +58,9 @@ def test_the_first_waits_for_a_leader_and_the_next_are_answered_alone(cluster: D
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(cluster: Divided, role: str) -> None:
+def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(
+    cluster: PartitionedCluster, role: str
+) -> None:
     """The leader goes on believing in itself for a while. Planted bugs: an age that counts from hearing a heartbeat;
     a leader whose own commit index is always fresh.
     """
@@ -84,7 +86,7 @@ def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(c
     assert last <= 40
 
 
-def test_a_refusal_comes_as_soon_as_an_answer_could_not_help_any_more(cluster: Divided) -> None:
+def test_a_refusal_comes_as_soon_as_an_answer_could_not_help_any_more(cluster: PartitionedCluster) -> None:
     leader = cluster.elect()
     cluster.isolated = {leader.node.id}
     assert ask(leader, 1, 100) == []
@@ -93,12 +95,12 @@ def test_a_refusal_comes_as_soon_as_an_answer_could_not_help_any_more(cluster: D
     assert (kind, code, retry_after_s) == (ipc.REJECTED, "too_stale", 1)
 
 
-def test_without_a_known_leader_it_is_refused_at_once(cluster: Divided) -> None:
+def test_without_a_known_leader_it_is_refused_at_once(cluster: PartitionedCluster) -> None:
     [[kind, _, _, code, *_]] = ask(cluster.members[0], 1, 1000)
     assert (kind, code) == (ipc.REJECTED, "too_stale")
 
 
-def test_a_suspended_machine_is_not_young(cluster: Divided) -> None:
+def test_a_suspended_machine_is_not_young(cluster: PartitionedCluster) -> None:
     """The clock of ticks stood still, the others' did not."""
     cluster.elect()
     follower = cluster.follower()
@@ -108,7 +110,7 @@ def test_a_suspended_machine_is_not_young(cluster: Divided) -> None:
     assert ask(follower, 2, 500) == []
 
 
-def test_while_they_come_in_the_index_is_renewed_and_nobody_waits(cluster: Divided) -> None:
+def test_while_they_come_in_the_index_is_renewed_and_nobody_waits(cluster: PartitionedCluster) -> None:
     cluster.elect()
     follower = cluster.follower()
     ask(follower, 1, 200)
@@ -128,7 +130,7 @@ def test_no_answer_is_older_than_it_says(tmp_path: Path, seed: int) -> None:
 
     Planted bug: the index that a node has heard of, as old as its last word from a leader.
     """
-    cluster = Divided(5, tmp_path, seed)
+    cluster = PartitionedCluster(5, tmp_path, seed)
     cluster.elect()
     rng, batch, answered = cluster.rng, 0, 0
     committed: list[tuple[int, int]] = []

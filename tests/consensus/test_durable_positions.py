@@ -75,6 +75,6 @@ def test_only_news_are_worth_a_note_and_former_members_are_forgotten() -> None:
     durable_positions.notes()
     durable_positions.record(DISK, FIRST, 3, 100)
     assert not durable_positions.is_changed
-    durable_positions.keep({OTHER_DISK})
+    durable_positions.retain({OTHER_DISK})
     assert durable_positions.is_changed
     assert durable_positions.rows() == []

@@ -39,7 +39,7 @@ def test_what_arrived_late_was_not_lost() -> None:
     assert parse_tcp_info(b"") is None
 
 
-class Story:
+class LinkScenario:
     """The link to node 3, over which so many packets go in five seconds."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Story:
 
 
 def test_a_link_that_loses_packets_is_bad_until_it_has_been_well_for_long() -> None:
-    story = Story()
+    story = LinkScenario()
     assert story.look(10) is None
     assert story.look(1, lost=10) == 51
     assert story.links.stats(3, 0)["lost_percent"] == 20
@@ -76,7 +76,7 @@ def test_a_link_that_loses_packets_is_bad_until_it_has_been_well_for_long() -> N
 
 
 def test_a_slow_link_and_one_that_is_only_a_little_better() -> None:
-    story = Story()
+    story = LinkScenario()
     assert story.look(2, round_trip_ms=99) is None
     assert story.look(2, round_trip_ms=101) == 11
     assert story.look(9, round_trip_ms=90) == 11
@@ -86,7 +86,7 @@ def test_a_slow_link_and_one_that_is_only_a_little_better() -> None:
 
 def test_a_link_whose_round_trip_swings_stays_bad() -> None:
     """Planted bug: it is found bad and well again in turns, with an alert each time."""
-    story = Story()
+    story = LinkScenario()
     assert story.look(1, round_trip_ms=105) == 1
     for _ in range(10):
         assert story.look(1, round_trip_ms=65) == 1
@@ -95,7 +95,7 @@ def test_a_link_whose_round_trip_swings_stays_bad() -> None:
 
 def test_single_losses_on_a_quiet_link_say_nothing() -> None:
     """Planted bug: 20 % loss, because one of five packets was sent twice."""
-    story = Story()
+    story = LinkScenario()
     assert story.look(1, sent=5, lost=1) is None
     assert story.look(20, sent=30) is None
     assert story.look(1, sent=30, lost=4) is None
@@ -103,13 +103,13 @@ def test_single_losses_on_a_quiet_link_say_nothing() -> None:
 
 
 def test_a_link_that_loses_a_few_packets_again_and_again_is_bad() -> None:
-    story = Story()
+    story = LinkScenario()
     assert story.look(2, lost=2) is None
     assert story.look(1, lost=2) == 11
 
 
 def test_a_new_connection_counts_from_its_beginning() -> None:
-    story = Story()
+    story = LinkScenario()
     story.look(5)
     story.seen = PacketCounts(0, 0, 500)
     story.look(1, lost=10)

@@ -26,7 +26,7 @@ class Killed(BaseException):
     """In place of the process's end: nothing between the point and the test catches it."""
 
 
-class Scene:
+class CrashScenario:
     """A log of several segments, which a kill at `point` leaves to a new process."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,15 +70,15 @@ class Scene:
 
 
 @pytest.fixture
-def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
-    made = Scene(tmp_path / "log", monkeypatch)
+def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CrashScenario:
+    made = CrashScenario(tmp_path / "log", monkeypatch)
     made.harness.reopen()
     made.before = image_of(made.harness.log)
     return made
 
 
 @pytest.mark.parametrize("point", ["log.segment.closed", "log.segment.written", "log.segment.created"])
-def test_killed_while_a_segment_is_begun(scene: Scene, point: str) -> None:
+def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> None:
     """Nothing was acknowledged meanwhile, and nothing that was before is gone.
 
     The entry whose write began the segment is not there, for it comes after all of these points.
@@ -96,7 +96,7 @@ def test_killed_while_a_segment_is_begun(scene: Scene, point: str) -> None:
     "point",
     ["log.segment.closed", "log.segment.written", "log.segment.created", "log.anew.durable", "log.void.removed"],
 )
-def test_killed_while_the_log_is_begun_anew(scene: Scene, point: str, occurrence: int) -> None:
+def test_killed_while_the_log_is_begun_anew(scene: CrashScenario, point: str, occurrence: int) -> None:
     """Row 28: the old log or the new one, whole, and no file of the other. A header alone is the new one, bare."""
     harness = scene.harness
     snapshot = Snapshot(50, 4, VOTERS)
@@ -123,7 +123,7 @@ def test_killed_while_the_log_is_begun_anew(scene: Scene, point: str, occurrence
 
 
 @pytest.mark.parametrize("occurrence", range(1, 6))
-def test_killed_while_the_log_is_cut(scene: Scene, occurrence: int) -> None:
+def test_killed_while_the_log_is_cut(scene: CrashScenario, occurrence: int) -> None:
     """Each segment goes durably before the next: what is left is a log that begins somewhere up to the cut."""
     harness = scene.harness
     assert scene.kill_at("log.cut.removed", occurrence, lambda: harness.cut(28))

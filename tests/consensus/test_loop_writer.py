@@ -20,7 +20,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 THREAD = "log-writer"
 
 
-class Scene:
+class WriterHarness:
     """A log whose syncs take as long as the test says, by a clock of its own."""
 
     def __init__(self, harness: Harness) -> None:
@@ -42,7 +42,7 @@ class Scene:
         """One turn that writes an entry; the name of the thread that did it."""
         self._number += 1
         self.writer.submit(LogWrite(self._number, None, [entry(self._number)]))
-        done = self.writer.finish_turn()
+        done = self.writer.write_pending()
         while not done:
             assert select.select([self.thread.fd], [], [], 10)[0], "the thread reported nothing"
             done = self.thread.completions()
@@ -51,9 +51,9 @@ class Scene:
 
 
 @pytest.fixture
-def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WriterHarness]:
     harness = Harness(tmp_path / "log")
-    made = Scene(harness)
+    made = WriterHarness(harness)
     monkeypatch.setattr(os, "fdatasync", made.fdatasync)
     for module in ("loop_writer", "writer"):
         monkeypatch.setattr(f"vaultdb.consensus.log.{module}.monotonic_ns", lambda: made.now_ns)
@@ -62,51 +62,53 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     harness.close()
 
 
-def test_a_quick_disk_is_written_by_the_loop(scene: Scene) -> None:
-    assert {scene.write() for _ in range(5)} == {threading.current_thread().name}
-    assert scene.writer.inline_writes_total == 5
-    assert scene.writer.finish_turn() == []
+def test_a_quick_disk_is_written_by_the_loop(harness: WriterHarness) -> None:
+    assert {harness.write() for _ in range(5)} == {threading.current_thread().name}
+    assert harness.writer.inline_writes_total == 5
+    assert harness.writer.write_pending() == []
 
 
-def test_a_disk_that_is_slow_on_average_is_left_to_the_thread_until_it_is_quick(scene: Scene) -> None:
-    scene.sync_ns = 4 * FAST_NS
-    while scene.write() != THREAD:
+def test_a_disk_that_is_slow_on_average_is_left_to_the_thread_until_it_is_quick(harness: WriterHarness) -> None:
+    harness.sync_ns = 4 * FAST_NS
+    while harness.write() != THREAD:
         pass
-    scene.sync_ns = 0
-    while scene.write() == THREAD:
+    harness.sync_ns = 0
+    while harness.write() == THREAD:
         pass
 
 
-def test_a_disk_that_hung_once_silences_the_loop_no_second_time(scene: Scene) -> None:
+def test_a_disk_that_hung_once_silences_the_loop_no_second_time(harness: WriterHarness) -> None:
     """Planted bug: only the average counts, and the loop hangs again at each spell of a failing disk."""
-    scene.write()
-    scene.sync_ns = HUNG_NS + NS_PER_MS
-    assert scene.write() == threading.current_thread().name
-    assert {scene.write() for _ in range(3)} == {THREAD}
-    scene.sync_ns = 0
-    assert {scene.write() for _ in range(100)} == {THREAD}
-    scene.now_ns += PROBATION_NS
-    assert scene.write() == threading.current_thread().name
+    harness.write()
+    harness.sync_ns = HUNG_NS + NS_PER_MS
+    assert harness.write() == threading.current_thread().name
+    assert {harness.write() for _ in range(3)} == {THREAD}
+    harness.sync_ns = 0
+    assert {harness.write() for _ in range(100)} == {THREAD}
+    harness.now_ns += PROBATION_NS
+    assert harness.write() == threading.current_thread().name
 
 
-def test_where_a_disk_may_hang_for_longer_than_a_loop_the_thread_has_it(scene: Scene) -> None:
+def test_where_a_disk_may_hang_for_longer_than_a_loop_the_thread_has_it(harness: WriterHarness) -> None:
     """Planted bug: a sync that `log.stall_timeout_ms` allows gets the process killed for its silence."""
-    scene.writer = scene.with_patience(disk_ms=30_000, loop_ms=5_000)
-    assert {scene.write() for _ in range(5)} == {THREAD}
+    harness.writer = harness.with_patience(disk_ms=30_000, loop_ms=5_000)
+    assert {harness.write() for _ in range(5)} == {THREAD}
 
 
-def reported_up_to(scene: Scene, number: int) -> None:
+def reported_up_to(harness: WriterHarness, number: int) -> None:
     """Wait until the thread says so."""
     numbers = [0]
     while numbers[-1] != number:
-        assert select.select([scene.thread.fd], [], [], 10)[0], "the thread reported nothing"
-        numbers += [completion.number for completion in scene.thread.completions()]
+        assert select.select([harness.thread.fd], [], [], 10)[0], "the thread reported nothing"
+        numbers += [completion.number for completion in harness.thread.completions()]
 
 
-def test_while_the_thread_is_writing_it_gets_what_follows(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_while_the_thread_is_writing_it_gets_what_follows(
+    harness: WriterHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted bug: the loop writes into a log that the thread is writing into."""
     release = threading.Event()
-    synced = scene.fdatasync
+    synced = harness.fdatasync
 
     def waiting(fd: int) -> None:
         assert release.wait(PATIENCE_S)
@@ -114,34 +116,36 @@ def test_while_the_thread_is_writing_it_gets_what_follows(scene: Scene, monkeypa
 
     monkeypatch.setattr(os, "fdatasync", waiting)
     monkeypatch.setattr(loop_writer, "FAST_NS", -1)
-    scene.writer.submit(LogWrite(1, None, [entry(1)]))
-    assert scene.writer.finish_turn() == []
+    harness.writer.submit(LogWrite(1, None, [entry(1)]))
+    assert harness.writer.write_pending() == []
     monkeypatch.setattr(loop_writer, "FAST_NS", FAST_NS)
-    scene.writer.submit(LogWrite(2, None, [entry(2)]))
-    assert scene.writer.finish_turn() == []
+    harness.writer.submit(LogWrite(2, None, [entry(2)]))
+    assert harness.writer.write_pending() == []
     release.set()
-    reported_up_to(scene, 2)
+    reported_up_to(harness, 2)
 
 
-def test_notes_that_the_thread_writes_are_in_the_way_too(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notes_that_the_thread_writes_are_in_the_way_too(
+    harness: WriterHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """They bear the number of the write before them. Planted bug: that one is reported, so the loop writes beside the
     thread, into the same place of the log.
     """
     monkeypatch.setattr(loop_writer, "FAST_NS", -1)
-    assert scene.write() == THREAD
+    assert harness.write() == THREAD
     release = threading.Event()
-    synced = scene.fdatasync
+    synced = harness.fdatasync
 
     def waiting(fd: int) -> None:
         assert release.wait(PATIENCE_S)
         synced(fd)
 
     monkeypatch.setattr(os, "fdatasync", waiting)
-    scene.writer.submit(LogWrite(1, None, [], None, b"notes"))
-    assert scene.writer.finish_turn() == []
+    harness.writer.submit(LogWrite(1, None, [], None, b"notes"))
+    assert harness.writer.write_pending() == []
     monkeypatch.setattr(loop_writer, "FAST_NS", FAST_NS)
-    scene.writer.submit(LogWrite(2, None, [entry(2)]))
-    assert scene.writer.finish_turn() == []
+    harness.writer.submit(LogWrite(2, None, [entry(2)]))
+    assert harness.writer.write_pending() == []
     release.set()
-    reported_up_to(scene, 2)
-    assert scene.thread.is_idle
+    reported_up_to(harness, 2)
+    assert harness.thread.is_idle

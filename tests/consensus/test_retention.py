@@ -48,7 +48,7 @@ class Node:
         self.storage = SimpleNamespace(flushed_index=LAST)
         self.snapshots = SimpleNamespace(needed_index=None)
         silent = SimpleNamespace(send=lambda *_: None)
-        durable_positions = SimpleNamespace(is_changed=False, note=lambda *_: None, rows=list)
+        durable_positions = SimpleNamespace(is_changed=False, record=lambda *_: None, rows=list)
         admission = SimpleNamespace(me=SimpleNamespace(log_id=1, instance_id=1))
         parts: list[Any] = [self.raft, self.log, self.storage, silent, admission, durable_positions, self.snapshots]
         self.retention = LogRetention(SETTINGS, *cast(Any, parts))

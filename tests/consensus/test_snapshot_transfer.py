@@ -437,7 +437,7 @@ def test_a_process_makes_room_before_it_opens_its_log(
     config: Config, monkeypatch: pytest.MonkeyPatch, *, is_full: bool
 ) -> None:
     """Planted bugs: the log first; it cannot be opened, and the process is restarted for ever. A log that is opened
-    without a beat; a long one takes longer than a silent process lives, and it is killed and restarted for ever.
+    without a heartbeat; a long one takes longer than a silent process lives, and it is killed and restarted for ever.
     """
     node = config.node(RECEIVER)
     partial = node.received_dir / "1f-1.partial"
@@ -446,8 +446,8 @@ def test_a_process_makes_room_before_it_opens_its_log(
     supervision = SupervisorLink(-1, os.getppid())
     seen = []
 
-    def recover(*_: object, beat: object = None) -> None:
-        seen.append((partial.exists(), beat))
+    def recover(*_: object, heartbeat: object = None) -> None:
+        seen.append((partial.exists(), heartbeat))
         raise IoFailed("no space")
 
     monkeypatch.setattr(process, "WriteAheadLog", recover)

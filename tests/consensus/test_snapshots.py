@@ -21,7 +21,7 @@ from vaultdb.wire.codec import pack
 BIG = pack([[1, [1, [b"k", b"v" * 30_000]]]])
 
 
-class BringingMember(Member):
+class SnapshotMember(Member):
     """Its state is the list of entries that storage was given; it is brought at once, or not at all."""
 
     can_make = can_carry = True
@@ -50,14 +50,14 @@ class BringingMember(Member):
         super().start()
 
     def snapshots(self) -> SnapshotSending:
-        return Bringer(self)
+        return FakeSnapshotTransfer(self)
 
     def received(self) -> SnapshotReceiving:
-        return Bringer(self)
+        return FakeSnapshotTransfer(self)
 
 
-class Bringer(NoSnapshots):
-    def __init__(self, member: BringingMember) -> None:
+class FakeSnapshotTransfer(NoSnapshots):
+    def __init__(self, member: SnapshotMember) -> None:
         self._member = member
 
     def prepare(self, peer: NodeId) -> bool:
@@ -71,7 +71,7 @@ class Bringer(NoSnapshots):
         member = self._member
         member.carried += 1
         receiver = member.cluster.members[message.dst]
-        assert isinstance(receiver, BringingMember)
+        assert isinstance(receiver, SnapshotMember)
         if member.can_carry:
             receiver.brought = {n: payload for n, payload in member.entries.items() if n <= message.index}
             receiver.driver.snapshot_received(member.sender, message)
@@ -103,12 +103,12 @@ class Bringer(NoSnapshots):
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
     monkeypatch.setattr(os, "fsync", lambda _fd: None)
-    made = Cluster(3, tmp_path, member=BringingMember)
+    made = Cluster(3, tmp_path, member=SnapshotMember)
     yield made
     made.close()
 
 
-def left_behind(cluster: Cluster) -> tuple[BringingMember, BringingMember]:
+def left_behind(cluster: Cluster) -> tuple[SnapshotMember, SnapshotMember]:
     """A leader whose log was cut in an earlier term, and a follower that is down and needs what was cut."""
     leader = cluster.elect()
     cluster.run(300)
@@ -126,8 +126,8 @@ def left_behind(cluster: Cluster) -> tuple[BringingMember, BringingMember]:
     leader.raft.compact(leader.log.cut(leader.raft.commit_index - 2))
     assert leader.log.base_term < leader.raft.term
     assert leader.log.base_index > follower.log.last_index
-    assert isinstance(leader, BringingMember)
-    assert isinstance(follower, BringingMember)
+    assert isinstance(leader, SnapshotMember)
+    assert isinstance(follower, SnapshotMember)
     return leader, follower
 
 
@@ -176,7 +176,7 @@ def test_what_cannot_be_done_now_is_tried_again(cluster: Cluster, what: str) -> 
     assert follower.committed_batches() == leader.committed_batches()
 
 
-def offer_to(cluster: Cluster, receiver: BringingMember, leader: BringingMember, index: int, term: int) -> None:
+def offer_to(cluster: Cluster, receiver: SnapshotMember, leader: SnapshotMember, index: int, term: int) -> None:
     """An offer on the wire, from `leader`."""
     offer = Offer(leader.node.id, receiver.node.id, term, index, 1, b"", "1f-1", {})
     receiver.driver.on_frame(PeerFrame(leader.sender, receiver.node.id, [offer]), cluster.now_ns)

@@ -36,7 +36,7 @@ class Pending(NamedTuple):
     done: Done
 
 
-class Neighbours(Protocol):
+class LocalProcesses(Protocol):
     """The other processes of the node."""
 
     def tell_driver(self, message: list[Any]) -> None: ...
@@ -53,7 +53,7 @@ class SimulatedApi:
         world: World,
         clock: NodeClock,
         ledger: Ledger,
-        neighbours: Neighbours,
+        neighbours: LocalProcesses,
         lease: SharedLeaderLease | None,
     ) -> None:
         self._node = node

@@ -206,7 +206,7 @@ class SimulatedWriter:
     def submit(self, write: LogWrite) -> None:
         self._waiting.append(write)
 
-    def finish_turn(self) -> list[Completion]:
+    def write_pending(self) -> list[Completion]:
         """The loop writes by itself, or begins a sync that others may join; always where it has not heard yet how the
         last one ended.
         """

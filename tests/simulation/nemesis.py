@@ -17,7 +17,7 @@ from vaultdb.consensus.peers.roster import log_id_text, parse
 from vaultdb.raft.messages import NodeId
 
 
-class Surroundings(Protocol):
+class NemesisTarget(Protocol):
     """What the nemesis may touch."""
 
     world: World
@@ -44,7 +44,7 @@ _REPEATED = 14
 class Nemesis:
     """`is_over` ends it. `counts` says how often each fault happened."""
 
-    def __init__(self, surroundings: Surroundings) -> None:
+    def __init__(self, surroundings: NemesisTarget) -> None:
         self._around = surroundings
         self._world, self._network = surroundings.world, surroundings.network
         self.is_over = False

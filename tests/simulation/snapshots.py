@@ -26,7 +26,7 @@ class Reports(Protocol):
     def snapshot_failed(self, peer: NodeId) -> None: ...
 
 
-class Party(Protocol):
+class TransferEndpoint(Protocol):
     """A node, as the transfers see it."""
 
     id: NodeId
@@ -51,7 +51,7 @@ class Transfers:
     """All that are under way. `is_passable` says whether a link lets anything through."""
 
     def __init__(
-        self, world: World, parties: Mapping[NodeId, Party], is_passable: Callable[[NodeId, NodeId], bool]
+        self, world: World, parties: Mapping[NodeId, TransferEndpoint], is_passable: Callable[[NodeId, NodeId], bool]
     ) -> None:
         self._world = world
         self._parties = parties
@@ -59,12 +59,14 @@ class Transfers:
         self.is_hostile = True
 
     def prepare(
-        self, party: Party, peer: NodeId, made: Callable[[NodeId], None], failed: Callable[[NodeId], None]
+        self, party: TransferEndpoint, peer: NodeId, made: Callable[[NodeId], None], failed: Callable[[NodeId], None]
     ) -> None:
         action = failed if self._fails() else made
         self._world.after(self._world.between_ms(*_MAKING_MS), self._if_alive, party, party.life, action, peer)
 
-    def send(self, party: Party, message: InstallSnapshot, state: State, failed: Callable[[NodeId], None]) -> None:
+    def send(
+        self, party: TransferEndpoint, message: InstallSnapshot, state: State, failed: Callable[[NodeId], None]
+    ) -> None:
         delay_ns = self._world.between_ms(*(_SENDING_MS if self.is_hostile else _CALM_SENDING_MS))
         self._world.note(("bulk", (message.src, message.dst), message))
         self._world.after(delay_ns, self._arrive, party, party.life, party.sender, message, state, failed)
@@ -77,7 +79,7 @@ class Transfers:
 
     def _arrive(
         self,
-        party: Party,
+        party: TransferEndpoint,
         life: int,
         sender: Sender,
         message: InstallSnapshot,
@@ -90,7 +92,7 @@ class Transfers:
         else:
             self._if_alive(party, life, failed, message.dst)
 
-    def _if_alive(self, party: Party, life: int, action: Callable[[NodeId], None], peer: NodeId) -> None:
+    def _if_alive(self, party: TransferEndpoint, life: int, action: Callable[[NodeId], None], peer: NodeId) -> None:
         if party.is_up and party.life == life:
             action(peer)
 
@@ -98,7 +100,7 @@ class Transfers:
 class Snapshots(NoSnapshots):
     """The driver's `Snapshots` and `SnapshotReceiving`, in one life of its node."""
 
-    def __init__(self, transfers: Transfers, party: Party) -> None:
+    def __init__(self, transfers: Transfers, party: TransferEndpoint) -> None:
         self._transfers = transfers
         self._party = party
         self._offered: dict[NodeId, State] = {}

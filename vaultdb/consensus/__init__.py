@@ -1,1 +1,15 @@
-"""The consensus process: the Raft core driven by real time, a write-ahead log and the peers' sockets."""
+"""The consensus process, which runs the Raft core with real clocks, a write-ahead log and sockets to the peers.
+
+process.py, driver.py             the event loop, and the driver that connects the Raft core to everything else
+interfaces.py, dispatcher.py      the driver's dependencies; the routing of the items that peers send
+requests/                         proposals and read indexes of the api process
+log/, retention.py                the write-ahead log, and when it is cut
+peers/, members/                  connections to the other nodes; membership and its changes
+snapshots/                        state transfer to nodes that are too far behind for the log
+storage_stream.py, apply_pacer.py committed entries on their way to the storage process
+disk_space.py, disk_speed.py      monitoring of the disk
+fitness.py, handover.py           when this node should give up leadership
+availability.py, status.py        what the node reports about itself
+conditions.py, mailbox.py         helpers for logging and for threads
+offline_log.py                    reads the log of a stopped node
+"""

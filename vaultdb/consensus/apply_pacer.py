@@ -1,8 +1,8 @@
-"""When storage gets what was committed: at once where somebody waits for it, else in steps, since each step wakes a
-process and writes to RocksDB, however little it brings.
+"""Decides when committed entries are sent to storage: immediately if a client is waiting, and otherwise in batches.
 
-A client waits for its own writes and for a read index, and `expedite` tells of both. For stale reads, watches and
-sessions consensus is not asked, so a node at which clients have read lately gets no steps either.
+Each message wakes the storage process and causes a write to RocksDB, however little it holds. Clients wait for their
+own writes and for read indexes, which is reported through `expedite`. Stale reads, watches and session reads bypass
+consensus, so nothing is delayed on a node from which clients have read recently.
 """
 
 from __future__ import annotations
@@ -14,37 +14,41 @@ from vaultdb.raft.messages import Entry
 from vaultdb.runtime.clock import NS_PER_MS
 
 APPLY_DELAY_NS = 20 * NS_PER_MS
-"""So much later at most a node applies what was committed, while nobody reads there."""
+"""The longest time by which applying a committed entry is delayed, on a node without readers."""
 _READING_NS = 300 * NS_PER_MS
-"""After a question for a read index the api may answer others by the lease alone (wire/lease.py). `has_recent_reads`
-tells of reads within this time.
+"""How long nothing is delayed after a read index was requested.
+
+The api may answer the following reads from the lease alone (wire/lease.py). `has_recent_reads` reports those within
+this time.
 """
 
 
 class ApplyPacer:
-    """Owns the time of the next step."""
+    """Delays and batches the entries for storage while no client is waiting for them."""
 
     def __init__(self, storage: StorageStream, has_recent_reads: Callable[[], bool]) -> None:
-        """`has_recent_reads`: whether clients read at this node."""
+        """`has_recent_reads` returns whether clients have read from this node recently."""
         self._storage = storage
         self._has_recent_reads = has_recent_reads
         self._needed_index = 0
         self._reading_until_ns = 0
-        """On the clock of `boot_ns`, like the next."""
+        """Nothing is delayed before this time. Like `_due_ns`, it is on the clock of `boot_ns`."""
         self._due_ns: int | None = None
-        """None while nothing waits."""
+        """The time at which the delayed entries are sent, or None if there are none."""
 
     def expedite(self, index: int) -> None:
-        """Somebody waits for `index`, which may not be committed yet."""
+        """Send the entries up to `index` as soon as they are committed, because a client is waiting for them."""
         self._needed_index = max(self._needed_index, index)
 
     def on_read(self, index: int, boot_ns: int) -> None:
-        """A read waits for `index`, and others may follow of which nobody hears here."""
+        """Expedite `index` for a read, and delay nothing for a while, since more reads may follow that bypass
+        consensus.
+        """
         self.expedite(index)
         self._reading_until_ns = boot_ns + _READING_NS
 
     def pump(self, commit_index: int, entries: Callable[[int, int], list[Entry]], boot_ns: int) -> None:
-        """As `StorageStream.pump`, when it is time for that."""
+        """Call `StorageStream.pump`, unless the entries may be delayed further."""
         next_index = self._storage.next_index
         if next_index is not None and next_index <= commit_index:
             if next_index > self._needed_index and boot_ns >= self._reading_until_ns and not self._has_recent_reads():
@@ -55,8 +59,8 @@ class ApplyPacer:
             self._storage.pump(commit_index, entries)
             next_index = self._storage.next_index
         if next_index is None or next_index > commit_index:
-            self._due_ns = None  # else the rest follows as soon as storage takes it
+            self._due_ns = None  # if entries remain, they stay due, and follow once storage has room
 
     def wakes_at_ns(self, boot_ns: int) -> int | None:
-        """The time of a step that is still to come."""
+        """Return the future time at which delayed entries are due, or None."""
         return self._due_ns if self._due_ns is not None and self._due_ns > boot_ns else None

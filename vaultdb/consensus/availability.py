@@ -1,4 +1,4 @@
-"""Whether this node can get anything done, and if not, why."""
+"""Determines whether this node can serve writes and linearizable reads, and explains why if it cannot."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS
 
 OUTAGE_MS = 2_000
-"""The log speaks of requests that cannot be served after this long; an election takes less."""
+"""An outage is logged once it has lasted this long. An election takes less."""
 _CHECK_INTERVAL_NS = 100 * NS_PER_MS
 
 
 class Availability:
+    """Reports whether this node can serve requests that need a leader, and logs outages."""
+
     def __init__(self, raft: RaftNode, peers: Peers, disk_speed: DiskSpeedMonitor, admission: Admission) -> None:
         self._raft = raft
         self._peers = peers
@@ -41,18 +43,20 @@ class Availability:
 
     @property
     def leads_quorum(self) -> bool:
-        """Leader, with a disk that works, and connected to enough voters: otherwise a proposal would end as unknown."""
+        """Whether this node is the leader, has a working disk, and is connected to a quorum. Otherwise the outcome of a
+        proposal would be unknown.
+        """
         if self._raft.role is not Role.LEADER or self._disk_speed.is_stalled or self._admission.is_silenced:
             return False
         return has_quorum(self._raft.membership.voter_sets, self._reachable)
 
     @property
     def reaches_leader(self) -> bool:
-        """Another node leads that would listen to this one."""
+        """Whether this node is connected to a leader that accepts its messages."""
         return self._raft.leader in self._peers.connected and not self._admission.is_silenced
 
     def unavailable_reason(self) -> str:
-        """The reason why a request was not served, as a sentence."""
+        """Return the error message for a request that could not be served."""
         raft = self._raft
         if self._admission.notice is not None:
             return f"the cluster does not listen to this node: {self._admission.notice}"

@@ -1,4 +1,4 @@
-"""Conditions that last: the log has one line when one begins, and one with its duration when it ends."""
+"""Logging of lasting conditions: one line when a condition begins, and one with its duration when it ends."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.runtime.logs import logger
 
 SUBJECTS_MAX = 256
-"""So many subjects of one condition are told apart at a time; others are not logged."""
+"""The most subjects for which one condition is tracked at a time. Further ones are not logged."""
 
 
 @dataclass(slots=True)
 class _Occurrence:
+    """One period in which a condition holds for one subject."""
+
     since_ns: int
     reported_ns: int
     is_logged: bool = False
@@ -22,14 +24,15 @@ class _Occurrence:
 
 
 class LoggedCondition:
-    """Its owner tells it again and again whether it holds. `subject` (a peer, a name) tells apart the cases in which it
-    holds at the same time.
+    """Logs when a condition begins and ends. The owner calls `report` repeatedly with its current state.
+
+    A condition can hold for several subjects (peers, host names) at once. Each is tracked separately.
     """
 
     def __init__(
         self, begin_message: str, end_message: str, *, grace_ms: int = 0, level: Literal["warning", "error"] = "warning"
     ) -> None:
-        """`begin_message` and `end_message` are the two lines. A condition that ends within `grace_ms` gets none."""
+        """The two messages are the log lines. A condition that ends within `grace_ms` is not logged."""
         self._begin_message = begin_message
         self._end_message = end_message
         self._grace_ns = grace_ms * NS_PER_MS
@@ -38,7 +41,10 @@ class LoggedCondition:
         self._occurrences: dict[Hashable, _Occurrence] = {}
 
     def report(self, holds: bool, now_ns: int, subject: Hashable = None, **fields: Any) -> None:
-        """`fields` are for the line that is due; those of the first stand on the second, too."""
+        """Record whether the condition holds for `subject`.
+
+        `fields` are added to the log line, if one is written. The fields of the first line are repeated in the second.
+        """
         if not holds:
             self._end(subject, now_ns, fields)
             return
@@ -53,13 +59,13 @@ class LoggedCondition:
             getattr(self._logger, self._level)(self._begin_message, **fields)
 
     def expire(self, now_ns: int, after_ns: int) -> None:
-        """End every condition that was last told `after_ns` ago or earlier, as of that time."""
+        """End the condition for subjects that have not been reported for `after_ns`, as of their last report."""
         for subject, occurrence in list(self._occurrences.items()):
             if now_ns - occurrence.reported_ns >= after_ns:
                 self._end(subject, occurrence.reported_ns, {})
 
     def retain(self, subjects: set[Any], now_ns: int) -> None:
-        """It is over for all others."""
+        """End the condition for all subjects other than `subjects`."""
         for subject in self._occurrences.keys() - subjects:
             self._end(subject, now_ns, {})
 

@@ -1,20 +1,24 @@
-"""Space on the disks: this node's own, and that of the others as they report it.
+"""Tracks the free space of this node's disk, and which peers report that their disks are full.
 
-A node counts as full before its disk is: a process whose write fails halfway (ENOSPC) can only exit.
+A node counts as full before its disk really is, because a process whose write fails halfway (ENOSPC) can only exit. The
+thresholds are fractions of `disk.reserve_bytes` of free space:
 
-The limit is `disk.reserve_bytes` of free space. Below it, a node takes no writes of its clients and, below half of
-that, no new commands from the leader either. Down to a quarter it still takes commands of earlier terms: a leader can
-commit nothing of its own term, and so answer no read, before those that lie below it. They are few: those that were
-proposed before their leader heard of the full disks, UNCOMMITTED_BYTES_MAX and one entry at most. The quarter of the
-reserve between the two bounds holds that normally, and the lower bound holds in any case. The last quarter is left for
-votes and for RocksDB. Half of the reserve is what may be written between two looks.
+    below the reserve   the node refuses the writes of its clients
+    below 1/2           it also refuses new commands from the leader
+    below 1/4           it also refuses commands of earlier terms
 
-Where the leader's disk is full too, or those of too many voters, nothing new is proposed. The entries that a node still
-lacks then are as few, and without them it could answer no linearizable read. So it takes them down to a sixteenth of
-the reserve, in portions that leave as much to every other member, for all of them may lie on this disk.
+Commands of earlier terms are accepted for longer because a leader cannot commit anything of its own term, and so cannot
+answer reads, until they are replicated. They are few: those proposed before their leader learned of the full disks, at
+most UNCOMMITTED_BYTES_MAX plus one entry. They normally fit between the two thresholds, and the lower one applies in
+any case. The last quarter is kept for votes and for RocksDB. Up to half of the reserve may be written between two
+checks.
 
-Everything else goes on, and all is well again when there is a quarter more than the reserve. Nodes repeat their report
-every second, since one can get lost.
+If the leader's disk is full too, or those of too many voters, nothing new is proposed. A node then lacks equally few
+entries, and cannot answer linearizable reads without them. So it accepts them down to 1/16 of the reserve, in portions
+that leave an equal share for every other member, since all members may share this disk.
+
+Everything else keeps working. The node stops counting as full at 5/4 of the reserve. Nodes repeat their report every
+second, because one can get lost.
 """
 
 from __future__ import annotations
@@ -33,13 +37,13 @@ from vaultdb.runtime.clock import NS_PER_MS
 _INTERVAL_NS = 100 * NS_PER_MS
 _REPORT_INTERVAL_NS = 1_000 * NS_PER_MS
 _BEHIND_AFTER_NS = 1_000 * NS_PER_MS
-"""Entries that were dropped once may be taken when they come again: only then it is known whose disks are full."""
+"""A node counts as behind once it has dropped entries for this long. Entries that were dropped once may be accepted
+when they are resent, because only then does the node know whose disks are full.
+"""
 
 
 class DiskSpaceMonitor:
-    """Looks at the disk ten times a second, and tells the peers what it saw: every second, and at once when that is
-    another thing.
-    """
+    """Checks the free space ten times a second. Reports to the peers every second, and immediately after a change."""
 
     def __init__(self, me: NodeId, disk: Disk, peers: Peers, reserve_bytes: int) -> None:
         self._me = me
@@ -50,9 +54,11 @@ class DiskSpaceMonitor:
         self._next_ns = self._next_report_ns = 0
         self._refuses_commands = self._refuses_earlier_terms = False
         self._spare_bytes = 0
-        """Of what is missing while nobody can write, so much may be taken until the next look."""
+        """The bytes of missing entries that may be accepted before the next check, while the cluster takes no
+        writes.
+        """
         self._is_dropping = False
-        """The last entries that came were not all taken."""
+        """Whether some entries of the last append were dropped."""
         self._dropping_since_ns: int | None = None
         self._now_ns = 0
         self.free_bytes = disk.free_bytes()
@@ -63,17 +69,17 @@ class DiskSpaceMonitor:
 
     @property
     def is_full(self) -> bool:
-        """This node takes no writes."""
+        """Whether this node refuses writes for lack of space."""
         return self._me in self._full
 
     @property
     def full(self) -> Set[NodeId]:
-        """Every node that is known to be full."""
+        """The nodes that are known to be full."""
         return self._full
 
     @property
     def is_behind(self) -> bool:
-        """For some time it has not taken all that its leader sent, so it lacks entries until there is space."""
+        """Whether this node has been dropping its leader's entries for a while, and so lags until there is space."""
         return self._dropping_since_ns is not None and self._now_ns - self._dropping_since_ns >= _BEHIND_AFTER_NS
 
     def update(self, now_ns: int) -> None:
@@ -101,17 +107,19 @@ class DiskSpaceMonitor:
         (self._full.discard if space.has_space else self._full.add)(peer)
 
     def disconnected(self, peer: NodeId) -> None:
-        """Its last report is out of date: it reports again when it is connected."""
+        """Forget the peer's last report. It sends a new one when it reconnects."""
         self._full.discard(peer)
 
     def trim_to_fit(self, item: PeerItem, voter_sets: Collection[Collection[NodeId]] = ()) -> PeerItem | None:
-        """The part of a peer's item for which there is space: all of it, the first entries of an append, or nothing. A
-        leader sends the rest again. `voter_sets`: of the membership.
+        """Return the part of a peer's item for which there is space: all of it, the first entries of an append, or
+        None.
+
+        The leader resends the rest. `voter_sets` are those of the current membership.
         """
         if type(item) is Append and item.entries:
             fits = self._entries_that_fit(item, voter_sets) if self._refuses_commands else item.entries
             self._is_dropping = len(fits) < len(item.entries)
-            # Without any, it would only be acknowledged where it begins, and come again at once.
+            # An append without entries would be acknowledged at its start, and the leader would resend it immediately.
             return item._replace(entries=fits) if fits else None
         return None if self._refuses_commands and type(item) is Offer else item
 
@@ -122,7 +130,7 @@ class DiskSpaceMonitor:
         )
 
     def _accepts(self, entry: Entry, term: int, *, writes_stopped: bool) -> bool:
-        """`writes_stopped`: nobody can write, so few others follow."""
+        """Return whether there is space for `entry`. `writes_stopped` means that few other entries can follow."""
         if entry.kind != EntryKind.COMMAND or (entry.term < term and not self._refuses_earlier_terms):
             return True
         if not writes_stopped or len(entry.payload) > self._spare_bytes:
@@ -131,22 +139,25 @@ class DiskSpaceMonitor:
         return True
 
     def _leaves_no_quorum(self, voter_sets: Collection[Collection[NodeId]]) -> bool:
-        """Too few voters have space, however many of them can be reached."""
+        """Return whether too few voters have space to form a quorum, even if all of them are reachable."""
         return not has_quorum(voter_sets, {voter for voters in voter_sets for voter in voters} - self._full)
 
     def lacks_quorum(self, voter_sets: Iterable[tuple[NodeId, ...]]) -> bool:
-        """The nodes that can be reached and are not full are no quorum, so no proposal would be committed."""
+        """Return whether the reachable nodes that have space are no quorum, so that a proposal could not be
+        committed.
+        """
         return bool(self._full) and not has_quorum(voter_sets, {self._me, *self._peers.connected} - self._full)
 
     @property
     def behind_reason(self) -> str:
-        """While `is_behind`."""
+        """The error message for reads that are refused while `is_behind`."""
         return (
             f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left, so it does not take the newest entries:"
             " it answers stale reads only, ask another node"
         )
 
     def refusal(self) -> InsufficientStorage:
+        """Return the error with which a write is refused for lack of space."""
         if self.is_full:
             return InsufficientStorage(
                 f"the disk of node {self._me} has {self.free_bytes >> 20} MiB left;"

@@ -1,10 +1,10 @@
-"""The time that a sync of the log takes on this node's disk, and since when that is slow.
+"""Measures how long a sync of the log takes, and decides whether this node's disk counts as slow.
 
-A disk is slow if its typical sync takes SLOW_MS for some seconds, or as soon as one write is under way for STALLED_MS.
-It is quick again once the typical sync has taken less than FAST_MS for as long.
+A disk becomes slow when its typical sync has taken SLOW_MS for a few seconds, or as soon as one write has been in
+flight for STALLED_MS. It recovers when the typical sync has taken less than FAST_MS for a few seconds.
 
-Where little is written, there is little to learn from. So after a slow sync the driver writes its notes again whenever
-the log is idle (`wants_sync`), until syncs are quick.
+An idle log yields no measurements. So after a slow sync, the driver rewrites its notes whenever the log is idle
+(`wants_sync`), until syncs are fast again.
 """
 
 from __future__ import annotations
@@ -18,37 +18,41 @@ from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.runtime.disks import slow_disk_message
 
 SLOW_MS = 100
-"""A sync of a healthy disk takes less than 1 ms with flash memory, and less than 30 ms without."""
+"""The sync latency at which a disk is slow. A healthy SSD takes less than 1 ms, and a hard disk less than 30 ms."""
 FAST_MS = 50
 STALLED_MS = 1_000
-"""A leader whose disk has kept one write waiting for longer takes no proposals, and hands over leadership."""
+"""A leader with a write in flight for longer than this stops taking proposals, and hands over leadership."""
 _SAMPLES = 9
-"""The number of syncs that count, the last ones."""
+"""The number of recent syncs from which the median is taken."""
 _DEBOUNCE_NS = 2_000 * NS_PER_MS
 _CHECK_INTERVAL_NS = 100 * NS_PER_MS
 _IDLE_NS = 500 * NS_PER_MS
 
 
 class DiskSpeedMonitor:
+    """Tracks the sync latency of the log, and whether the disk is slow or has stalled."""
+
     def __init__(self, node: str) -> None:
-        """`node`: its name."""
+        """`node` is the name of this node."""
         self._node = node
         self._recent_ns: deque[int] = deque([0], maxlen=_SAMPLES)
         self._has_new_sample = False
         self._synced_ns = self._next_ns = 0
         self._transition_since: tuple[int, int] | None = None
-        """Since when the disk is not what it is called: by the monotonic clock (ns) and by the wall clock (ms)."""
+        """When the measurements began to contradict `is_slow`, as (monotonic ns, wall-clock ms), or None."""
         self._slow_condition = LoggedCondition("the disk is slow", "the disk is quick again")
         self.typical_ms = 0.0
-        """The median of the last syncs, or the time that the write under way has taken so far, if it has stalled."""
+        """The median latency of recent syncs, or the age of the write in flight if it has stalled."""
         self._reported_ms = 0.0
-        """The same, but while the disk is slow the last time that was not quick."""
+        """The latency that is reported: `typical_ms`, except that a slow disk keeps its last value of FAST_MS or
+        more.
+        """
         self.since_ms: int | None = None
-        """The wall clock's time since which the disk is slow, or None if it is not."""
+        """The wall-clock time at which the disk became slow, or None if it is not slow."""
         self.is_stalled = False
-        """One write has been under way for longer than STALLED_MS."""
+        """Whether a write has been in flight for longer than STALLED_MS."""
         self.wants_sync = False
-        """Something should be written in this turn, to see how long that takes."""
+        """Whether the driver should write something in this iteration, to obtain a measurement."""
 
     @property
     def is_slow(self) -> bool:
@@ -56,7 +60,7 @@ class DiskSpeedMonitor:
 
     @property
     def slow_ms(self) -> int:
-        """The typical time while the disk is slow; else 0."""
+        """The typical sync latency if the disk is slow, otherwise 0."""
         return round(self._reported_ms) if self.is_slow else 0
 
     @property
@@ -67,12 +71,12 @@ class DiskSpeedMonitor:
         return {"typical_ms": round(self._reported_ms, 3), "since_ms": self.since_ms}
 
     def synced(self, took_ns: int) -> None:
-        """A write of the log has ended."""
+        """Record the duration of a completed write of the log."""
         self._recent_ns.append(took_ns)
         self._has_new_sample = True
 
     def update(self, now_ns: int, wall_ms: int, busy_ms: float) -> None:
-        """`busy_ms`: how long the write under way has taken so far, or 0."""
+        """Re-evaluate the disk. `busy_ms` is the age of the write in flight, or 0 if there is none."""
         if self._has_new_sample:
             self._has_new_sample, self._synced_ns = False, now_ns
         was_stalled, self.is_stalled = self.is_stalled, busy_ms > STALLED_MS

@@ -1,4 +1,4 @@
-"""The dispatcher passes every item of a peer's frame to the part of the driver that looks after it."""
+"""Routes each item of a peer's frame to the Raft core, or to the component of the driver that handles it."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from vaultdb.raft.node import RaftNode
 
 @dataclass(frozen=True, slots=True)
 class ItemHandlers:
-    """The parts of the driver that items go to, beside the core."""
+    """The components that handle items other than Raft messages."""
 
     addresses: AddressBook
     router: ProposalRouter
@@ -59,7 +59,7 @@ class ItemHandlers:
 
 
 class FrameDispatcher:
-    """Drops the items that do not count, and answers their sender with a NOTICE."""
+    """Dispatches the items that `Admission` accepts. Drops the others, and sends their sender a NOTICE."""
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ class FrameDispatcher:
                 handle = self._handlers.get(type(fitting), self._on_raft_message)
                 handle(sender, fitting, now_ns)
         if trust is not Trust.MEMBER:
-            # Messages of this turn may have taken the membership back by which the sender was judged.
+            # Messages in this iteration may have rolled back the membership by which the sender was assessed.
             is_committed = self._raft.is_membership_committed and self._raft.membership is admission.membership
             notice = admission.notice_for(sender, now_ns, is_committed=is_committed)
             if notice is not None:
@@ -124,7 +124,9 @@ class FrameDispatcher:
             self._administration.on_request(sender.src, request, now_ns)
 
     def _on_notice(self, sender: Sender, notice: Notice, now_ns: int) -> None:
-        """A peer that takes this program for too old has not heard which formats it understands: say it again."""
+        """Handle a NOTICE. A peer that considers this program too old has missed its version announcement, so repeat
+        it.
+        """
         if notice.reason == ExclusionReason.TOO_OLD:
             self._peers.send(sender.src, version_announcement(self._admission.in_use))
         else:

@@ -1,9 +1,11 @@
-"""The driver runs the Raft core: every input is a method here, every output an injected object (`DriverInterfaces`).
+"""The driver runs the Raft core. Its inputs are method calls, and its outputs go to `DriverInterfaces`.
 
-It obeys Ready (persist, then send, then report), passes requests to those who look after them (`placement` the
-proposals, `reads` the read indexes, `administration` the members), decides who is listened to (`admission`) and streams
-committed entries to storage. It owns no clock and no socket: `process.py` does. One turn of the loop is:
-`advance_ticks`, hand in everything that arrived (`on_*`), then `run_once`.
+It processes each Ready in the prescribed order (persist, then send, then report), and streams committed entries to
+storage. It delegates proposals to `ProposalRouter`, read indexes to `ReadIndexService`, requests about the members to
+`AdminRequests`, and the decision which senders to trust to `Admission`.
+
+The driver has no clock and no socket: those belong to `process.py`. In each iteration of its loop, the process calls
+`advance_ticks`, passes in everything that has arrived (`on_*`), and then calls `run_once`.
 """
 
 from __future__ import annotations
@@ -54,26 +56,33 @@ from vaultdb.wire import ipc
 
 _EXPIRY_INTERVAL_NS = 50 * NS_PER_MS
 _COMMIT_NOTICE_DELAY_NS = 5 * NS_PER_MS
-"""Followers at which no writer waits hear of a commit so much later at most: the next entries often tell it sooner."""
+"""The longest delay before a follower without waiting writers learns of a commit. The next append often comes
+sooner.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RandomIds:
-    """The random values of one process."""
+    """The random identifiers that a process generates when it starts."""
 
     instance_id: int
-    """62 bits."""
+    """Identifies this process; 62 bits."""
     first_number: int
-    """62 bits: requests of this process are counted from there, so that answers to a predecessor's do not fit them."""
+    """The first request number; 62 bits. It is random so that replies meant for an earlier process match no request."""
     new_cluster_id: str
-    """32 hex digits, for a cluster that has no id yet."""
+    """The id that a new cluster gets if this node is its first leader; 32 hex digits."""
 
 
 class Driver:
+    """Runs the Raft core of one node, and connects it to the log, the peers, the api and storage."""
+
     def __init__(
         self, node: NodeConfig, raft: RaftNode, log: WriteAheadLog, interfaces: DriverInterfaces, ids: RandomIds
     ) -> None:
-        """`raft` was just made from the state that `log` restored. Each group of parts needs those made before it."""
+        """`raft` must have just been created from the state that `log` restored.
+
+        The order of the `_init_*` calls matters, because each uses components of those before it.
+        """
         self._id = node.id
         self._raft = raft
         self._log = log
@@ -95,25 +104,25 @@ class Driver:
         )
         self._apply_membership()
         self._connect()
-        self._publish_lease()  # of a predecessor there may be one
+        self._publish_lease()  # an earlier process may have left a lease behind
 
     def _init_log_state(self) -> None:
-        """How far the log has come, and when a turn is due for it."""
+        """Initialize the state that tracks the progress of the log, and the timers of the loop."""
         self._log_time = LogTime(newest_command(self._log, self._log.base_index, self._raft.last_index))
         self._after_sync: dict[int, list[Message]] = {}
-        """Messages of Readys that are not durable yet, by the Ready's number; ascending."""
+        """The messages that wait for a Ready to become durable, by the number of that Ready, in ascending order."""
         self._submitted = 0
-        """The number of the last write."""
+        """The number of the last Ready that was submitted to the writer."""
         self._commit_index = 0
         self._term_start = (0, 0)
-        """(term, index): this node leads that term; once it has committed that index, it has committed in its term."""
+        """(term, index) while this node leads. Once that index is committed, it has committed an entry of its term."""
         self.leader_changes_total = 0
         self._wakes_at_ns: int | None = None
         self._commit_notice_at_ns: int | None = None
         self._next_expiry_ns = self._now_ns = self._now_boot_ns = 0
 
     def _init_membership(self, node: NodeConfig, interfaces: DriverInterfaces, ids: RandomIds) -> None:
-        """Create the parts that know the members and their addresses, and decide which nodes to listen to."""
+        """Create the components that track the members and their addresses, and decide which senders to trust."""
         raft, log, peers = self._raft, self._log, self._peers
         self._durable_positions = PositionTable(log.notes)
         me = Sender(node.config.cluster.name, "", node.id, log.log_id, ids.instance_id, raft.term, raft.last_index)
@@ -122,7 +131,7 @@ class Driver:
         self._hello = Hello(node.me.host, node.me.peer_port)
         self._addresses = AddressBook(node)
         self._disconnected_ns: dict[NodeId, int] = {}
-        """The time at which the connection broke, for each peer that has none."""
+        """The time at which each disconnected peer lost its connection."""
         self._reachability = Reachability(self._addresses, peers)
         self._keys = KeyExchange(node.id, peers, interfaces.keys)
         self._reconciler = RosterReconciler(
@@ -130,9 +139,7 @@ class Driver:
         )
 
     def _init_disk(self, node: NodeConfig, interfaces: DriverInterfaces) -> None:
-        """Create the parts that watch the disk and leave the leadership to others if it fails, decide what the log must
-        keep, and give storage its entries or a whole state.
-        """
+        """Create the components that monitor the disk, hand over leadership, cut the log and feed storage."""
         raft, log, peers, storage = self._raft, self._log, self._peers, self._storage
         self._disk_space = DiskSpaceMonitor(node.id, interfaces.disk, peers, node.config.disk.reserve_bytes)
         self._disk_speed = DiskSpeedMonitor(node.name)
@@ -162,13 +169,13 @@ class Driver:
         self._installer = SnapshotInstaller(raft, log, self._snapshot_receiver)
 
     def _init_requests(self, node: NodeConfig, interfaces: DriverInterfaces, first_number: int) -> None:
-        """Create the parts that serve the api: proposals, read indexes, and changes of the members."""
+        """Create the components that serve the api process: proposals, read indexes and admin requests."""
         raft, peers, settings = self._raft, self._peers, node.config.api
         self._replies = ApiReplies(interfaces.api)
         self._write_latencies = WriteLatencies(interfaces.clock, settings.request_timeout_ms)
         self._time_of_day = TimeOfDay()
         self._wall_ms = 0
-        """In this turn."""
+        """The wall-clock time of the current iteration."""
         self._router = ProposalRouter(
             node.id, raft, peers, self._replies, self._write_latencies, settings.leader_wait_ms
         )
@@ -189,7 +196,6 @@ class Driver:
         )
 
     def _item_handlers(self) -> ItemHandlers:
-        """Those that take what peers send and the core does not."""
         return ItemHandlers(
             self._addresses,
             self._router,
@@ -207,7 +213,7 @@ class Driver:
     # Input.
 
     def on_api(self, message: Any, now_ns: int) -> None:
-        """PROPOSE, READ_INDEX, ADMIN or STATUS of wire/ipc.py; anything else raises BadRequest."""
+        """Handle PROPOSE, READ_INDEX, ADMIN or STATUS (wire/ipc.py). Raises BadRequest for anything else."""
         match message:
             case [ipc.PROPOSE, instance_id, batch, deadline_ns, queued, payload] if ipc.is_well_formed(message):
                 self._router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
@@ -222,9 +228,9 @@ class Driver:
                 raise BadRequest("not a message of the api that is known here")
 
     def on_storage(self, message: Any) -> None:
-        """SUBSCRIBE, APPLIED or CHECKPOINT_REPLY of wire/ipc.py; anything else raises BadRequest.
+        """Handle SUBSCRIBE, APPLIED or CHECKPOINT_IS (wire/ipc.py). Raises BadRequest for anything else.
 
-        Raises CorruptData when storage and log do not meet.
+        Raises CorruptData if storage's applied index is not covered by the log.
         """
         match message:
             case [ipc.SUBSCRIBE, int(instance_id), int(applied), int(flushed), int(clock_ms), int(next_due_ms)]:
@@ -249,11 +255,13 @@ class Driver:
         self._log_time.reported(index, clock_ms, next_due_ms)
 
     def on_frame(self, frame: PeerFrame, now_ns: int) -> None:
-        """A peer's items of one turn, if they are for this node and of its cluster's name."""
+        """Handle a peer's frame. The caller has checked its destination and cluster name."""
         self._dispatcher.dispatch(frame, now_ns)
 
     def on_connection(self, peer: NodeId, *, connected: bool) -> None:
-        """A connection was made or broke: either way messages may be lost, so replication begins with a probe."""
+        """Handle a new or broken connection. Messages may be lost in both cases, so replication restarts with a
+        probe.
+        """
         self._logger.info("peer connected" if connected else "peer disconnected", peer=peer)
         self._raft.peer_unreachable(peer)
         self._append_latencies.forget(peer)
@@ -272,7 +280,7 @@ class Driver:
             self._addresses.disconnected(peer)
 
     def on_durable(self, completions: Iterable[Completion]) -> None:
-        """The log writer reports: now the messages that assert those writes may leave."""
+        """Handle completed writes of the log, and send the messages that were waiting for them."""
         for number, written, took_ns in completions:
             if written is not None:
                 self._log.written(written)
@@ -284,27 +292,25 @@ class Driver:
             self._installer.durable(number)
 
     def snapshot_made(self, peer: NodeId, index: int) -> None:
-        """`SnapshotSending.prepare` has a state of applied `index` ready; `SnapshotSending.send` follows, if it is
-        still wanted.
-        """
+        """Send `peer` the snapshot at `index` that `SnapshotSending.prepare` has made, if it still needs it."""
         if index < self._log.base_index:
-            self._raft.snapshot_failed(peer)  # the log was cut above it meanwhile
+            self._raft.snapshot_failed(peer)  # the log has been cut beyond the snapshot in the meantime
         else:
             self._raft.send_snapshot(peer, index)
 
     def snapshot_failed(self, peer: NodeId) -> None:
-        """`SnapshotSending` could not make or carry it."""
+        """Notify the Raft core that a snapshot for `peer` could not be made or sent."""
         self._raft.snapshot_failed(peer)
 
     def snapshot_received(self, sender: Sender, message: InstallSnapshot) -> None:
-        """`SnapshotReceiving` has the state that `sender` offered with `message`: the core hears of it, if it still
-        counts.
-        """
+        """Pass `message` to the Raft core now that its snapshot is on disk, provided that `sender` is still trusted."""
         self._dispatcher.dispatch(PeerFrame(sender, self._id, [message]), 0)
-        self._prune_received_snapshots()  # at once: if the core took it, the next offer must not take it away
+        self._prune_received_snapshots()  # now, so that the next offer cannot delete a snapshot that the core accepted
 
     def _on_offer(self, sender: Sender, offer: Offer) -> None:
-        """The core itself answers an offer that comes too late; the state is not needed for that."""
+        """Start fetching an offered snapshot. An outdated offer goes straight to the core, which answers without the
+        data.
+        """
         message, raft = offer.message, self._raft
         if message.term < raft.term or message.index <= raft.commit_index:
             self._dispatcher.dispatch(PeerFrame(sender, self._id, [message]), 0)
@@ -313,8 +319,10 @@ class Driver:
             self._snapshot_receiver.on_offer(offer, sender, address, self._admission.me)
 
     def advance_ticks(self, ticks: int) -> None:
-        """Time passed, up to an instant after all frames of this turn were received: promises rely on that. A node
-        that is not listened to does not campaign, so time means nothing to it.
+        """Advance the Raft core's time by `ticks`.
+
+        Lease promises require that the ticks were counted after this iteration's frames were received. A silenced node
+        must not campaign, so its time does not advance.
         """
         if self._admission.is_silenced:
             return
@@ -324,11 +332,13 @@ class Driver:
     def ticks_until_due(self) -> int:
         return self._raft.ticks_until_due()
 
-    # One turn.
+    # One iteration of the loop.
 
     def run_once(self, now_ns: int, wall_ms: int, boot_ns: int) -> None:
-        """Act once on everything that was handed in. `boot_ns` was read after all of it had arrived; leases, log time
-        and the age of reads rely on it, and it never stands still.
+        """Process everything that was passed in since the last call.
+
+        `boot_ns` must be read after all input has arrived, from a clock that also runs during suspend. Leases, log time
+        and the age of read indexes depend on that.
         """
         self._now_ns, self._now_boot_ns = now_ns, boot_ns
         self._log_time.update(boot_ns, wall_ms)
@@ -357,7 +367,8 @@ class Driver:
         if self._durable_positions.is_urgent or self._disk_speed.wants_sync:
             self._writer.submit(LogWrite(self._submitted, None, [], None, self._durable_positions.notes()))
         self._flush_peers()
-        while completions := self._writer.finish_turn():  # after the others have got what they write at the same time
+        # after sending, so that the peers write to their disks in parallel
+        while completions := self._writer.write_pending():
             self.on_durable(completions)
             self._process_readys(now_ns, boot_ns)
             self._flush_peers()
@@ -382,13 +393,15 @@ class Driver:
         self._apply_pacer.pump(self._commit_index, self._raft.entries, boot_ns)
 
     def _publish_lease(self) -> None:
-        """To the api, before anybody hears of a commit, or may take over."""
+        """Publish the leader's lease to the api. This must happen before a commit is announced or leadership is handed
+        over.
+        """
         if self._lease is not None:
             until_us = 0 if self._admission.is_silenced else self._raft.lease_until_us
             self._lease.publish(until_us, self._raft.commit_index)
 
     def _flush_peers(self) -> None:
-        """Send the items that the turn has collected for the peers."""
+        """Send the items that were collected for the peers in this iteration."""
         for peer, dropped in self._peers.flush().items():
             self._raft.peer_unreachable(peer)
             self._append_latencies.forget(peer)
@@ -396,25 +409,25 @@ class Driver:
 
     @property
     def wakes_at_ns(self) -> int | None:
-        """When, on the clock of `boot_ns`, a turn is needed although nothing arrives and no tick is due."""
+        """The `boot_ns` time at which `run_once` must be called even without input or a tick, or None."""
         return self._wakes_at_ns
 
     @property
     def slow_sync_ms(self) -> int:
-        """How long a sync of the log takes while the disk is slow; else 0."""
+        """The sync latency of the log if the disk is slow, otherwise 0."""
         return self._disk_speed.slow_ms
 
     def may_stop(self, now_ns: int) -> bool:
-        """The node is to stop: whether it may at once, or must go on turning until another one leads."""
+        """Return whether a stopping node may exit now. A leader must keep running until it has handed over."""
         return self._handover.may_stop(now_ns)
 
     @property
     def is_waiting(self) -> bool:
-        """Whether requests wait for time to pass (a leader, a deadline)."""
+        """Whether any request is waiting for a leader or for its deadline."""
         return len(self._router) > 0 or len(self._reads) > 0 or len(self._administration) > 0
 
     def _process_ready(self, ready: Ready, now_ns: int, boot_ns: int) -> None:
-        """The order that Ready prescribes."""
+        """Process one Ready, in the order that its docstring prescribes."""
         self._publish_lease()
         if ready.soft_state is not None:
             self._leadership_changed(ready)
@@ -469,7 +482,7 @@ class Driver:
         self._logger.info("role", role=state.role.value, leader=state.leader, term=state.term)
 
     def _reset_to_snapshot(self, snapshot: Snapshot) -> None:
-        """A received state takes the place of storage's and of the log up to it."""
+        """Reset the components that depend on the log, because a received snapshot replaces it and storage's state."""
         self._logger.info("log begins anew after a snapshot", index=snapshot.index, term=snapshot.term)
         self._storage.reset()
         self._log_time = LogTime()
@@ -483,7 +496,7 @@ class Driver:
             self._apply_membership()
 
     def _apply_membership(self) -> None:
-        """The newest membership is another one, or was committed: tell all parts that depend on it."""
+        """Notify all components that the newest membership has changed or has been committed."""
         self._membership, self._committed_membership = self._raft.membership, self._raft.committed_membership
         is_committed = self._membership is self._committed_membership
         if is_committed:
@@ -505,7 +518,9 @@ class Driver:
         self._keys.membership_changed(self._raft.membership_index, self._roster, committed_roster)
 
     def _versions_changed(self) -> None:
-        """Newer formats are in use: tell all peers in the first version, which also programs that lack them read."""
+        """Announce newer format versions to all peers. The announcement uses the first version, which every release
+        reads.
+        """
         in_use = self._admission.in_use
         self._logger.info("formats in use", **in_use._asdict())
         for peer in self._peers.connected:
@@ -540,7 +555,7 @@ class Driver:
         return self._disk_space.behind_reason if self._disk_space.is_behind else None
 
     def _route_proposals(self, now_ns: int, boot_ns: int, *, leads_quorum: bool) -> bool:
-        """Returns whether entries can be made here."""
+        """Propose, forward, hold or refuse the waiting proposals. Return whether this node can append entries."""
         disk_space = self._disk_space
         if disk_space.is_full and leads_quorum:
             self._handover.disk_full(now_ns)
@@ -561,8 +576,11 @@ class Driver:
         return False
 
     def _propose(self, boot_ns: int) -> bool:
-        """Propose what waits, or else an entry without commands, if one is due. False: the core is full."""
-        if self._term_start[0] != self._raft.term:  # elected in this very turn, which may have brought others' entries
+        """Append the waiting proposals, or an empty entry if one is due. Return False if the core refuses the empty
+        entry.
+        """
+        # elected in this iteration, which may also have appended others' entries
+        if self._term_start[0] != self._raft.term:
             self._log_time.appended(self._raft.unwritten, self._raft.term, boot_ns)
         if self._router.waits_for_more(boot_ns):
             return True
@@ -580,7 +598,7 @@ class Driver:
             self._log_time.marked(index)
         return index is not None
 
-    # Time.
+    # Periodic tasks and status.
 
     def _run_periodic_tasks(self, now_ns: int) -> None:
         self._next_expiry_ns = now_ns + _EXPIRY_INTERVAL_NS
@@ -597,13 +615,15 @@ class Driver:
         self._snapshot_receiver.prune(self._storage.applied_index, self._raft.last_index)
 
     def _log_time_ms(self, now_ns: int) -> int | None:
-        """The stamp that this node would give an entry: never more than the leader's. None until that is known."""
+        """Return the log time that this node would put in an entry, or None if unknown. It never exceeds the
+        leader's.
+        """
         if not self._log_time.is_known:
             return None
         return self._log_time.now_ms(self._now_boot_ns + now_ns - self._now_ns)
 
     def status(self) -> dict[str, Any]:
-        """The figures of this process, for /status."""
+        """Return this process's part of /status."""
         counters = {
             "leader_changes_total": self.leader_changes_total,
             "entries_proposed_total": self._router.entries_total,

@@ -1,9 +1,9 @@
-"""Whether this node is fit to lead, and which others are fitter.
+"""Decides whether this node is fit to lead, and which peers would be better leaders.
 
-A node is unfit if its links lose so many packets that it reaches no quorum by good ones, or if it or its processes are
-started again and again. Each follower reports to the leader once a second how often it was started in the last hour,
-which of its links lose nothing, whether its disk is slow, and whether it takes itself for unfit. So where all links are
-bad, or all nodes restart, nobody is known to be fitter.
+A node is unfit if it can reach a quorum only over lossy links, or if it or its processes keep restarting. Once a
+second, each follower reports to the leader how often it was started in the last hour, which of its links lose no
+packets, whether its disk is slow, and whether it considers itself unfit. So if all links are bad, or all nodes keep
+restarting, no node counts as fitter and leadership stays where it is.
 """
 
 from __future__ import annotations
@@ -22,31 +22,37 @@ from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_S
 
 REPORT = "report"
-"""The `operation` of an ADMIN item that has a report. Leaders of earlier releases refuse it, which does no harm."""
+"""The `operation` of an ADMIN item that carries a fitness report. Older leaders refuse it, which is harmless."""
 STARTS_MANY = 5
-"""A node that was started so often in the last hour is unfit, and one that was started half as often is fitter."""
+"""A node that was started this often in the last hour is unfit. A peer with half as many starts counts as fitter."""
 _SLOW_FRACTION = 1 / 3
-"""Of the shortest election timeout: a round trip that takes longer endangers the leader."""
+"""A round trip longer than this fraction of the minimum election timeout puts the leader at risk."""
 _INTERVAL_NS = NS_PER_S
 _VALID_NS = 5 * NS_PER_S
 
 
 class FitnessReport(NamedTuple):
+    """A follower's latest report. `clean` holds the peers to which its links lose no packets."""
+
     starts: int
     clean: frozenset[NodeId]
     is_slow: bool
-    """Its disk is."""
+    """Whether the sender's disk is slow."""
     is_unfit: bool
     received_ns: int
 
 
 class Unfitness(NamedTuple):
+    """The reason why this node should not lead."""
+
     reason: str
     starts_max: int
-    """A fitter node was not started more often."""
+    """The most starts in the last hour that a peer may have to count as fitter."""
 
 
 class LeaderFitness:
+    """Evaluates this node's fitness to lead, and keeps the reports of its followers."""
+
     def __init__(
         self,
         name: str,
@@ -56,7 +62,7 @@ class LeaderFitness:
         starts: Callable[[], int],
         election_timeout_ms: int,
     ) -> None:
-        """`name`: of this node. `starts`: how often it was started in the last hour."""
+        """`name` is the name of this node. `starts` returns how often it was started in the last hour."""
         self._name = name
         self._raft = raft
         self._peers = peers
@@ -84,16 +90,16 @@ class LeaderFitness:
                 self._reports[peer] = FitnessReport(starts, frozenset(clean), is_slow, is_unfit, now_ns)
 
     def is_fitter(self, peer: NodeId, now_ns: int) -> bool:
-        """Whether the peer is known to lack what makes this node unfit, and its disk is not worse."""
+        """Return whether the peer is known not to have this node's problem, and its disk is no worse."""
         report = self._report(peer, now_ns)
         if report is None or self.unfitness is None or (report.is_slow and not self._disk_speed.is_slow):
             return False
-        # It has to reach a quorum by good links, and without this node.
+        # The peer must reach a quorum over clean links, not counting this node.
         reaches = has_quorum(self._raft.membership.voter_sets, {peer, *report.clean} - {self._raft.id})
         return reaches and report.starts <= self.unfitness.starts_max
 
     def is_unfit(self, peer: NodeId, now_ns: int) -> bool:
-        """Whether the peer is known to be unfit."""
+        """Return whether the peer has recently reported that it is unfit."""
         report = self._report(peer, now_ns)
         return report is not None and report.is_unfit
 

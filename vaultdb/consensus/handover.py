@@ -1,5 +1,5 @@
-"""Hands over leadership when this node should not lead: it is being stopped, its disk is slow, has stalled or is full,
-or it is unfit (fitness.py).
+"""Hands over leadership when this node is stopping, when its disk is slow, stalled or full, or when it is unfit
+(fitness.py).
 """
 
 from __future__ import annotations
@@ -21,19 +21,21 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.runtime.logs import logger
 
 STOP_DEADLINE_MS = 1_000
-"""A node that leads is stopped only when another one leads, or after this."""
+"""The longest time that a stopping leader waits for a successor."""
 _RETRY_NS = 100 * NS_PER_MS
 _FULL_RETRY_NS = 1_000 * NS_PER_MS
-"""Proposals wait while a leader hands over. Between two tries that failed they are refused for so long."""
+"""The pause between two handovers for a full disk. Proposals wait during an attempt, and are refused in this pause."""
 SPEEDUP_MIN = 3
-"""A successor's disk must be quicker by this factor: where all disks are slow, nobody moves."""
+"""A successor's disk must be faster by this factor, so that leadership does not move if all disks are slow."""
 PAUSE_NS = 30 * NS_PER_S
 HOURLY_MAX = 6
-"""A node that could go on leading hands over at most so often, and with this pause between."""
+"""The most voluntary handovers per hour. PAUSE_NS is the minimum time between two of them."""
 _HOUR_NS = 3_600 * NS_PER_S
 
 
 class HandoverPolicy:
+    """Decides when this leader hands over, and to which voter."""
+
     def __init__(
         self,
         raft: RaftNode,
@@ -45,7 +47,7 @@ class HandoverPolicy:
         *,
         self_healing: bool,
     ) -> None:
-        """`self_healing`: also hand over when this node could go on leading, but another would do better."""
+        """With `self_healing`, also hand over when this node could keep leading but another would do better."""
         self._raft = raft
         self._peers = peers
         self._append_latencies = append_latencies
@@ -54,18 +56,16 @@ class HandoverPolicy:
         self._fitness = fitness
         self._self_healing = self_healing
         self._voluntary_ns: deque[int] = deque(maxlen=HOURLY_MAX)
-        """The times of the last handovers of that kind."""
+        """The times of the most recent voluntary handovers."""
         self._next_ns = self._next_full_ns = 0
         self._stop_by_ns: int | None = None
         self._refusal = ""
         self._logger = logger("consensus")
 
     def update(self, now_ns: int) -> None:
-        """Hand over if this node leads and its disk is slow or has stalled, or it is unfit otherwise, and another voter
-        would do better.
-        """
+        """Hand over if this node is a leader that is unfit or has a slow or stalled disk, and a better voter exists."""
         disk, unfitness = self._disk_speed, self._fitness.unfitness
-        is_slow = disk.is_slow and disk.typical_ms >= SLOW_MS  # it may be recovering
+        is_slow = disk.is_slow and disk.typical_ms >= SLOW_MS  # not while the disk is already recovering
         if self._raft.role is not Role.LEADER or not (is_slow or unfitness):
             return
         if disk.is_stalled:
@@ -85,8 +85,8 @@ class HandoverPolicy:
                 self._transfer_to_better(now_ns, unfitness.reason, lambda peer: self._fitness.is_fitter(peer, now_ns))
 
     def disk_full(self, now_ns: int) -> None:
-        """Hand over to the voter that is best prepared of those with disk space, if there is one. To be called in every
-        turn.
+        """Hand over to the best voter that has disk space, if any. Call this in every iteration while the disk is
+        full.
         """
         if self._raft.transferring != NOBODY:
             self._next_full_ns = now_ns + _FULL_RETRY_NS
@@ -97,9 +97,9 @@ class HandoverPolicy:
             self._try_transfer(now_ns, "the disk of this node is full", successor)
 
     def may_stop(self, now_ns: int) -> bool:
-        """Whether there is nothing to wait for any more. To be called in every turn once the node is to stop.
+        """Return whether the node may exit now. Call this in every iteration once the node has been asked to stop.
 
-        A former leader waits until it hears its successor, whose election may need its vote.
+        A former leader waits until it hears from its successor, because the election may need its vote.
         """
         raft = self._raft
         leads = raft.role is Role.LEADER
@@ -115,28 +115,26 @@ class HandoverPolicy:
         return raft.leader != NOBODY
 
     def _may_transfer_voluntarily(self, now_ns: int) -> bool:
-        """Whether the limits allow a handover that is not necessary."""
+        """Return whether the configuration and the rate limits allow a voluntary handover."""
         times_ns = self._voluntary_ns
         if not self._self_healing or (times_ns and now_ns - times_ns[-1] < PAUSE_NS):
             return False
         return len(times_ns) < HOURLY_MAX or now_ns - times_ns[0] >= _HOUR_NS
 
     def _transfer_to_better(self, now_ns: int, why: str, is_better: Callable[[NodeId], bool]) -> bool:
-        """Hand over to a better voter. False: there is none now."""
+        """Try to hand over to a voter for which `is_better` holds. Return False if there is none."""
         successor = self._successor(now_ns, is_better)
         if successor != NOBODY and self._try_transfer(now_ns, why, successor):
             self._voluntary_ns.append(now_ns)
         return successor != NOBODY
 
     def _is_faster(self, peer: NodeId, now_ns: int, *, if_unknown: bool = False) -> bool:
-        """Whether the peer makes entries durable in clearly less time than this node."""
+        """Return whether the peer makes entries durable clearly faster than this node."""
         latency_ms = self._append_latencies.typical_ms(peer, now_ns)
         return if_unknown if latency_ms is None else latency_ms <= self._disk_speed.typical_ms / SPEEDUP_MIN
 
     def _successor(self, now_ns: int, is_suitable: Callable[[NodeId], bool] = lambda _: True) -> NodeId:
-        """The voter that is best prepared of those that suit, with disk space, and with a quick disk if any has one.
-        NOBODY if there is none.
-        """
+        """Return the most up-to-date suitable voter that has disk space, preferring fast disks, or NOBODY."""
         eligible = (self._peers.connected & set(self._raft.membership.voters)) - self._disk_space.full
         candidates = []
         for peer, progress in self._raft.progress.items():
@@ -152,8 +150,9 @@ class HandoverPolicy:
         return -max(candidates)[2] if candidates else NOBODY
 
     def _try_transfer(self, now_ns: int, why: str, target: NodeId) -> bool:
-        """Begin to hand over, to any voter if `target` is NOBODY. Returns whether that was begun now. Between two tries
-        there is a pause, in which those whose proposals wait here hear that nobody leads.
+        """Start a handover to `target`, or to any voter if it is NOBODY. Return whether this call started one.
+
+        Attempts are separated by a pause, in which waiting proposals can be refused instead of being held forever.
         """
         in_progress = self._raft.transferring != NOBODY
         if not in_progress and now_ns < self._next_ns:

@@ -1,4 +1,6 @@
-"""The driver's interfaces to everything around it, small ones, which the process and the simulator provide."""
+"""The interfaces through which the driver reaches the outside world. The real process and the simulator implement
+them.
+"""
 
 from __future__ import annotations
 
@@ -18,27 +20,27 @@ from vaultdb.wire.sockets import PacketCounts
 
 
 class Peers(Protocol):
-    """The other nodes."""
+    """The connections to the other nodes."""
 
     @property
     def connected(self) -> Set[NodeId]: ...
 
     def set_members(self, addresses: Mapping[NodeId, PeerAddresses], sender: Sender) -> None:
-        """Be connected to exactly these, and introduce this node as `sender` from now on."""
+        """Connect to exactly these nodes, and use `sender` as this node's identity from now on."""
         ...
 
     def reached_at(self, peer: NodeId) -> PeerAddresses:
-        """The addresses of `peer` at which it was reached, and not somebody else; none while that is not known."""
+        """Return the addresses at which `peer` is verified to listen. The result is empty while that is unknown."""
         ...
 
     def packets(self, peer: NodeId) -> PacketCounts | None:
-        """Those of the connection to `peer`, as far as they are counted."""
+        """Return the packet counters of the connection to `peer`, or None if they are unavailable."""
         ...
 
     def send(self, peer: NodeId, item: PeerItem) -> None: ...
 
     def flush(self) -> Mapping[NodeId, list[PeerItem]]:
-        """Returns what of it was dropped: items that certainly did not leave."""
+        """Send all queued items. Return those that were dropped and certainly not sent, by peer."""
         ...
 
 
@@ -47,64 +49,67 @@ class DurableWriter(Protocol):
 
     def submit(self, write: LogWrite) -> None: ...
 
-    def finish_turn(self) -> list[Completion]:
-        """Nothing more is submitted in this turn. Returns the writes that are durable already."""
+    def write_pending(self) -> list[Completion]:
+        """Start writing what was submitted in this iteration. Return the writes that are already durable."""
         ...
 
     def busy_ms(self, now_ns: int) -> float:
-        """How long the write under way has taken so far."""
+        """Return how long the current write has been in flight, or 0 if there is none."""
         ...
 
 
 class Disk(Protocol):
-    """The disk of log and database."""
+    """The disk that holds the log and the database."""
 
     def free_bytes(self) -> int: ...
 
 
 class SnapshotSending(Protocol):
-    """Brings states of the state machine to peers that need entries which the log no longer has."""
+    """Sends snapshots to peers that need entries which the log no longer has."""
 
     @property
     def needed_index(self) -> int | None:
-        """Peers that are being brought a state will need the log above this. None: there are none."""
+        """The index above which the log must be kept for peers that are getting a snapshot, or None if there are
+        none.
+        """
         ...
 
     def serve(self, sender: Sender, fetch: Fetch) -> None:
-        """A member asks for a piece of a state."""
+        """Serve a member's request for a piece of a snapshot."""
         ...
 
     def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """CHECKPOINT_REPLY of wire/ipc.py: storage has made a state, or tells why not."""
+        """Handle CHECKPOINT_IS (wire/ipc.py), with which storage reports a new checkpoint or a failure."""
         ...
 
     def storage_subscribed(self) -> None:
-        """Its connection is a new one: requests to it and its answers may be lost."""
+        """Handle a reconnect of storage, in which requests to it and its replies may have been lost."""
         ...
 
     def transfers(self) -> list[dict[str, Any]]:
-        """For /status: role, peer, index, bytes_done, bytes_total, since_ms of each."""
+        """Return role, peer, index, bytes_done, bytes_total and since_ms of each transfer, for /status."""
         ...
 
     def counters(self) -> dict[str, int]: ...
 
     def prepare(self, peer: NodeId) -> bool:
-        """Begin to prepare a state for `peer`; `Driver.snapshot_made` or `snapshot_failed` tells the end. False: it
-        cannot be done.
+        """Start preparing a snapshot for `peer`. Return False if that is impossible now.
+
+        The result is reported to `Driver.snapshot_made` or `Driver.snapshot_failed`.
         """
         ...
 
     def send(self, message: InstallSnapshot) -> bool:
-        """Bring the state, and then this message, to `message.dst`. False: it cannot be done."""
+        """Deliver the snapshot, and then `message`, to `message.dst`. Return False if that is impossible now."""
         ...
 
 
 class SnapshotReceiving(Protocol):
-    """Takes the states that other nodes bring, and gives them to storage."""
+    """Fetches the snapshots that leaders offer, and has storage install them."""
 
     @property
     def failure(self) -> str | None:
-        """Why the last one did not come."""
+        """The reason why the last transfer failed, or None."""
         ...
 
     def transfers(self) -> list[dict[str, Any]]: ...
@@ -112,23 +117,27 @@ class SnapshotReceiving(Protocol):
     def counters(self) -> dict[str, int]: ...
 
     def on_offer(self, offer: Offer, sender: Sender, address: PeerAddress, me: Sender) -> None:
-        """`sender`, at `address`, leads and offers a state that this node needs; `me` introduces this node there.
-        `Driver.snapshot_received` tells when it is here, complete and durable.
+        """Fetch the snapshot that the leader `sender` offers from `address`, identifying this node as `me`.
+
+        `Driver.snapshot_received` is called when the snapshot is complete and durable.
         """
         ...
 
     def install(self, first: int, last: int) -> bool:
-        """Have storage take a state of an index in [first, last]; it subscribes from there. False: there is none."""
+        """Ask storage to install a snapshot with an index in [first, last]. Return False if there is none.
+
+        Storage then subscribes from that index.
+        """
         ...
 
     def prune(self, above: int, last_index: int) -> None:
-        """Where storage and the log end: states that are older than storage can be needed no more."""
+        """Delete the snapshots that storage, at index `above`, no longer needs. `last_index` is the end of the log."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class DriverInterfaces:
-    """Everything that one driver is connected to."""
+    """The dependencies of one driver."""
 
     writer: DurableWriter
     peers: Peers
@@ -138,14 +147,14 @@ class DriverInterfaces:
     snapshot_receiver: SnapshotReceiving
     disk: Disk
     scrub: Callable[[], dict[str, int]] = dict
-    """Figures about the reading of old log segments, for the status."""
+    """Returns the statistics of the log scrub, for /status."""
     has_recent_reads: Callable[[], bool] = lambda: True
-    """Whether clients have read at this node lately."""
+    """Returns whether clients have read from this node recently."""
     recent_starts: Callable[[], int] = int
-    """How often the node was started in the last hour, and its processes again."""
+    """Returns how often the node was started, or one of its processes restarted, in the last hour."""
     clock: Callable[[], int] = int
-    """Monotonic nanoseconds, to measure how long things take. Nothing that matters to safety is decided by them."""
+    """Returns monotonic nanoseconds, for measuring latencies. Safety does not depend on it."""
     keys: PeerKeys | None = None
-    """Where nodes have some."""
+    """The keys for encrypted peer connections, or None without encryption."""
     lease: SharedLeaderLease | None = None
-    """By which the api answers reads alone, where it can."""
+    """The shared memory in which the leader's lease is published, so that the api can answer reads by itself."""

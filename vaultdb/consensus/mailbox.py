@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class Mailbox(Generic[T]):
-    """Any thread puts; the loop takes. `fd` is readable when something is there."""
+    """A queue that any thread may put into and the event loop takes from. `fd` is readable when it has items."""
 
     def __init__(self) -> None:
         self._items: deque[T] = deque()

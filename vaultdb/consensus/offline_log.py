@@ -1,4 +1,4 @@
-"""The log of a node that does not run, opened as that node would open it, without a change to any of its files."""
+"""Opens the log of a stopped node, with the same recovery as the node would run, but without changing its files."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from vaultdb.errors import IoFailed
 from vaultdb.raft.membership import NOBODY_YET
 
 _CHANGED_MAX = 2
-"""Recovery writes to the last segment, or, if that was only being begun, to the one before it."""
+"""The number of segments that recovery may modify: the last one, and the one before it if the last has no header
+yet.
+"""
 
 
 class OfflineLog:
-    """A log as storage needs it, committed entries and others."""
+    """Reads the entries of a stopped node's log, committed or not, in the form in which storage applies them."""
 
     def __init__(self, log: WriteAheadLog) -> None:
         self._log = log
         self.base_index = log.base_index
         self.last_index = log.last_index
         self.commit_index = log.hard_state.commit
-        """The commit index that the node knew when it last wrote to its log; more may be committed."""
+        """The commit index as of the node's last write to its log. Later entries may be committed too."""
 
     def payloads(self, first: int) -> list[bytes]:
-        """The payloads of the entries from `first` on, as storage gets them: at least one, perhaps not all. Raises
-        CorruptData, IoFailed.
-        """
+        """Return the payloads of one or more entries from `first` on. Raises CorruptData or IoFailed."""
         return [payload_of(entry) for entry in self._log.entries(first, self.last_index, limits.APPEND_BYTES_MAX)]
 
 
 @contextmanager
 def open_offline_log(directory: Path, cluster: str, node: int, scratch: Path) -> Iterator[OfflineLog]:
-    """The log of `node` of `cluster` in `directory`. Raises CorruptData, WrongRelease or IoFailed.
+    """Open the log of `node` in `directory` for reading. Raises CorruptData, WrongRelease or IoFailed.
 
-    Opening a log cuts its tail. So it is opened in a directory of its own in `scratch`, with links to the segments, and
-    copies of those that may be changed.
+    Recovery truncates a torn tail. So the log is opened in a temporary directory below `scratch`, which has copies of
+    the segments that may be modified, and symbolic links to the others.
     """
     with tempfile.TemporaryDirectory(prefix=".log-", dir=scratch) as name:
         view = Path(name)

@@ -1,6 +1,6 @@
-"""The consensus process: real time, real sockets and a real disk around the driver.
+"""The event loop of the consensus process, which connects the driver to real clocks, sockets and a disk.
 
-A turn: wait for anything to happen, tell the driver what time went by and what arrived, let it act once on all of it.
+Each iteration waits for an event, passes the elapsed time and all input to the driver, and runs the driver once.
 """
 
 from __future__ import annotations
@@ -45,12 +45,13 @@ from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLeaderLease
 
 _WAITING_POLL_MS = 50
-"""How late a refusal may be while requests wait."""
+"""The longest sleep while requests are waiting, which bounds how late one of them is refused."""
 
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Serve until told to stop. Raises ConfigInvalid, or Fatal: AddressTaken, CorruptData, IoFailed, WrongIdentity,
-    BrokenInvariant.
+    """Run the consensus process until it is asked to stop, and return its exit code.
+
+    Raises ConfigInvalid, or a Fatal error: AddressTaken, CorruptData, IoFailed, WrongIdentity or BrokenInvariant.
     """
     found = listen_address.addresses(node, supervision)
     if not found:
@@ -61,7 +62,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
 
 
 def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | None:
-    """The log, which a node without one begins as its cluster does; None when told to stop meanwhile."""
+    """Open the node's log. If it is blank, first found a cluster or wait for one. Return None if stopped meanwhile."""
     if DataDisk(node.data_dir).free_bytes() < node.config.disk.reserve_bytes:
         free_disk_space(node.received_dir, node.checkpoints_dir)
     is_alone = not node.peers
@@ -83,7 +84,7 @@ def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | N
 
 
 class ConsensusProcess:
-    """Owns the log, the local ROUTER and the peers' sockets."""
+    """Owns the log, the ROUTER socket for the api and storage processes, and the sockets to the peers."""
 
     def __init__(self, node: NodeConfig, supervision: SupervisorLink, log: WriteAheadLog) -> None:
         self._supervision = supervision
@@ -109,7 +110,9 @@ class ConsensusProcess:
         self._ticked_ns = monotonic_ns()
 
     def _open_sockets(self, node: NodeConfig, keys: PeerKeys | None) -> None:
-        """To the api and storage, to the peers, and for states that these bring. `keys`: see Interfaces."""
+        """Open the sockets for the api and storage, the peers and incoming snapshots. `keys` is None without
+        encryption.
+        """
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._local = sockets.bind_router(self._context, node.consensus_endpoint)
         resolver = PeerResolver()
@@ -128,8 +131,8 @@ class ConsensusProcess:
         self._peers = PeerBus(self._context, node, self._waiter, resolver, keys)
 
     def _make_driver(self, node: NodeConfig, keys: PeerKeys | None) -> None:
-        """With the core that it runs, and everything that it is connected to."""
-        generator = random.Random(secrets.randbits(64))  # not the kernel's: the core draws a number for every message
+        """Create the Raft core, the driver and the driver's dependencies."""
+        generator = random.Random(secrets.randbits(64))  # not SystemRandom: every message draws a number
         raft = RaftNode(raft_config(node), self._log.restored, self._log, generator)
         storage = StorageStream(self._send_to_storage)
         ids = RandomIds(secrets.randbits(62), first_number=secrets.randbits(62), new_cluster_id=secrets.token_hex(16))
@@ -186,7 +189,7 @@ class ConsensusProcess:
         ready = self._waiter.wait(self._poll_timeout_ms())
         self._peers.authenticate(ready)
         frames = list(self._peers.receive()) if self._peers.listener in ready else []
-        # Read when the frames are here: what passed before a heartbeat came must not count for the promise made to it.
+        # Read the clock after receiving: time that passed before a heartbeat must not count towards its lease promise.
         now_ns = monotonic_ns()
         self._driver.advance_ticks(self._ticks_passed(now_ns))
         for monitor in self._peers.monitors.keys() & ready:
@@ -223,26 +226,28 @@ class ConsensusProcess:
                 self._logger.warning("local message dropped", reason=str(error), total=self.malformed_total)
 
     def _has_recent_reads(self) -> bool:
-        """Where nobody can tell, it is."""
+        """Return whether clients have read from this node recently. Without shared memory, assume that they have."""
         return self._applied is None or self._applied.has_recent_reads(monotonic_ns())
 
     def _send_to_storage(self, message: bytes) -> bool:
         return sockets.try_send(self._local, ipc.STORAGE, message)
 
     def _poll_timeout_ms(self) -> int:
-        """The time until the next tick that matters to the core, or until an entry is due that nobody asks for."""
+        """Return how long the loop may sleep: until the core's next timer, or the driver's next wake-up time."""
         due_ns = self._ticked_ns + self._driver.ticks_until_due() * self._tick_ns
         wait_ms = -(-(due_ns - monotonic_ns()) // NS_PER_MS)
         if (wakes_at_ns := self._driver.wakes_at_ns) is not None:
             wait_ms = min(wait_ms, -(-(wakes_at_ns - boot_ns()) // NS_PER_MS))
         is_hurried = self._driver.is_waiting or self._supervision.stopping
         longest_ms = _WAITING_POLL_MS if is_hurried else HEARTBEAT_INTERVAL_MS
-        # A sleep that was meant must not be taken for a stall.
+        # Sleep for at most `_ticks_max`, so that an intended sleep is not mistaken for a stall.
         return max(0, min(wait_ms, longest_ms, self._ticks_max * self._tick_ns // NS_PER_MS))
 
     def _ticks_passed(self, now_ns: int) -> int:
-        """Whole ticks since the last call. A stall of this process counts for a third of an election timeout at most:
-        the others were not silent, their messages lie in its sockets.
+        """Return the number of whole ticks since the last call.
+
+        A stall of this process counts as at most a third of an election timeout, because the peers were not silent:
+        their messages are waiting in its sockets.
         """
         ticks = (now_ns - self._ticked_ns) // self._tick_ns
         if ticks > self._ticks_max:
@@ -259,7 +264,7 @@ class DataDisk:
         self._path = path
 
     def free_bytes(self) -> int:
-        """Raises IoFailed."""
+        """Return the free space. Raises IoFailed."""
         try:
             return free_bytes(self._path)
         except OSError as error:
@@ -267,7 +272,7 @@ class DataDisk:
 
 
 class LocalApi:
-    """The api process, as the driver addresses it."""
+    """The driver's channel to the api process of this node."""
 
     def __init__(self, router: zmq.Socket[bytes]) -> None:
         self._router = router
@@ -277,12 +282,12 @@ class LocalApi:
 
 
 def first_membership(node: NodeConfig) -> Membership:
-    """The first membership in a log that is created now: that with which the cluster began, or none yet."""
+    """Return the first membership of a new log: the configured nodes, or NOBODY_YET for a node that joins."""
     return NOBODY_YET if node.joins else Membership(tuple(sorted(member.id for member in node.config.nodes)))
 
 
 def raft_config(node: NodeConfig) -> RaftConfig:
-    """The settings in the core's unit of time."""
+    """Return the Raft core's configuration for `node`, with durations converted to ticks."""
     settings: RaftSettings = node.config.raft
 
     def ticks(duration_ms: int) -> int:

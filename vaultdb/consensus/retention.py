@@ -1,15 +1,15 @@
-"""Cuts the log, and notes the members' durable positions; once a second.
+"""Once a second, cuts the log and shares the durable positions of the members' logs.
 
-While there is more to cut, a step of it is done every turn: all at once, after much was kept for a peer, would hold up
-heartbeats for as long as an election takes.
+The log is cut up to an index that local storage has flushed, and that all members, including learners, have in their
+logs. The leader knows that index and announces it (FLOOR). Because a member may be away for long, entries older than
+the newest `log.retain_bytes` are cut anyway, and a member that lacks them gets a snapshot. A leader keeps more for
+peers that are receiving a snapshot or catching up, since they would otherwise need another snapshot. It never keeps
+more than `log.disk_bytes_max`.
 
-The log is cut up to an index that storage here has made durable, and that the logs of all members hold, learners
-included (the leader knows it, and tells: FLOOR). Since a member may be away for long, entries below the newest
-`log.retain_bytes` go even so: a member that lacks them gets a snapshot. A leader keeps more for peers that are being
-brought a state, or are behind and catching up: they would need another snapshot otherwise. But it never keeps more than
-`log.disk_bytes_max`.
+A large cut is done in steps, one in each iteration. Done at once, it could delay heartbeats long enough to cause an
+election.
 
-The leader also tells the durable positions of all members' logs (DURABLE_POSITIONS).
+The leader also sends its table of durable positions to all members (DURABLE_POSITIONS).
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ _INTERVAL_NS = 1_000 * NS_PER_MS
 
 
 class LogRetention:
+    """Decides how much of the log is kept, and cuts the rest."""
+
     def __init__(
         self,
         settings: LogSettings,
@@ -54,7 +56,7 @@ class LogRetention:
         self._notes_are_due = False
 
     def on_floor(self, floor: Floor) -> None:
-        """The newest word of the term's leader counts: a new learner takes the floor back."""
+        """Adopt the floor of the current term's leader. It may be lower than before, if a learner was added."""
         if floor.term == self._raft.term:
             self._floor = floor.floor
 
@@ -62,11 +64,13 @@ class LogRetention:
         self._durable_positions.merge(durable_positions.rows)
 
     def membership_changed(self) -> None:
-        """A new member needs the log from its beginning: nobody may cut by the floor of before."""
+        """Recompute the floor in the next iteration, because a new member needs the log from its beginning."""
         self._next_ns = 0
 
     def take_notes(self) -> bytes:
-        """Notes to write along with an entry or vote; empty when there is no news or it is too early."""
+        """Return the notes to store with the next entry or vote. They are empty if unchanged, or written within a
+        second.
+        """
         if not self._notes_are_due:
             return b""
         self._notes_are_due = False
@@ -100,7 +104,7 @@ class LogRetention:
 
     @property
     def _unneeded_index(self) -> int:
-        """No peer should have to ask for entries up to here."""
+        """The index up to which the log need not be kept for any peer."""
         log, settings = self._log, self._settings
         unneeded = max(self._floor, log.index_below(settings.retain_bytes))
         held = self._held_index
@@ -110,7 +114,7 @@ class LogRetention:
 
     @property
     def _held_index(self) -> int | None:
-        """The position at which a leader's farthest peer, of those that are catching up, will go on."""
+        """The index above which a leader's slowest live peer still needs the log, or None if there is no such peer."""
         if self._raft.role is not Role.LEADER:
             return None
         base = self._log.base_index

@@ -1,4 +1,4 @@
-"""The figures of a consensus process, as plain data for /status and /cluster/members."""
+"""Builds the consensus process's parts of /status and /cluster/members."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, Role
 
 _PROMOTION_LAG_MAX = RaftConfig(NOBODY).promotion_lag_max
-"""Nothing sets another."""
+"""The core's default, which is not configurable."""
 
 
 def raft_status(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[str, Any]:
@@ -42,7 +42,7 @@ def peers_of(
     disconnected_ms: Mapping[NodeId, int],
     link: Callable[[NodeId], dict[str, Any]],
 ) -> list[dict[str, Any]]:
-    """`disconnected_ms`: how long ago the connection to a peer broke that has none now."""
+    """Return the status of each peer. `disconnected_ms` holds how long each disconnected peer has been so."""
     found = []
     for peer in raft.membership.nodes:
         if peer != raft.id:
@@ -61,7 +61,7 @@ def peers_of(
 
 
 def members_of(raft: RaftNode, roster: Roster, connected: Collection[NodeId]) -> dict[str, Any]:
-    """The members document from this node's point of view."""
+    """Return the response for /cluster/members, as this node sees the members."""
     leads = raft.role is Role.LEADER
     return members_document(
         roster,

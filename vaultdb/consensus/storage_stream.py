@@ -1,7 +1,7 @@
-"""Committed entries on their way to the storage process, at its pace.
+"""Streams committed entries to the storage process, with flow control.
 
-Storage subscribes from the position that it holds; live traffic, replay after its crash and flow control are one and
-the same path. At most `window_bytes` are sent and not yet reported as applied.
+Storage subscribes from its applied index, so live traffic and replay after a crash use the same path. At most
+`window_bytes` are in flight, meaning sent but not yet reported as applied.
 """
 
 from __future__ import annotations
@@ -17,12 +17,16 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
 _ENTRY_OVERHEAD_BYTES = 64
-"""So that a run of empty entries fills the window too."""
+"""The size that is added to each entry, so that empty entries also fill the window."""
 
 
 class StorageStream:
+    """Sends committed entries to storage, and tracks how far it has applied and flushed them."""
+
     def __init__(self, send: Callable[[bytes], bool], window_bytes: int = limits.APPLY_WINDOW_BYTES) -> None:
-        """`send` passes one message to storage without blocking; False: it is not there or its queue is full."""
+        """`send` sends one message to storage without blocking, and returns False if storage is gone or its queue is
+        full.
+        """
         self._send = send
         self._window_bytes = window_bytes
         self._instance_id: int | None = None
@@ -35,7 +39,7 @@ class StorageStream:
 
     @property
     def next_index(self) -> int | None:
-        """The first index that storage has not been sent; None without a subscriber."""
+        """The first index that has not been sent to storage, or None if storage has not subscribed."""
         return None if self._instance_id is None else self._next_index
 
     def subscribed(self, instance_id: int, applied_index: int, flushed_index: int) -> None:
@@ -47,18 +51,18 @@ class StorageStream:
         self.flushed_index = flushed_index
 
     def reset(self) -> None:
-        """Storage's state is being replaced: nothing is sent until it subscribes from where the new one stands."""
+        """Stop sending until storage subscribes again, because a snapshot is replacing its state."""
         self._instance_id = None
         self._inflight.clear()
         self._inflight_bytes = 0
 
     def applied(self, instance_id: int, applied_index: int, flushed_index: int) -> bool:
-        """Storage reports progress. False: it is not the subscriber's report."""
+        """Record storage's progress. Return False if the report is not from the subscribed process."""
         if instance_id != self._instance_id:
             return False
         while self._inflight and self._inflight[0][0] <= applied_index:
             self._inflight_bytes -= self._inflight.popleft()[1]
-        self._next_index = max(self._next_index, applied_index + 1)  # it may have applied more than it subscribed from
+        self._next_index = max(self._next_index, applied_index + 1)  # it may be ahead of its subscription
         self.applied_index = applied_index
         self.flushed_index = flushed_index
         return True
@@ -79,7 +83,9 @@ class StorageStream:
 
 
 def payload_of(entry: Entry) -> bytes:
-    """The payload that storage gets. For an entry without commands, it has the versions that the entry switches on."""
+    """Return the payload that storage gets for `entry`. That of a membership entry has only the versions that it
+    enables.
+    """
     if entry.kind == EntryKind.COMMAND:
         return entry.payload
     if entry.kind != EntryKind.MEMBERSHIP:

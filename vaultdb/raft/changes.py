@@ -15,8 +15,10 @@ from vaultdb.raft.replication import Replication
 
 
 def check_may_begin(log: RaftLog, replication: Replication) -> None:
-    """One change at a time, and none before the leader has committed in its term: without that, two leaders could each
-    change the membership that the other did not know, and have majorities that do not meet. Raises ChangeRefused.
+    """Raise ChangeNotYet if another change is uncommitted, or if the leader has not committed an entry of its term.
+
+    Without these rules, two leaders could each make a change that the other does not know of, and end up with disjoint
+    majorities.
     """
     if not replication.has_term_commit:
         raise ChangeNotYet("the leader has committed nothing in its term yet; try again")
@@ -27,8 +29,9 @@ def check_may_begin(log: RaftLog, replication: Replication) -> None:
 def target(
     current: Membership, changes: Sequence[Change], context: str | None, *, joint: bool | None, auto_leave: bool
 ) -> Membership:
-    """The membership to append: a joint one where more than one voter changes, or where `joint` asks for it. Raises
-    ChangeRefused.
+    """Return the membership that results from `changes`. Raises ChangeRefused.
+
+    It is joint if `joint` is true, or if `joint` is None and more than one voter changes.
     """
     if joint is None:
         joint = membership.voters_changed(current, changes) > 1
@@ -40,8 +43,9 @@ def target(
 
 
 def check_safe(wanted: Membership, log: RaftLog, replication: Replication, lag_max: int) -> None:
-    """Raises ChangeRefused for a new voter that has not caught up (§4.2.1), and where what would have to agree is not
-    heard: the change could not be committed, nor anything after it.
+    """Raise ChangeRefused if a new voter has not caught up (§4.2.1), or if no quorum of `wanted` is alive.
+
+    Without a quorum, neither the change nor anything after it could be committed.
     """
     current = log.membership
     for node in wanted.voters:

@@ -1,6 +1,6 @@
 """Elections: when to campaign, whom to vote for, how to count votes (paper §5.2, §5.4.1; thesis §4.2.3, §6.4.1, §9.6).
 
-A campaign that the leader itself asked for (thesis §3.10) passes the timer, and the voters' loyalty to that leader.
+A campaign that the leader has requested (thesis §3.10) bypasses the timer and the voters' loyalty to that leader.
 """
 
 from __future__ import annotations
@@ -13,30 +13,32 @@ from vaultdb.raft.quorum import VoteResult, joint_vote_result
 from vaultdb.raft.state import RaftConfig
 
 _ROUND_TRIPS = 3
-"""Candidates that begin within half a round trip of each other split the votes: those that try again spread over
-this many.
+"""Retries after a split vote are spread over this many round trips, since candidates within half of one split the
+vote.
 """
 
 
 class ElectionTimer:
-    """Counts ticks towards the next campaign, since the leader was heard, and of a lease promise.
+    """Counts the ticks until the next campaign, since the last message from the leader, and until a lease promise ends.
 
-    `hears_leader` is what makes voters stick to a working leader: while true, campaigns of others are not supported.
-    A promise keeps it true whatever else happens: the leader relies on it to answer reads alone (thesis §6.4.1).
+    While `hears_leader` is true, this node supports no other campaign, which keeps a working leader in place. A promise
+    keeps it true regardless of other events, because the leader relies on that to answer reads alone (thesis §6.4.1).
     """
 
     def __init__(self, config: RaftConfig, rng: random.Random, *, may_have_promised: bool) -> None:
-        """`may_have_promised`: an earlier process of this node may have given a promise that still binds it."""
+        """`may_have_promised` means that an earlier process of this node may have given a promise that is still in
+        force.
+        """
         self._config = config
         self._rng = rng
         self._elapsed = 0
         self._timeout = 0
         self._silent_ticks = config.election_ticks_min
-        """Ticks since the leader was heard; at the minimum it is not heard any more."""
+        """The ticks since the last message from the leader. From `election_ticks_min` on, the leader counts as lost."""
         self._promised_ticks = config.election_ticks_min if may_have_promised else 0
-        """Ticks that the promise still lasts."""
+        """The ticks until the lease promise ends."""
         self._span = config.unreachable_ticks_max
-        """Over how many ticks the next refusal spreads."""
+        """The number of ticks over which the retry after the next split vote is randomized."""
         self.reset()
 
     @property
@@ -45,7 +47,7 @@ class ElectionTimer:
 
     @property
     def is_bound(self) -> bool:
-        """A promise is in force."""
+        """Whether a lease promise is in force."""
         return self._promised_ticks > 0
 
     @property
@@ -53,14 +55,14 @@ class ElectionTimer:
         return max(1, self._timeout - self._elapsed)
 
     def tick(self) -> bool:
-        """Returns whether it is time for a campaign."""
+        """Advance by one tick, and return whether it is time to campaign."""
         self._elapsed += 1
         self._silent_ticks += 1
         self._promised_ticks -= self._promised_ticks > 0
         return self._elapsed >= self._timeout
 
     def reset(self) -> None:
-        """Wait for a whole timeout, drawn anew."""
+        """Restart the timer with a new random timeout."""
         self._elapsed = 0
         self._timeout = self._rng.randrange(self._config.election_ticks_min, self._config.election_ticks_max)
 
@@ -70,29 +72,31 @@ class ElectionTimer:
         self.reset()
 
     def promise(self) -> None:
-        """Support nobody else for `bound_ticks` from now."""
+        """Promise to support no other node for the next `bound_ticks`."""
         self._promised_ticks = max(self._promised_ticks, self._config.bound_ticks)
 
     def won(self) -> None:
-        """This node leads, and nobody who was promised something."""
+        """Reset the promise and the backoff, because this node has become the leader."""
         self._promised_ticks = 0
         self._span = self._config.unreachable_ticks_max
 
     def lost_leader(self) -> None:
-        """Nobody is heard any more. The timeout runs on, and so does a promise."""
+        """Stop counting the leader as heard. The timeout and any promise keep running."""
         self._silent_ticks = self._config.election_ticks_min
 
     def hurry(self) -> None:
-        """Campaign within `unreachable_ticks_max` ticks after a promise has run out, or earlier if that was due.
-        Hearing a leader undoes it.
+        """Shorten the timeout to at most `unreachable_ticks_max` ticks after any promise ends.
+
+        A message from a leader restores the full timeout.
         """
         self._campaign_within(self._config.unreachable_ticks_max, after=0)
 
     def refused(self) -> None:
-        """Another candidate was voted for in the campaign that began with the last `reset`. If that one is not heard as
-        the leader soon, nobody has won: campaign again, at the latest when that was due.
+        """Schedule an early retry, because a voter chose another candidate in the campaign that began at the last
+        `reset`.
 
-        The span is longer on a slow network, and doubles with each refusal until a leader is known.
+        If that candidate does not soon appear as the leader, the vote was split. The delay is longer on a slow network,
+        doubles with each refusal until a leader is known, and never exceeds the normal timeout.
         """
         config, round_trip = self._config, self._elapsed
         self._span = max(self._span, _ROUND_TRIPS * round_trip)
@@ -105,7 +109,7 @@ class ElectionTimer:
 
 
 class Ballot:
-    """The answers to one campaign. The first answer of each voter counts."""
+    """Counts the votes of one campaign. Only the first response of each voter counts."""
 
     def __init__(self, voter_sets: Sequence[Collection[NodeId]], *, pre: bool) -> None:
         self.pre = pre
@@ -115,7 +119,7 @@ class Ballot:
 
     @property
     def is_refused(self) -> bool:
-        """Some voter has refused."""
+        """Whether any voter has refused."""
         return bool(self._refused)
 
     def record(self, voter: NodeId, granted: bool) -> VoteResult:
@@ -135,11 +139,11 @@ def deserves_vote(
     last_index: int,
     last_term: int,
 ) -> bool:
-    """Whether a voter in `term`, with this vote cast and this log, supports `request`, whose term is not older than
-    `term`.
+    """Return whether a voter with the given state grants `request`, whose term must be at least `term`.
 
-    One vote per term; none for a log that is behind the voter's own (§5.4.1); a pre-vote, which binds nobody, is
-    refused by whoever hears a leader; a promise of loyalty binds until it runs out or that leader hands over.
+    A voter grants one vote per term, and none to a log that is behind its own (§5.4.1). It refuses a pre-vote, which is
+    not binding, while it hears a leader. A lease promise makes it refuse until the promise ends or that leader hands
+    over.
     """
     if (request.last_term, request.last_index) < (last_term, last_index):
         return False

@@ -1,11 +1,11 @@
-"""The log as the core sees it: what lies on disk below, a window of recent entries in memory above.
+"""The core's view of the log: older entries are on disk, and a window of recent ones is in memory.
 
 Invariants: base ≤ commit ≤ last, stable ≤ offered ≤ last, and `[base, start)` is readable through the LogReader.
 
     base_index     everything up to it is cut off; its term stays known
     start          the first entry held in memory
-    stable_index   durable, and still part of the log
-    offered        handed out to be written; between stable and offered the writes are under way
+    stable_index   the last entry that is durable, and still part of the log
+    offered        the last entry handed out to be written; writes between stable and offered are in flight
 
 From `restore` until the snapshot is durable, stable lies below base.
 """
@@ -25,14 +25,14 @@ from vaultdb.raft.state import LogReader, RestoredState, Snapshot
 
 
 class RaftLog:
-    """Owns every watermark of the log. Costs do not depend on the length of the log.
+    """Holds the recent entries and all watermarks of the log. Costs do not depend on the length of the log.
 
     Sizes are running sums: `_sums[i]` is the payload bytes of everything up to the i-th entry in memory, counted from
     the node's start.
     """
 
     def __init__(self, restored: RestoredState, reader: LogReader, memory_bytes: int) -> None:
-        """Raises CorruptData when `restored` is not a log: it would be unsafe to vote with it."""
+        """Raises CorruptData if `restored` is inconsistent, because voting with such a log would be unsafe."""
         commit = restored.hard_state.commit
         if not 0 <= restored.base_index <= restored.last_index or commit > restored.last_index:
             raise CorruptData(
@@ -56,9 +56,9 @@ class RaftLog:
         self._term_before = restored.last_term
         """The term just below `start`, so that an append to a fully evicted log reads no disk."""
         self._writes: deque[tuple[int, int]] = deque()
-        """(Ready number, last index that is durable with it) of every write under way."""
+        """(Ready number, last index that it makes durable) for each write in flight."""
         self._memberships = list(restored.memberships)
-        """The one in force at the base, then those that the log holds; ascending."""
+        """The membership at the base, followed by all later ones, as (index, membership) in ascending order."""
         self._unwritten_snapshot: Snapshot | None = None
 
     # Reading.
@@ -69,7 +69,7 @@ class RaftLog:
 
     @property
     def uncommitted_bytes(self) -> int:
-        """Payload bytes that a majority, or this node's own disk, does not hold yet."""
+        """The payload bytes of the entries that are not yet both committed and durable on this node."""
         return self._sum_to(self.last_index) - self._sum_to(self.durable_commit_index)
 
     @property
@@ -77,7 +77,7 @@ class RaftLog:
         return self._sum_to(self.last_index) - self._sum_before
 
     def term(self, index: int) -> int:
-        """Term at `index`, which must lie in [base, last]."""
+        """Return the term at `index`, which must lie in [base, last]."""
         if self._start <= index <= self.last_index:
             return self._entries[index - self._start].term
         if index == self._start - 1:
@@ -89,10 +89,10 @@ class RaftLog:
         raise BrokenInvariant(f"term of {index} asked for, the log holds [{self.base_index}, {self.last_index}]")
 
     def slice(self, first: int, last: int, bytes_max: int) -> tuple[list[Entry], int]:
-        """Entries from `first` to at most `last`, and their payload bytes; at least one if there is one, cut off at
+        """Return entries from `first` to at most `last`, and their payload bytes: at least one if any, then up to
         `bytes_max`.
 
-        A slice does not cross from disk into memory: it may be shorter than it could be.
+        A slice does not cross from disk into memory, so it may be shorter than the limits allow.
         """
         if first > last:
             return [], 0
@@ -111,10 +111,12 @@ class RaftLog:
         return max(low, low + bisect_right(range(low, high + 1), term, key=self.term) - 1)
 
     def matches(self, index: int, term: int) -> bool:
-        """Log Matching: whether this log holds that position. `index` must be at or above the base."""
+        """Return whether this log has the position (`index`, `term`) (Log Matching). `index` must be at or above the
+        base.
+        """
         return index <= self.last_index and self.term(index) == term
 
-    # Membership: the newest that the log holds is in force, committed or not (paper §6).
+    # Membership. The newest in the log is in force, committed or not (paper §6).
 
     @property
     def membership(self) -> Membership:
@@ -125,10 +127,10 @@ class RaftLog:
         return self._memberships[-1][0]
 
     def membership_at(self, index: int) -> Membership:
-        """The one in force at `index`, which is at or above the base."""
+        """Return the membership in force at `index`, which must be at or above the base."""
         return self._memberships[bisect_right(self._memberships, index, key=lambda held: held[0]) - 1][1]
 
-    # Growing.
+    # Appending.
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Add `entries` after the last one."""
@@ -146,16 +148,16 @@ class RaftLog:
         self.last_index, self.last_term = entries[-1].index, entries[-1].term
 
     def merge(self, entries: Sequence[Entry]) -> None:
-        """Make the log contain `entries`, which follow a matching position at or above the commit index (paper §5.3).
+        """Merge in `entries`, which follow a matching position at or above the commit index (paper §5.3).
 
-        Entries that the log has already stay, and so do those behind them: only a real conflict truncates.
+        Entries that the log already has are kept, and so are those after them. Only a real conflict truncates the log.
         """
         if not entries:
             return
         first = entries[0].index
         known = min(entries[-1].index, self.last_index) - first + 1
         if known > 0 and entries[known - 1].term != self.term(first + known - 1):
-            # Equal terms at one index mean equal logs up to it, so the first conflict can be found by halving.
+            # Equal terms at one index mean equal logs up to it, so binary search finds the first conflict.
             known = bisect_left(range(known), True, key=lambda n: entries[n].term != self.term(first + n))
             self._truncate(first + known - 1)
         self.append(entries[max(known, 0) :])
@@ -167,7 +169,7 @@ class RaftLog:
         self.commit_index = max(self.commit_index, index)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin anew after `snapshot`, which is above the commit index: nothing that the log held stays."""
+        """Discard the whole log and restart it after `snapshot`, which must be above the commit index."""
         if snapshot.index <= self.commit_index:
             raise BrokenInvariant(f"a snapshot of {snapshot.index} over a commit index of {self.commit_index}")
         self.stable_index = min(self.stable_index, self.commit_index)
@@ -180,14 +182,16 @@ class RaftLog:
         self._memberships = [(snapshot.index, snapshot.membership)]
         self._unwritten_snapshot = snapshot
 
-    # Durability. Row by row as the writes go out and come back.
+    # Durability.
 
     @property
     def has_unwritten(self) -> bool:
         return self._offered < self.last_index or self._unwritten_snapshot is not None
 
     def take_snapshot(self) -> Snapshot | None:
-        """The snapshot that no Ready has carried yet; it goes before the unwritten entries."""
+        """Return the snapshot that no Ready has carried yet, if any. It must be written before the unwritten
+        entries.
+        """
         snapshot, self._unwritten_snapshot = self._unwritten_snapshot, None
         return snapshot
 
@@ -196,7 +200,7 @@ class RaftLog:
         return bool(self._writes)
 
     def is_in_flight(self, number: int) -> bool:
-        """Whether the write of that number, which was handed out, is not durable yet."""
+        """Return whether the write of the Ready `number`, which has been handed out, is not durable yet."""
         return bool(self._writes) and self._writes[0][0] <= number
 
     @property
@@ -210,14 +214,14 @@ class RaftLog:
         return entries
 
     def written(self, number: int) -> None:
-        """All that was taken so far is under way to the disk, under this number."""
+        """Record that everything taken so far is being written as the Ready `number`."""
         self._writes.append((number, self._offered))
 
     def persisted(self, number: int) -> None:
-        """The writes up to `number` are durable; a number that is not under way is passed over.
+        """Mark the writes up to `number` as durable. A number that is not in flight is ignored.
 
-        A truncation in the meantime has lowered the marks, so a late completion never vouches for entries that took the
-        place of those it wrote.
+        A truncation lowers the indexes of the writes in flight, so a late completion never marks entries as durable
+        that have replaced the ones it wrote.
         """
         if not any(number == write for write, _ in self._writes):
             return
@@ -225,7 +229,7 @@ class RaftLog:
             self.stable_index = max(self.stable_index, self._writes.popleft()[1])
         self._evict()
 
-    # Forgetting.
+    # Compaction and eviction.
 
     def applied_to(self, index: int) -> None:
         if index > self.last_index:
@@ -250,9 +254,9 @@ class RaftLog:
             self._drop(index)
 
     def _evict(self) -> None:
-        """Keep memory within its budget: the oldest durable and committed entries go; the reader has them.
+        """Evict the oldest durable and committed entries if memory is over its budget. The reader still serves them.
 
-        It goes down to three quarters at once, so that the list is not shifted for every entry.
+        Eviction goes down to three quarters of the budget, so that the list is not shifted for every entry.
         """
         if self.memory_bytes <= self._memory_bytes:
             return
@@ -270,7 +274,7 @@ class RaftLog:
         self._start = last + 1
 
     def _truncate(self, last: int) -> None:
-        """`last` becomes the end of the log: what followed conflicts with the leader's."""
+        """Remove the entries after `last`, which conflict with the leader's."""
         if last < self.commit_index:
             raise BrokenInvariant(f"truncation to {last}, below the commit index {self.commit_index}")
         term = self.term(last)
@@ -288,7 +292,9 @@ class RaftLog:
             self._memberships.pop()
 
     def _sum_to(self, index: int) -> int:
-        """Running payload bytes up to `index`; what lies below memory is not counted apart."""
+        """Return the running sum of payload bytes up to `index`. All indexes below the in-memory window give the same
+        sum.
+        """
         return self._sums[index - self._start] if index >= self._start else self._sum_before
 
     def _read(self, first: int, last: int, bytes_max: int) -> tuple[list[Entry], int]:

@@ -1,15 +1,14 @@
-"""The members of the group, and how they may change: plain functions on plain values (thesis §4, paper §6).
+"""The members of the group, and how they may change (thesis §4, paper §6).
 
 A membership is *simple*, or *joint* while two sets of voters must agree. It takes effect when it is appended to the
-log, not when it is committed (paper §6), and goes back with the log when that is truncated.
+log, not when it is committed (paper §6), and is rolled back if the log is truncated.
 
     simple        changes at most one voter: old and new majorities overlap (thesis §4.1)
     enter_joint   any change: from C to C,C' (§4.3)
     leave_joint   from C,C' to C'
 
-Everything here raises ChangeRefused and changes nothing when a change makes no sense. When a change may begin at all
-(the last one is committed, the leader's term has a commit, a quorum would be left) is for the leader to know:
-`changes.py`.
+The functions raise ChangeRefused for an invalid change. `changes.py` decides when a leader may begin one: the previous
+change is committed, the leader has committed in its term, and a quorum would remain.
 """
 
 from __future__ import annotations
@@ -25,9 +24,9 @@ from vaultdb.raft.messages import NodeId
 
 class ChangeKind(Enum):
     VOTER = "voter"
-    """Make it a voter, whatever it was."""
+    """Add the node as a voter, or promote it."""
     LEARNER = "learner"
-    """Make it a learner, whatever it was: it gets the log and counts in no quorum (thesis §4.2.1)."""
+    """Add the node as a learner, or demote it. A learner gets the log but counts in no quorum (thesis §4.2.1)."""
     REMOVE = "remove"
 
 
@@ -37,13 +36,14 @@ class Change(NamedTuple):
 
 
 class Membership(NamedTuple):
-    """Sets as ascending tuples. `voters`: those of a simple membership, the new ones of a joint one.
+    """The members of a Raft group. Each set of nodes is an ascending tuple.
 
-    `outgoing`       the old voters, while joint; otherwise empty
-    `learners`       never voters of either set
-    `learners_next`  old voters that become learners when the joint membership is left
-    `auto_leave`     the leader proposes to leave the joint membership as soon as it is committed
-    `context`        what the driver keeps about the members, in the same entry; opaque here
+    voters         the voters; in a joint membership, the new ones
+    outgoing       the old voters of a joint membership; otherwise empty
+    learners       the non-voting members, which are in neither set of voters
+    learners_next  the old voters that become learners when the joint membership is left
+    auto_leave     whether the leader leaves the joint membership as soon as it is committed
+    context        the driver's data about the members, which is opaque to the core
     """
 
     voters: tuple[NodeId, ...]
@@ -59,12 +59,12 @@ class Membership(NamedTuple):
 
     @property
     def voter_sets(self) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
-        """A quorum is a majority of each of these; an empty one always agrees."""
+        """The two sets of voters. A quorum needs a majority of each, and an empty set always agrees."""
         return self.voters, self.outgoing
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
-        """Everybody who gets the log."""
+        """All nodes that receive the log: voters of both sets, and learners."""
         return tuple(sorted({*self.voters, *self.outgoing, *self.learners}))
 
     def is_voter(self, node: NodeId) -> bool:
@@ -72,11 +72,11 @@ class Membership(NamedTuple):
 
 
 NOBODY_YET = Membership(())
-"""The membership of a node that waits for a leader to tell it its group. It never campaigns."""
+"""The empty membership of a node that has yet to learn its group from a leader. Such a node never campaigns."""
 
 
 def simple(current: Membership, changes: Sequence[Change]) -> Membership:
-    """`changes` at once. At most one voter may come or go."""
+    """Return `current` with `changes` applied directly. At most one voter may be added or removed."""
     if current.is_joint:
         raise ChangeRefused("the membership is joint; it must be left before the next change")
     changed = _changed(current, changes)
@@ -97,7 +97,7 @@ def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: b
 
 
 def leave_joint(current: Membership) -> Membership:
-    """The new voters alone."""
+    """Return the simple membership that follows the joint membership `current`."""
     if not current.is_joint:
         raise ChangeRefused("the membership is not joint")
     learners = _ordered({*current.learners, *current.learners_next})
@@ -107,12 +107,12 @@ def leave_joint(current: Membership) -> Membership:
 
 
 def voters_changed(current: Membership, changes: Sequence[Change]) -> int:
-    """How many voters `changes` would add and take away, in sum."""
+    """Return the number of voters that `changes` would add or remove."""
     return len({*current.voters} ^ {*_changed(current, changes).voters})
 
 
 def checked(membership: Membership) -> Membership:
-    """`membership`, if it keeps its own rules; raises ChangeRefused, naming the rule."""
+    """Return `membership` if it is valid. Otherwise raise ChangeRefused, naming the broken rule."""
     voters, outgoing, learners, learners_next, auto_leave, _ = membership
     if not voters:
         raise ChangeRefused("no voter would be left")
@@ -126,7 +126,7 @@ def checked(membership: Membership) -> Membership:
 
 
 def _changed(current: Membership, changes: Iterable[Change]) -> Membership:
-    """The sets after `changes`, in order. A voter that is to be a learner stays an old voter for now."""
+    """Apply `changes` in order. A voter that is demoted goes into `learners_next`."""
     voters, learners, learners_next = {*current.voters}, {*current.learners}, {*current.learners_next}
     for kind, node in changes:
         voters.discard(node)
@@ -151,12 +151,12 @@ def _ordered(nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
 
 
 def encode(membership: Membership) -> bytes:
-    """Deterministic: equal memberships have equal bytes."""
+    """Encode `membership`. Equal memberships give equal bytes."""
     return json.dumps(membership._asdict(), separators=(",", ":"), sort_keys=True).encode()
 
 
 def decode(payload: bytes) -> Membership:
-    """Raises CorruptData when `payload` is no membership: it was in a log, so the log cannot be trusted."""
+    """Decode a membership. Raises CorruptData if it is malformed, because the log that held it cannot be trusted."""
     try:
         fields = json.loads(payload)
         sets = {name: _nodes(fields.pop(name)) for name in ("voters", "outgoing", "learners", "learners_next")}

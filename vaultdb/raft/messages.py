@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 NodeId = int
 NOBODY: NodeId = -1
-"""No vote cast, no leader known."""
+"""The node id that means that no vote was cast, or that no leader is known."""
 
 
 class EntryKind(IntEnum):
@@ -31,18 +31,20 @@ class Entry(NamedTuple):
     """One position of the replicated log. `index` starts at 1 and has no gaps; `term` never decreases along it."""
 
     term: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     kind: int
     payload: bytes
 
 
 NO_ANSWER = -1
-"""The round of a heartbeat that only tells of a commit."""
+"""The `round` of a heartbeat that only announces a commit index, and gets no response."""
 
 
 class VoteRequest(NamedTuple):
-    """RequestVote (paper §5.2, §5.4.1), or PreVote (thesis §9.6) when `pre`. `transfer`: the leader itself asked for
-    this campaign, so voters support it although they hear the leader (§4.2.3).
+    """RequestVote (paper §5.2, §5.4.1), or PreVote (thesis §9.6) if `pre` is set.
+
+    `transfer` means that the leader requested this campaign, so voters support it although they hear the leader
+    (§4.2.3).
     """
 
     src: NodeId
@@ -65,8 +67,8 @@ class VoteResponse(NamedTuple):
 
 
 class Append(NamedTuple):
-    """AppendEntries (paper §5.3): `entries` follow (`prev_index`, `prev_term`). Empty to probe or to move the commit
-    index.
+    """AppendEntries (paper §5.3): `entries` follow (`prev_index`, `prev_term`). It has no entries if it only
+    probes the log or advances the commit index.
     """
 
     src: NodeId
@@ -79,25 +81,28 @@ class Append(NamedTuple):
 
 
 class AppendResponse(NamedTuple):
-    """Accepted: the follower's durable log equals the leader's up to `index`.
+    """The response to an Append or an InstallSnapshot.
 
-    Refused: `index` is the refused `prev_index`; (`hint_index`, `hint_term`) is the last position of the follower's
-    log that could match (fast back-tracking, end of paper §5.3).
+    If `accepted`, the follower's durable log equals the leader's up to `index`. Otherwise `index` is the refused
+    `prev_index`, and (`hint_index`, `hint_term`) is the last position of the follower's log that could match (fast
+    back-tracking, end of paper §5.3).
     """
 
     src: NodeId
     dst: NodeId
     term: int
     accepted: bool
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     hint_index: int
     hint_term: int
 
 
 class Heartbeat(NamedTuple):
-    """Leadership asserted. `commit` never exceeds what the follower is known to match; `round` numbers the leader's
-    read rounds (0: none); NO_ANSWER: the leader asks for nothing. `lease_from_us`, if not 0, asks for a lease promise
-    (§6.4.1): it is the leader's clock when it sent this, and means something to the leader only.
+    """A leader's heartbeat. `commit` never exceeds the index up to which the follower is known to match.
+
+    `round` is the number of the leader's current read round, 0 if there is none, or NO_ANSWER if no response is wanted.
+    A nonzero `lease_from_us` requests a lease promise (§6.4.1). It is the send time on the leader's clock, and is
+    meaningful to the leader only.
     """
 
     src: NodeId
@@ -109,8 +114,10 @@ class Heartbeat(NamedTuple):
 
 
 class HeartbeatResponse(NamedTuple):
-    """Echoes `round`. With `lease_until_us` the follower promises to support no other leader for `bound_ticks` from
-    now, unless this leader hands over itself: until then the leader may count on it, by its own clock.
+    """The response to a Heartbeat, which echoes its `round`.
+
+    With a nonzero `lease_until_us`, the follower promises to support no other leader for `bound_ticks`, unless this
+    leader hands over. The leader may rely on that until `lease_until_us` on its own clock.
     """
 
     src: NodeId
@@ -121,7 +128,7 @@ class HeartbeatResponse(NamedTuple):
 
 
 class ReadIndex(NamedTuple):
-    """A follower asks its leader for a read index (thesis §6.4). `context` is unique per try and node."""
+    """A follower's request for a read index (thesis §6.4). `context` is unique for each attempt of a node."""
 
     src: NodeId
     dst: NodeId
@@ -134,29 +141,31 @@ class ReadIndexResponse(NamedTuple):
     dst: NodeId
     term: int
     context: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
 
 
 class TimeoutNow(NamedTuple):
-    """The leader hands over (thesis §3.10): campaign at once if the term is still this and your log has `index`."""
-
-    src: NodeId
-    dst: NodeId
-    term: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
-
-
-class InstallSnapshot(NamedTuple):
-    """The follower's log is to begin after (`index`, `index_term`), with `membership` (encoded) in force there.
-
-    The state itself travels apart from the core; this message is handed to the follower's core once its data is there.
-    Answered by an AppendResponse.
+    """Hands over leadership (thesis §3.10). The receiver campaigns immediately if it is in `term` and its log has
+    `index`.
     """
 
     src: NodeId
     dst: NodeId
     term: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+
+
+class InstallSnapshot(NamedTuple):
+    """Makes the follower's log begin after (`index`, `index_term`), with the encoded `membership` in force there.
+
+    The snapshot's data is transferred outside the core, and the follower's core gets this message once the data has
+    arrived. It is answered by an AppendResponse.
+    """
+
+    src: NodeId
+    dst: NodeId
+    term: int
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     index_term: int
     membership: bytes
 
@@ -186,4 +195,4 @@ KINDS: tuple[type[Message], ...] = (
     TimeoutNow,
     InstallSnapshot,
 )
-"""Wire number = position. Append only."""
+"""The message types. The position of each is its number on the wire, so new types may only be appended."""

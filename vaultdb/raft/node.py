@@ -1,7 +1,7 @@
-"""RaftNode: the public face of the core. Everything enters by method call, everything leaves in a Ready.
+"""RaftNode, the public interface of the core. All input is a method call, and all output is in a Ready.
 
-The rules live in `protocol`; this module checks requests at the door and assembles what must be done. Same inputs and
-the same `rng` give the same outputs.
+The rules of Raft are in `protocol`. This module validates requests and assembles each Ready. The same inputs and the
+same `rng` give the same outputs.
 """
 
 from __future__ import annotations
@@ -23,16 +23,18 @@ from vaultdb.raft.state import HardState, LogReader, RaftConfig, Ready, Restored
 
 
 class RaftNode:
-    """One member of a Raft group. Single-threaded; no method blocks or does I/O, except through `reader`.
+    """One member of a Raft group. It is single-threaded, and no method blocks or does I/O, except through `reader`.
 
-    Time: before `step` the driver delivers the ticks that have passed, so that silence is judged by what really
-    elapsed. Errors: BrokenInvariant ends the process; after it the node must not be used. NotLeader and Busy change
-    nothing. Errors of `reader` pass through and are equally final.
+    Before `step`, the driver must deliver the ticks that have passed, so that timeouts reflect the real elapsed time.
+
+    After BrokenInvariant or an error of `reader`, the node must not be used, and the process exits. NotLeader and Busy
+    leave the node unchanged.
     """
 
     def __init__(self, config: RaftConfig, restored: RestoredState, reader: LogReader, rng: random.Random) -> None:
-        """Raises CorruptData when `restored` contradicts itself. A node that is no voter of the newest membership takes
-        part, and does not campaign.
+        """Create a follower from the `restored` state. Raises CorruptData if that is inconsistent.
+
+        A node that is not a voter of the newest membership takes part, but does not campaign.
         """
         self._log = RaftLog(restored, reader, config.log_memory_bytes)
         self._protocol = Protocol(config, restored.hard_state, self._log, rng)
@@ -40,51 +42,55 @@ class RaftNode:
         self._number = 0
         self._given_vote = (restored.hard_state.term, restored.hard_state.vote)
         self._vote_number = 0
-        """The Ready that carried the newest term and vote. As long as its write is under way they are not durable."""
+        """The number of the Ready that carried the newest term and vote. They are durable once its write completes."""
         self._given_commit = 0
         self._given_soft: SoftState | None = None
 
     # Events.
 
     def tick(self) -> None:
-        """One tick of time has passed."""
+        """Advance the node's time by one tick."""
         self._protocol.tick()
 
     def ticks_until_due(self) -> int:
-        """After how many ticks (≥ 1) `tick` can next have an effect: until then the driver may sleep, and then deliver
-        them together.
+        """Return the number of ticks, at least 1, until `tick` can next have an effect.
+
+        The driver may sleep until then, and deliver the ticks together.
         """
         return self._protocol.ticks_until_due()
 
     def clock(self, now_us: int) -> None:
-        """It is `now_us` > 0 on a monotonic clock, which was read after everything that was handed in had arrived.
+        """Set the current time, a positive value of a monotonic clock that was read after all input had arrived.
 
-        Only leases use it. A read is answered by lease only if the time was told after the read came in.
+        Only leases use it. A read is answered from the lease only if the time was set after the read arrived.
         """
         self._protocol.now_us = now_us
 
     def step(self, message: Message) -> None:
-        """A message arrived. Misaddressed ones are ignored; late, duplicate or odd ones do no harm. Whom to listen to
-        at all is for the driver to know.
+        """Handle a message. Misaddressed ones are ignored, and late, duplicate or odd ones do no harm.
+
+        The driver decides which senders to trust.
         """
         self._protocol.step(message)
 
     def leader_unreachable(self) -> None:
-        """The connection to the leader broke: a follower starts its pre-vote within `unreachable_ticks_max` ticks, but
-        not before a lease promise has run out, nor if it hears the leader before. Only timing changes.
+        """Report that the connection to the leader broke, which only affects timing.
+
+        A follower starts its pre-vote within `unreachable_ticks_max` ticks after any lease promise has ended, unless it
+        hears from the leader first.
         """
         self._protocol.leader_unreachable()
 
     def peer_unreachable(self, peer: NodeId) -> None:
-        """Messages to `peer` may have been lost: a leader probes again from what `peer` is known to hold."""
+        """Report that messages to `peer` may have been lost. A leader probes again from the peer's match index."""
         if self._protocol.replication is not None:
             self._protocol.replication.unreachable(peer)
 
     def persisted(self, number: int) -> None:
-        """Everything up to and including Ready `number` is durable.
+        """Report that everything up to and including the Ready `number` is durable.
 
-        Only Readys with `must_sync` count: the number of any other is passed over, since it may be reported while
-        earlier writes are still under way.
+        The number of a Ready without `must_sync` is ignored, because it may be reported while earlier writes are in
+        flight.
         """
         stable_before = self._log.stable_index
         self._log.persisted(number)
@@ -92,7 +98,7 @@ class RaftNode:
             self._protocol.replication.maybe_commit()
 
     def applied(self, index: int) -> None:
-        """The state machine has applied everything up to `index`. May run ahead of `commit_index` after a restart."""
+        """Report that the state machine has applied `index`. After a restart, that may be ahead of `commit_index`."""
         self._log.applied_to(index)
 
     def compact(self, index: int) -> None:
@@ -100,41 +106,43 @@ class RaftNode:
         self._log.compact(index)
 
     def send_snapshot(self, peer: NodeId, index: int) -> None:
-        """A state of `index`, at or above the log's base and applied, is ready to be sent to `peer`: an InstallSnapshot
-        follows in `messages_now`, unless the peer needs none any more.
+        """Report that a snapshot at `index` is ready for `peer`. The index must be applied, and at or above the log's
+        base.
+
+        An InstallSnapshot follows in `messages_now`, unless the peer no longer needs one.
         """
         if self._protocol.replication is not None:
             self._protocol.outbox += self._protocol.replication.send_snapshot(peer, index)
 
     def snapshot_failed(self, peer: NodeId) -> None:
-        """No state could be made for, or brought to, `peer`. It will be asked for again after a heartbeat."""
+        """Report that a snapshot for `peer` could not be made or sent. The core asks for another after a heartbeat."""
         if self._protocol.replication is not None:
             self._protocol.replication.snapshot_failed(peer)
 
     @property
     def owes_commit(self) -> bool:
-        """Some follower does not know the commit index yet, and may wait for it (`hurries_commits` off)."""
+        """Whether a follower has yet to be sent the commit index. This can last only with `hurries_commits` off."""
         replication = self._protocol.replication
         return replication is not None and replication.owes_commit
 
     def broadcast_commit(self) -> None:
-        """All followers hear of the commit index, as it is now, with the next Ready."""
+        """Send the current commit index to all followers with the next Ready."""
         if self._protocol.replication is not None:
             self._protocol.replication.broadcast_commit()
 
     def await_commit(self, peer: NodeId) -> None:
-        """Somebody waits at `peer` for the commit of the newest entry: `peer` hears of it at once."""
+        """Notify `peer` as soon as the newest entry is committed, because a client is waiting there."""
         if self._protocol.replication is not None:
             self._protocol.replication.await_commit(peer)
 
     # Requests.
 
     def propose(self, payloads: Sequence[bytes]) -> tuple[int, int]:
-        """Append one COMMAND entry per payload; returns (term, index of the first).
+        """Append one COMMAND entry for each payload, and return (term, index of the first).
 
-        They are committed when an entry of that term is committed at that index; another term there means they are
-        lost. Raises NotLeader, or Busy while leadership is handed over and when `uncommitted_bytes_max` would be
-        exceeded; while nothing is uncommitted any size passes.
+        They are committed if an entry of that term is committed at that index, and lost if it has another term. Raises
+        NotLeader, or Busy during a handover or if `uncommitted_bytes_max` would be exceeded. Any size is accepted while
+        nothing is uncommitted.
         """
         protocol, log = self._protocol, self._log
         self._leading()
@@ -154,13 +162,14 @@ class RaftNode:
         joint: bool | None = None,
         auto_leave: bool = True,
     ) -> tuple[int, int]:
-        """Append one MEMBERSHIP entry with `changes` made to the newest membership; returns its (term, index).
+        """Append a MEMBERSHIP entry that applies `changes` to the newest membership, and return its (term, index).
 
-        `context` replaces the driver's string, None keeps it. `joint`: by way of a joint membership; None: only where
-        more than one voter changes. It is left by itself once it is committed, or with `auto_leave` off by
-        `leave_joint`, whoever leads then. Raises NotLeader, Busy while leadership is handed over, or
-        ChangeRefused: another change is under way, the term has no commit yet, a new voter has not caught up, there
-        would be no quorum, or the change makes no sense.
+        `context` replaces the driver's string; None keeps it. `joint` selects a joint membership; None selects one if
+        more than one voter changes. Whichever node leads leaves the joint membership once it is committed, or with
+        `auto_leave` off when `leave_joint` is called.
+
+        Raises NotLeader, or Busy during a handover. Raises ChangeRefused if another change is in progress, the term has
+        no commit yet, a new voter has not caught up, there would be no quorum, or the change is invalid.
         """
         protocol, log = self._protocol, self._log
         replication = self._leading()
@@ -171,17 +180,17 @@ class RaftNode:
         return protocol.term, protocol.append_membership(wanted)
 
     def leave_joint(self) -> tuple[int, int]:
-        """Leave a joint membership that is not left by itself. Raises as `propose_membership`."""
+        """Leave a joint membership that has `auto_leave` off. Raises the same errors as `propose_membership`."""
         replication = self._leading()
         self._refuse_while_transferring()
         rules.check_may_begin(self._log, replication)
         return self._protocol.term, self._protocol.append_membership(membership.leave_joint(self._log.membership))
 
     def transfer_leadership(self, target: NodeId) -> None:
-        """Hand over to `target`, NOBODY: to the voter that is best prepared. Until it campaigns, or
-        `election_ticks_min` ticks have passed, nothing is proposed (`transferring`).
+        """Hand over leadership to `target`, or to the most up-to-date voter if it is NOBODY.
 
-        Raises NotLeader, or ChangeRefused when there is nobody to hand over to.
+        Nothing can be proposed until the target campaigns or `election_ticks_min` ticks have passed (`transferring`).
+        Raises NotLeader, or ChangeRefused if there is no suitable target.
         """
         protocol = self._protocol
         replication = self._leading()
@@ -196,10 +205,10 @@ class RaftNode:
         protocol.begin_transfer(target)
 
     def request_read(self, context: int) -> None:
-        """Ask for a read index; a ReadState with `context` follows in a later Ready, once leadership is confirmed.
+        """Request a read index. A ReadState with `context` follows in a later Ready, once leadership is confirmed.
 
-        It never follows when messages are lost or the leader or term changes (then `soft_state` says so): the driver
-        asks again, with a new context. Raises NotLeader when no leader is known, Busy over READS_WAITING_MAX.
+        None follows if messages are lost, or if the leader or term changes, which `soft_state` shows. The driver must
+        then retry with a new context. Raises NotLeader if no leader is known, and Busy above READS_WAITING_MAX.
         """
         protocol = self._protocol
         if protocol.rounds is not None:
@@ -211,9 +220,9 @@ class RaftNode:
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))
 
     def entries(self, first: int, bytes_max: int) -> list[Entry]:
-        """Committed and durable entries from `first` on, at least one if there is one, payloads cut off at `bytes_max`.
+        """Return committed and durable entries from `first` on: at least one if there is any, then up to `bytes_max`.
 
-        Raises BrokenInvariant when `first` has been compacted. None while a snapshot is being installed.
+        The result is empty while a snapshot is being installed. Raises BrokenInvariant if `first` has been compacted.
         """
         if self._log.stable_index < self._log.base_index:
             return []
@@ -231,7 +240,7 @@ class RaftNode:
     # Output.
 
     def has_ready(self) -> bool:
-        """Whether `ready` has anything to say. Cheap; changes nothing."""
+        """Return whether `ready` would return any work. This is cheap and changes nothing."""
         protocol, log = self._protocol, self._log
         return bool(
             protocol.outbox
@@ -250,18 +259,18 @@ class RaftNode:
         return self._log.unwritten
 
     def ready(self) -> Ready:
-        """The work that is due now. Nothing is given out twice; several Readys may await `persisted`."""
+        """Return the work that is due now. Nothing is returned twice, and several Readys may await `persisted`."""
         protocol, log = self._protocol, self._log
         protocol.flush()
         self._number += 1
         snapshot, entries = log.take_snapshot(), log.take_unwritten()
         vote = (protocol.term, protocol.vote)
         if protocol.replication is not None and (log.is_in_flight(self._vote_number) or vote != self._given_vote):
-            # A sole voter wins before its vote is durable. Until it is, nobody may hear of this leadership: after a
-            # crash the node would lead the same term again, with other entries.
+            # A sole voter wins before its vote is durable. Its messages as leader must wait until then: after a crash,
+            # it could lead the same term again with different entries.
             protocol.outbox_after_sync[:0], protocol.outbox = protocol.outbox, []
-        # An assertion about entries that an earlier Ready carries must wait for that Ready's write, although this one
-        # adds none.
+        # An acknowledgement of entries from an earlier Ready must wait for that Ready's write, even if this one has no
+        # entries.
         must_sync = (
             bool(entries)
             or snapshot is not None
@@ -313,12 +322,12 @@ class RaftNode:
 
     @property
     def leader(self) -> NodeId:
-        """NOBODY when none is known."""
+        """The current leader, or NOBODY if none is known."""
         return self._protocol.leader
 
     @property
     def commit_index(self) -> int:
-        """Known to be committed; may exceed what is durable here (`Ready.commit_index` does not)."""
+        """The highest index known to be committed. Unlike `Ready.commit_index`, it may exceed what is durable here."""
         return self._log.commit_index
 
     @property
@@ -331,12 +340,14 @@ class RaftNode:
 
     @property
     def stable_index(self) -> int:
-        """Durable here, and still part of the log."""
+        """The index of the last entry that is durable on this node and still part of the log."""
         return self._log.stable_index
 
     @property
     def uncommitted_bytes(self) -> int:
-        """Payload bytes in memory that are not committed, or not durable here: a slow disk must not grow the log."""
+        """The payload bytes that are not committed or not durable here. Both count, so that a slow disk limits
+        proposals.
+        """
         return self._log.uncommitted_bytes
 
     @property
@@ -346,13 +357,13 @@ class RaftNode:
 
     @property
     def progress(self) -> Mapping[NodeId, Progress]:
-        """A leader's view of its peers, for reading only; empty on others."""
+        """A read-only view of the leader's progress for each peer. It is empty on other nodes."""
         replication = self._protocol.replication
         return MappingProxyType(replication.progress if replication is not None else {})
 
     @property
     def membership(self) -> Membership:
-        """The newest that the log holds: in force, committed or not."""
+        """The newest membership in the log, which is in force whether or not it is committed."""
         return self._log.membership
 
     @property
@@ -361,7 +372,7 @@ class RaftNode:
 
     @property
     def committed_membership(self) -> Membership:
-        """The newest that is known to be committed here."""
+        """The newest membership that this node knows to be committed."""
         log = self._log
         return log.membership if log.membership_index <= log.commit_index else log.membership_at(log.commit_index)
 
@@ -377,13 +388,13 @@ class RaftNode:
 
     @property
     def has_lease(self) -> bool:
-        """This leader may answer reads without asking, as of the last `clock`."""
+        """Whether this leader may answer reads without confirming its leadership, as of the last call of `clock`."""
         return self._protocol.has_lease
 
     @property
     def lease_until_us(self) -> int:
-        """Until then it may do so with what it has committed by then. 0: it may not, or no reads come in."""
+        """The time until which this leader may answer reads from its commit index, or 0 if it has or needs no lease."""
         protocol = self._protocol
         if protocol.replication is None or not protocol.replication.is_leasing:
             return 0
-        return min(protocol.lease_until_us, protocol.now_us + self._config.lease_us)  # alone, it needs no promise
+        return min(protocol.lease_until_us, protocol.now_us + self._config.lease_us)  # a sole voter's is unlimited

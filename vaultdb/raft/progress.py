@@ -1,12 +1,12 @@
-"""Progress: a leader's knowledge about one peer.
+"""The leader's record of the replication to one peer.
 
-PROBE ── accepted ──► REPLICATE ── refused, lost, unreachable ──► PROBE
-PROBE ── it needs what was cut off the log ──► SNAPSHOT ── accepted at or above the cut ──► REPLICATE
-SNAPSHOT ── failed ──► PROBE
+    PROBE ── accepted ──► REPLICATE ── refused, lost, unreachable ──► PROBE
+    PROBE ── it needs what was cut off the log ──► SNAPSHOT ── accepted at or above the cut ──► REPLICATE
+    SNAPSHOT ── failed ──► PROBE
 
-An answer that does not come says nothing: the message may be lost, or wait for the peer's disk. So before much is
-sent again the peer is asked, without entries, whether its log matches up to `next_index`. It says no at once, and yes
-when its disk has caught up.
+A missing response is ambiguous: the append may be lost, or be waiting for the peer's disk. So before much is resent, an
+empty append checks whether the peer's log matches up to `next_index`. The peer refuses immediately, or accepts once its
+disk has caught up.
 """
 
 from __future__ import annotations
@@ -16,29 +16,29 @@ from enum import Enum
 
 
 class ProgressState(Enum):
-    """How entries are sent."""
+    """The mode in which entries are sent to a peer."""
 
     PROBE = "probe"
-    """The peer's log is not known to match: one append at a time, until it is accepted."""
+    """The peer's log is not known to match, so one append is sent at a time until one is accepted."""
     REPLICATE = "replicate"
-    """It matches: appends are sent ahead of their acknowledgements, within the window."""
+    """The peer's log matches, so appends are pipelined within the window."""
     SNAPSHOT = "snapshot"
-    """It needs entries that the log no longer has: nothing is sent until it has taken a snapshot."""
+    """The peer needs entries that the log no longer has, so none are sent until it has installed a snapshot."""
 
 
 class Progress:
-    """Invariant: match < next. Only in REPLICATE anything is counted as in flight.
+    """The leader's record of one peer. Invariant: match < next. Appends are counted as in flight only in REPLICATE.
 
-    match_index       durable at the peer, and equal to the leader's log up to it; never goes back within a term
+    match_index       durable at the peer, and equal to the leader's log up to it; never decreases within a term
     next_index        the next entry to send; runs ahead of match in REPLICATE
     inflight_bytes    payload sent and not acknowledged
-    commit_sent       the commit index that the peer knows once all messages sent have arrived
-    commit_awaited    up to this entry somebody waits there for the commit
-    active            heard since the last quorum check
-    is_alive          heard since the last quorum check but one
-    lease_until_us    until when it has promised to support nobody else, by the leader's clock
-    must_ask          the next append is that question (PROBE, REPLICATE)
-    pending_snapshot  index of the snapshot that was sent to it; 0: none yet (SNAPSHOT)
+    commit_sent       the commit index that the peer will know once all sent messages have arrived
+    commit_awaited    a client at the peer waits for the commit of entries up to this index
+    active            the peer was heard since the last quorum check
+    is_alive          the peer was heard since the last quorum check but one
+    lease_until_us    the end of its lease promise, on the leader's clock
+    must_probe        the next append checks whether the logs match, without a large payload (PROBE, REPLICATE)
+    pending_snapshot  the index of the snapshot that was sent to it, or 0 if there is none yet (SNAPSHOT)
     """
 
     __slots__ = (
@@ -83,7 +83,7 @@ class Progress:
         return self.active or self._was_active
 
     def checked(self) -> None:
-        """A quorum check has looked at `active`."""
+        """Start a new interval for `active`, after a quorum check."""
         self._was_active, self.active = self.active, False
 
     def become_probe(self) -> None:
@@ -104,14 +104,15 @@ class Progress:
         self.state = ProgressState.SNAPSHOT
 
     def sent(self, last_index: int, size_bytes: int) -> None:
-        """An append that ends at `last_index` is on its way (REPLICATE)."""
+        """Record that an append which ends at `last_index` was sent in REPLICATE."""
         self.next_index = last_index + 1
         self._inflight.append((last_index, size_bytes))
         self.inflight_bytes += size_bytes
 
     def acknowledged(self, index: int, base_index: int) -> bool:
-        """The peer holds everything up to `index`; the leader's log begins after `base_index`. Returns whether match
-        moved; late acknowledgements change nothing.
+        """Record that the peer has everything up to `index`, and return whether the match index advanced.
+
+        `base_index` is the base of the leader's log. Late acknowledgements change nothing.
         """
         self.quiet_heartbeats = 0
         moved = index > self.match_index
@@ -128,7 +129,7 @@ class Progress:
         return moved
 
     def is_stale_refusal(self, index: int) -> bool:
-        """Whether a refusal of an append after `index` answers an older question than the present one."""
+        """Return whether a refusal with `index` belongs to an older append than the current one."""
         if self.state is ProgressState.SNAPSHOT:
             return True
         if self.state is ProgressState.REPLICATE:

@@ -1,7 +1,7 @@
-"""Protocol: term, vote and role of one node, and which role answers which message how.
+"""The term, vote and role of one node, and how each role handles each message.
 
-The paper's rules for all servers stand in `step`, the rules per role in `HANDLERS`; a message that a role has no
-handler for is ignored there. Messages that assert durable state go to `outbox_after_sync`, all others to `outbox`.
+The paper's rules for all servers are in `step`, and the rules for each role in `HANDLERS`. A role ignores messages for
+which it has no handler. Messages that assert durable state go to `outbox_after_sync`, and all others to `outbox`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,9 @@ from vaultdb.raft.state import HardState, RaftConfig, ReadState, Role, Snapshot,
 
 @dataclass(slots=True)
 class Transfer:
-    """A leader's handing over (thesis §3.10). Nothing is proposed meanwhile, so that the target can catch up."""
+    """A leadership transfer in progress (thesis §3.10). Nothing is proposed meanwhile, so that the target can
+    catch up.
+    """
 
     target: NodeId
     ticks_left: int
@@ -51,10 +53,11 @@ class Transfer:
 
 
 class Protocol:
-    """Owns the node's part in the protocol. `ballot` exists in a campaign, `replication` and `rounds` while leading.
+    """The Raft state machine of one node. `ballot` exists during a campaign, `replication` and `rounds` while leading.
 
-    `term` never decreases; `vote` changes once per term, from NOBODY. Only a voter of the log's newest membership
-    campaigns. Every node that is asked votes, member or not: the candidate knows whose votes it needs (etcd#10998).
+    `term` never decreases, and `vote` changes once per term, from NOBODY. Only a voter of the log's newest membership
+    campaigns. Every node answers vote requests, member or not, since the candidate knows whose votes it needs
+    (etcd#10998).
     """
 
     def __init__(self, config: RaftConfig, hard_state: HardState, log: RaftLog, rng: random.Random) -> None:
@@ -68,13 +71,15 @@ class Protocol:
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
         self.ticks = 0
         self.now_us = 0
-        """The driver's clock, for leases only; 0: it told no time since the last read came in."""
+        """The driver's clock, which only leases use, or 0 if it has not been set since the last read arrived."""
         self.ballot: Ballot | None = None
         self.replication: Replication | None = None
         self.rounds: ReadRounds | None = None
         self.transfer: Transfer | None = None
         self.has_handed_over = False
-        """A TimeoutNow left in this term: another campaign may win at any time, so no lease holds (thesis §6.4.1)."""
+        """Whether a TimeoutNow was sent in this term. The target may then win at any time, so no lease holds (thesis
+        §6.4.1).
+        """
         self._heartbeat_waits = False
         self.forwarded_reads = ForwardedReads(config.election_ticks_max)
         self.outbox: list[Message] = []
@@ -114,8 +119,10 @@ class Protocol:
             self.timer.hurry()
 
     def _start_election(self) -> None:
-        """The timeout has passed. A node that its newest membership leaves out campaigns all the same until that is
-        committed, and does not count itself: the others may need its log (thesis §4.2.2).
+        """Campaign after an election timeout, if this node is a voter.
+
+        A node that the newest membership removes still campaigns until that is committed, without counting its own
+        vote, because the others may need its log (thesis §4.2.2).
         """
         committed = self.log.membership_at(self.log.commit_index)
         if self.membership.is_voter(self.id) or committed.is_voter(self.id):
@@ -155,8 +162,9 @@ class Protocol:
         )
 
     def flush(self) -> None:
-        """Send the appends and the read round that have waited, so that a whole turn's proposals and reads go out
-        together. Then do what follows from a commit.
+        """Send the pending appends and read round, so that all proposals and reads of one iteration are batched.
+
+        Then take the next step of a membership change that has been committed.
         """
         if self.replication is None or self.rounds is None:
             return
@@ -169,23 +177,25 @@ class Protocol:
         else:
             self.outbox += self.replication.appends()
 
-    # Reads (thesis §6.4). Not before the term's first commit: only then the commit index is known to be up to date.
+    # Reads (thesis §6.4). They wait for the term's first commit, which proves that the commit index is up to date.
 
     @property
     def has_lease(self) -> bool:
-        """Nobody else can lead now."""
+        """Whether the lease guarantees that no other node leads at `now_us`."""
         return 0 < self.now_us < self.lease_until_us
 
     @property
     def lease_until_us(self) -> int:
-        """Nobody else can lead before that time: a quorum has promised so (§6.4.1). 0: none has."""
+        """The time until which a quorum has promised to support no other leader (§6.4.1), or 0 if there is no lease."""
         replication = self.replication
         if replication is None or self.transfer is not None or self.has_handed_over or not replication.has_term_commit:
             return 0
         return replication.promised_us()
 
     def enqueue_read(self, origin: NodeId, context: int) -> None:
-        """A read for the leader. Raises Busy. The time must be told again: the read came in after it."""
+        """Queue a read on the leader, or raise Busy. This resets `now_us`, because the lease must hold after the read
+        arrived.
+        """
         if self.rounds is not None:
             self.rounds.add(origin, context)
             self.now_us = 0
@@ -221,7 +231,7 @@ class Protocol:
     # Membership and leadership, changed by the leader.
 
     def append_membership(self, changed: Membership) -> int:
-        """Returns its index. It is in force from now on."""
+        """Append a membership, which takes effect immediately, and return its index."""
         index = self.log.last_index + 1
         self.log.append([Entry(self.term, index, EntryKind.MEMBERSHIP, membership.encode(changed))])
         if self.replication is not None:
@@ -230,15 +240,17 @@ class Protocol:
 
     @property
     def _membership_is_due(self) -> bool:
-        """The newest membership is committed, and something is still to be done about it."""
+        """Whether the newest membership is committed and still needs `_follow_up_membership`."""
         log, replication = self.log, self.replication
         if replication is None or not replication.is_unsettled or log.membership_index > log.commit_index:
             return False
         return replication.has_term_commit and (self.transfer is None or not log.membership.auto_leave)
 
     def _follow_up_membership(self, replication: Replication) -> None:
-        """Leave a joint membership. Forget the nodes that left, once they were sent that; step down if this node left
-        (§4.2.2).
+        """Take the next step after a membership is committed.
+
+        A joint membership is left. Otherwise removed nodes are sent the commit and forgotten, and a leader that was
+        removed steps down (§4.2.2).
         """
         if self.membership.auto_leave:
             self.append_membership(membership.leave_joint(self.membership))
@@ -258,7 +270,7 @@ class Protocol:
         self._continue_transfer()
 
     def _continue_transfer(self) -> None:
-        """Once the target holds everything, it may campaign."""
+        """Send TimeoutNow to the target of the transfer, once it has the whole log."""
         transfer, replication = self.transfer, self.replication
         if transfer is None or replication is None or transfer.was_sent:
             return
@@ -270,12 +282,14 @@ class Protocol:
     # Changes of role and term.
 
     def _enter_term(self, term: int) -> None:
-        """Assertions of the former term that have not left are void: no answer is the same as a lost one."""
+        """Enter `term`, and drop the unsent votes and acknowledgements of the old one. Raft tolerates lost messages."""
         self.term, self.vote = term, NOBODY
         self.outbox_after_sync.clear()
 
     def _become(self, role: Role, leader: NodeId) -> None:
-        """Drop the state of the former role. The election timer runs on; a former leader's stood still and starts."""
+        """Switch to `role`, and drop the state of the old one. The election timer keeps running, or restarts on a
+        leader.
+        """
         if leader != self.leader:
             self.forwarded_reads.clear()
         if self.role is Role.LEADER:
@@ -292,11 +306,11 @@ class Protocol:
         self._become(Role.FOLLOWER, leader)
 
     def _campaign(self, *, pre: bool, transfer: bool = False) -> None:
-        """Ask for votes, with `pre` only whether they would be given: that changes neither term nor vote. `transfer`:
-        the leader asked for it.
+        """Request votes, or with `pre` pre-votes, which change neither term nor vote. `transfer` marks a requested
+        campaign.
 
-        A real request leaves only when the own vote is durable: after a crash the node could otherwise campaign again
-        in the same term, with a shorter log, and count votes that were given to the longer one.
+        A real request is sent only once this node's own vote is durable. Otherwise, after a crash, it could campaign
+        again in the same term with a shorter log, and count votes that were given to the longer one.
         """
         self._become(Role.PRE_CANDIDATE if pre else Role.CANDIDATE, NOBODY)
         self.timer.reset()
@@ -340,11 +354,11 @@ class Protocol:
                 handler(self, message)
 
     def _admits_higher_term(self, message: Message) -> bool:
-        """Enter the message's term, unless it is only a possible one (pre-vote). Returns whether the message is to be
-        handled.
+        """Enter the higher term of `message`, unless it is a pre-vote's. Return whether the message should be handled.
 
-        A candidate does not depose a leader that is heard (thesis §4.2.3), unless that leader asked for it. Should the
-        candidate be right, its refusal of the leader's next message (`_answer_stale`) takes the leader down instead.
+        A candidate does not depose a leader that is still heard (thesis §4.2.3), unless that leader requested the
+        campaign. If the candidate is right, its refusal of the leader's next message (`_answer_stale`) deposes the
+        leader instead.
         """
         if isinstance(message, VoteRequest):
             if message.pre:
@@ -357,9 +371,9 @@ class Protocol:
         return True
 
     def _answer_stale(self, message: Message) -> None:
-        """Tell a leader or candidate of a former term that it is over.
+        """Answer a message of an earlier term with the current term, so that its sender steps down.
 
-        The answer bears the present term, in which the very same node may lead: it must confirm nothing there.
+        The same node may be the leader of the current term, so the response must not confirm anything.
         """
         match message:
             case VoteRequest():
@@ -374,7 +388,9 @@ class Protocol:
                 pass
 
     def _follow(self, leader: NodeId) -> None:
-        """A message of this term's leader arrived (paper §5.2: a candidate returns to follower)."""
+        """Accept `leader` as the leader of this term, after a message from it (paper §5.2: a candidate returns to
+        follower).
+        """
         if self.leader not in (NOBODY, leader):
             raise BrokenInvariant(f"term {self.term} has two leaders, {self.leader} and {leader}")
         if self.leader == NOBODY:
@@ -420,8 +436,10 @@ class Protocol:
             outbox.append(AppendResponse(self.id, append.src, self.term, *answer))
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
-        """Commit as far as this log is known to equal the leader's: it is, to its end, once it ends in an entry of this
-        term.
+        """Advance the commit index, and answer the heartbeat, with a lease promise if one is requested.
+
+        The commit index is adopted only if the log ends in an entry of this term, which proves that it matches the
+        leader's.
         """
         self._follow(heartbeat.src)
         log = self.log
@@ -430,10 +448,10 @@ class Protocol:
         if heartbeat.round == NO_ANSWER:
             return
         lease_until_us = 0
-        # A promise must bind after a restart too: a node whose log is empty could not tell that it had given one.
+        # A promise must survive a restart, and a node with an empty log could not know that it had given one.
         if heartbeat.lease_from_us and self.config.lease_us and log.stable_index > 0:
             self.timer.promise()
-            # By this node's settings, which bind it: the leader's may be others, while they are being changed.
+            # Use this node's settings, which bind it. The leader's may differ while the configuration is being changed.
             lease_until_us = heartbeat.lease_from_us + self.config.lease_us
         self.outbox.append(HeartbeatResponse(self.id, heartbeat.src, self.term, heartbeat.round, lease_until_us))
 
@@ -451,7 +469,7 @@ class Protocol:
             self._answer_reads(*self.rounds.confirm(response.src, response.round, self.membership.voter_sets))
 
     def on_read_index(self, request: ReadIndex) -> None:
-        """A follower's question; when too many wait it is dropped, and the follower asks again."""
+        """Queue a follower's read. It is dropped if too many are waiting, and the follower retries."""
         with suppress(Busy):
             self.enqueue_read(request.src, request.context)
 
@@ -462,13 +480,16 @@ class Protocol:
             self.read_states.append(ReadState(response.context, response.index))
 
     def on_timeout_now(self, order: TimeoutNow) -> None:
-        """The leader hands over. An order of a former term does not get here."""
+        """Campaign immediately, because the leader is handing over. A TimeoutNow of an earlier term does not reach
+        this.
+        """
         if self.membership.is_voter(self.id) and self.log.last_index >= order.index:
             self._campaign(pre=False, transfer=True)
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:
-        """A node that has committed the position, or whose log holds it, needs no snapshot: its answer says how far the
-        log is known to equal the leader's. Otherwise the log begins anew, since its entries may conflict.
+        """Reset the log to the snapshot, unless the log already has its position, and acknowledge the commit index.
+
+        The whole log is discarded because its entries may conflict with the snapshot.
         """
         self._follow(message.src)
         log = self.log

@@ -1,6 +1,6 @@
-"""Majorities, as plain functions on plain values.
+"""Majority calculations for votes and commit indexes.
 
-Voters come as sets: one for a simple membership, two for a joint one (thesis §4.3), where both must agree. An empty set
+A simple membership has one set of voters, and a joint one has two, both of which must agree (thesis §4.3). An empty set
 always agrees, so a simple membership may be given as (voters, ()).
 """
 
@@ -12,7 +12,7 @@ from enum import Enum
 from vaultdb.raft.messages import NodeId
 
 UNLIMITED = (1 << 63) - 1
-"""The value that an empty set of voters has reached."""
+"""The result of `committed_index` for an empty set of voters, which never limits a commit."""
 
 
 class VoteResult(Enum):
@@ -27,10 +27,10 @@ def majority(voters: int) -> int:
 
 
 def committed_index(voters: Collection[NodeId], reached: Mapping[NodeId, int]) -> int:
-    """The highest value that a majority of `voters` has reached; who is not in `reached` has reached 0.
+    """Return the highest value that a majority of `voters` has reached. Voters missing from `reached` count as 0.
 
-    For the commit index `reached` holds match indices, the leader's own durable index included; it serves as well for
-    the time up to which a majority has promised something.
+    For the commit index, `reached` holds the match indexes and the leader's own durable index. For a lease, it holds
+    the end times of the promises.
     """
     if not voters:
         return UNLIMITED
@@ -38,7 +38,7 @@ def committed_index(voters: Collection[NodeId], reached: Mapping[NodeId, int]) -
 
 
 def vote_result(voters: Collection[NodeId], granted: Collection[NodeId], refused: Collection[NodeId]) -> VoteResult:
-    """WON by a majority of grants, LOST once no majority can be reached. Answers of strangers count for nothing."""
+    """Return WON with a majority of grants, LOST once that is impossible, or PENDING. Non-voters are ignored."""
     if not voters:
         return VoteResult.WON
     needed = majority(len(voters))
@@ -57,7 +57,7 @@ def joint_committed_index(voter_sets: Iterable[Collection[NodeId]], reached: Map
 def joint_vote_result(
     voter_sets: Iterable[Collection[NodeId]], granted: Collection[NodeId], refused: Collection[NodeId]
 ) -> VoteResult:
-    """WON once every set is won, LOST as soon as one is lost."""
+    """Return WON once every set is won, LOST as soon as one is lost, or PENDING."""
     results = {vote_result(voters, granted, refused) for voters in voter_sets}
     if VoteResult.LOST in results:
         return VoteResult.LOST

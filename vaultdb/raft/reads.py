@@ -14,18 +14,18 @@ from vaultdb.raft.messages import NodeId
 from vaultdb.raft.quorum import has_quorum
 
 PendingRead = tuple[NodeId, int]
-"""(who asked, their context)."""
+"""A read that waits on the leader, as (requesting node, its context)."""
 
 VoterSets = Sequence[Collection[NodeId]]
 
 LEASE_HEARTBEATS = 10
-"""Heartbeats go on asking for lease promises for this long after the last read."""
+"""The number of heartbeats after the last read that still request lease promises."""
 
 
 class ReadRounds:
-    """A leader's reads of one term. One round is under way at a time; a read that arrives meanwhile joins the next.
+    """Confirms a leader's reads with rounds of heartbeats. One round runs at a time, and new reads join the next.
 
-    Dropped as a whole when leadership ends: rounds of one term prove nothing in another.
+    It is discarded when leadership ends, because a round of one term proves nothing in another.
     """
 
     def __init__(self, leader: NodeId) -> None:
@@ -39,7 +39,7 @@ class ReadRounds:
 
     @property
     def is_waiting(self) -> bool:
-        """There are reads that no round and no lease has taken up."""
+        """Whether there are reads that are not yet in a round or answered from the lease."""
         return bool(self._waiting)
 
     @property
@@ -48,11 +48,11 @@ class ReadRounds:
 
     @property
     def running_number(self) -> int:
-        """The round that heartbeats try to confirm; 0 if none is under way."""
+        """The number of the round that heartbeats are confirming, or 0 if none is running."""
         return self._number if self._running else 0
 
     def add(self, origin: NodeId, context: int) -> None:
-        """Raises Busy when too many reads wait."""
+        """Queue a read. Raises Busy if too many are waiting."""
         if len(self._waiting) + len(self._running) >= limits.READS_WAITING_MAX:
             raise Busy(f"{limits.READS_WAITING_MAX} reads wait for the leader")
         self._waiting.append((origin, context))
@@ -60,24 +60,25 @@ class ReadRounds:
 
     @property
     def wants_lease(self) -> bool:
-        """Whether the next heartbeats should ask for promises: only where reads come in, because a promise delays the
-        election after the leader's death.
+        """Whether the next heartbeats should request lease promises.
+
+        They do so only while reads arrive, because a promise delays the election after the leader dies.
         """
         return self._lease_heartbeats > 0
 
     def heartbeat_sent(self) -> None:
-        """Heartbeats left for all peers."""
+        """Record that heartbeats were sent to all peers."""
         self._lease_heartbeats = max(0, self._lease_heartbeats - 1)
 
     def take_waiting(self) -> Sequence[PendingRead]:
-        """Take out the waiting reads, which the lease answers."""
+        """Remove and return the waiting reads, to answer them from the lease."""
         waiting, self._waiting = self._waiting, []
         return waiting
 
     def start(self, commit_index: int) -> None:
-        """All waiting reads go into a new round, to be answered with `commit_index`.
+        """Start a round with all waiting reads, which will be answered with `commit_index`.
 
-        The caller has committed an entry of its own term: before that, its commit index may lag behind its
+        The leader must have committed an entry of its term. Before that, its commit index may lag behind its
         predecessor's.
         """
         self._number += 1
@@ -86,7 +87,9 @@ class ReadRounds:
         self._confirmed_by.clear()
 
     def confirm(self, voter: NodeId, number: int, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
-        """`voter` still followed after round `number` began. Returns (read index, reads) when that made a quorum."""
+        """Count the response of `voter` to round `number`. Return (read index, reads), with no reads until there is a
+        quorum.
+        """
         if number == 0 or number != self.running_number:
             return 0, ()
         self._confirmed_by.add(voter)
@@ -96,19 +99,19 @@ class ReadRounds:
         return self._index, confirmed
 
     def confirm_self(self, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
-        """The leader's own part in the round; alone it is a majority of one."""
+        """Count the leader's own confirmation, like `confirm`. For a sole voter, that completes the round."""
         return self.confirm(self._leader, self.running_number, voter_sets)
 
 
 class ForwardedReads:
-    """A follower's questions to its leader. Forgotten when the leader or the term changes."""
+    """Tracks the ReadIndex requests that a follower has sent. It is cleared when the leader or the term changes."""
 
     def __init__(self, timeout_ticks: int) -> None:
         self._timeout_ticks = timeout_ticks
         self._sent_at: dict[int, int] = {}
 
     def add(self, context: int, now_ticks: int) -> None:
-        """Raises Busy when too many are open. Those whose answer must have been lost make room."""
+        """Record a request. If too many are open even after dropping those that have timed out, raise Busy."""
         if len(self._sent_at) >= limits.READS_WAITING_MAX:
             self._forget_lost(now_ticks)
             if len(self._sent_at) >= limits.READS_WAITING_MAX:
@@ -116,7 +119,7 @@ class ForwardedReads:
         self._sent_at[context] = now_ticks
 
     def answered(self, context: int) -> bool:
-        """Whether `context` was still open; it is not any more."""
+        """Close `context`, and return whether it was still open."""
         return self._sent_at.pop(context, None) is not None
 
     def clear(self) -> None:

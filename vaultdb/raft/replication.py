@@ -22,20 +22,23 @@ from vaultdb.raft.quorum import UNLIMITED, has_quorum, joint_committed_index
 from vaultdb.raft.state import RaftConfig
 
 QUIET_HEARTBEATS_MAX = 3
-"""Appends in flight may be lost when the follower answers heartbeats, but acknowledged nothing while this many were
-sent. Or its disk is slow: so it is asked first.
+"""A follower is probed if it answers heartbeats but acknowledges no append while this many are sent.
+
+The appends may be lost, but its disk may also just be slow, so they are not simply resent.
 """
 REPEATED_BYTES_MAX = 4 * limits.KIB
-"""A probe that was not answered is sent again with its entries if they are no larger: a question costs a round trip."""
+"""An unanswered probe is repeated with its entries up to this size, because an empty probe costs an extra round
+trip.
+"""
 
 
 class Replication:
-    """One leader's term: who holds what, and what to send next.
+    """Replicates the log during one term of a leader. It tracks what each peer has, and decides what to send next.
 
-    Owns the progress of every peer and the two clocks of a leader: heartbeats, and CheckQuorum, which looks every
-    `election_ticks_min` ticks whether a quorum was heard since the last look. So a leader that lost its quorum steps
-    down between one and two times `election_ticks_min` after it was last heard. Quorums are those of the log's newest
-    membership; the leader counts only where it is a voter (thesis §4.2.2).
+    It also runs the leader's two timers: heartbeats, and CheckQuorum, which checks every `election_ticks_min` ticks
+    whether a quorum was heard since the last check. So a leader that loses its quorum steps down after one to two times
+    `election_ticks_min`. Quorums are those of the log's newest membership, and the leader counts only if it is a voter
+    (thesis §4.2.2).
     """
 
     def __init__(self, config: RaftConfig, term: int, log: RaftLog) -> None:
@@ -43,9 +46,9 @@ class Replication:
         self._config = config
         self._term = term
         self._log = log
-        # Nodes that leave by a change that is not committed yet are to be told of it, whoever began the change.
+        # Start from the committed members, so that nodes removed by an earlier leader's uncommitted change learn of it.
         self._members = log.membership_at(log.commit_index).nodes
-        """The members of the group when `membership_changed` last looked."""
+        """The members as of the last call of `membership_changed`."""
         self.progress = {node: Progress(log.last_index + 1) for node in self._members if node != config.id}
         self.first_index = log.last_index + 1
         """The first entry of this term."""
@@ -53,18 +56,19 @@ class Replication:
         self._quiet_elapsed = 0
         self._check_elapsed = 0
         self.is_leasing = False
-        """Leases are in use: heartbeats come often enough to renew them."""
+        """Whether leases are in use, in which case heartbeats are sent often enough to renew them."""
         self.snapshots_wanted: list[NodeId] = []
         self._commit_due = 0
-        """Everybody is to hear of the commit of this entry."""
+        """The commit index that all peers must be sent without waiting for further entries."""
         self.membership_changed()
         log.append([Entry(term, self.first_index, EntryKind.NOOP, b"")])
 
     # Members.
 
     def membership_changed(self) -> None:
-        """The log has a new membership. A node that left gets the log until that is committed, so that it hears of it.
-        The progress of a node that joined begins anew, even if it was a member before: its disk may be another.
+        """Adapt to a new membership in the log. A removed node keeps getting the log until its removal is committed.
+
+        An added node starts with new progress, even if it was a member before, because it may have a different disk.
         """
         membership = self._log.membership
         self._voter_sets = tuple(voters for voters in membership.voter_sets if voters)
@@ -73,17 +77,21 @@ class Replication:
             if node != self._config.id and node not in before:
                 self.progress[node] = Progress(self._log.last_index + 1)
         self.is_unsettled = True
-        """Something is to be done once the membership is committed."""
+        """Whether the newest membership still needs follow-up once it is committed."""
 
     def settle(self) -> None:
-        """The membership is committed, simple, and everybody was sent that: forget those who are out."""
+        """Forget the removed nodes. Call this once the membership is simple and committed, and all peers were sent
+        that.
+        """
         for node in self.progress.keys() - self._log.membership.nodes:
             del self.progress[node]
         self.is_unsettled = False
 
     @property
     def has_term_commit(self) -> bool:
-        """An entry of this term is committed: only then the commit index is known to be up to date (thesis §6.4)."""
+        """Whether an entry of this term is committed, which proves that the commit index is up to date (thesis
+        §6.4).
+        """
         return self._log.commit_index >= self.first_index
 
     @property
@@ -92,7 +100,7 @@ class Replication:
         return {self._config.id, *(peer for peer, progress in self.progress.items() if progress.is_alive)}
 
     def best_voter(self) -> NodeId:
-        """The best successor: of the voters that are heard, the one with the longest log. NOBODY if there is none."""
+        """Return the live voter with the longest log, as the best successor, or NOBODY if there is none."""
         candidates = [
             (progress.match_index, -peer)
             for peer, progress in self.progress.items()
@@ -122,7 +130,7 @@ class Replication:
         return self._heartbeat_elapsed >= self._heartbeat_ticks
 
     def begin_heartbeat_interval(self) -> None:
-        """The heartbeats that were due are about to leave."""
+        """Restart the heartbeat timer, because the due heartbeats are about to be sent."""
         self._heartbeat_elapsed = 0
         if self._quiet_elapsed >= self._config.heartbeat_ticks:
             self._quiet_elapsed = 0
@@ -140,13 +148,13 @@ class Replication:
         return has_quorum(self._voter_sets, heard)
 
     def begin_check_interval(self) -> None:
-        """The check that was due is done: from now on peers must be heard anew."""
+        """Restart the CheckQuorum timer. Only peers that are heard from now on count for the next check."""
         self._check_elapsed = 0
         for progress in self.progress.values():
             progress.checked()
 
     def promised_us(self) -> int:
-        """The time until which a quorum has promised to support nobody else; 0 if none has."""
+        """Return the time until which a quorum has promised to support no other leader, or 0 if none has."""
         promised = {peer: progress.lease_until_us for peer, progress in self.progress.items()}
         promised[self._config.id] = UNLIMITED
         return joint_committed_index(self._voter_sets, promised)
@@ -158,7 +166,9 @@ class Replication:
         return any(self._has_message_for(progress) for progress in self.progress.values())
 
     def heartbeats(self, read_round: int, lease_from_us: int) -> list[Heartbeat]:
-        """The commit index never exceeds the follower's match index: its entries above that may conflict."""
+        """Return a heartbeat for each peer. Its commit index is capped at the match index, as later entries may
+        conflict.
+        """
         commit = self._log.commit_index
         return [
             Heartbeat(self._config.id, peer, self._term, min(progress.match_index, commit), read_round, lease_from_us)
@@ -166,7 +176,7 @@ class Replication:
         ]
 
     def appends(self) -> list[Append | Heartbeat]:
-        """Everything that the windows allow now. Peers that are at the same position get the same list of entries."""
+        """Return all messages that the windows allow now. Peers at the same position share one list of entries."""
         messages: list[Append | Heartbeat] = []
         batches: dict[int, tuple[list[Entry], int]] = {}
         for peer, progress in self.progress.items():
@@ -177,11 +187,11 @@ class Replication:
                     messages.append(self._next_append(peer, progress, batches))
         return messages
 
-    # Commits, as the others hear of them.
+    # Announcing commits.
 
     @property
     def owes_commit(self) -> bool:
-        """Some peer that replicates does not know the commit index, and gets no more entries that would tell it."""
+        """Whether a peer in REPLICATE lacks the commit index, and has no further entries coming that would carry it."""
         commit, last = self._log.commit_index, self._log.last_index
         return any(
             progress.commit_sent < commit and progress.next_index > last and progress.state is ProgressState.REPLICATE
@@ -197,14 +207,16 @@ class Replication:
             progress.commit_awaited = self._log.last_index
 
     def _needs_commit_notice(self, progress: Progress) -> bool:
-        """Whether it is to hear of the commit index without waiting for other news."""
+        """Return whether the peer must be sent the commit index now, rather than with the next entries or heartbeat."""
         known = progress.commit_sent
         return known < self._log.commit_index and (
             self._config.hurries_commits or known < progress.commit_awaited or known < self._commit_due
         )
 
     def _lacks_commit_only(self, progress: Progress) -> bool:
-        """It was sent the whole log, entries of this term at its end: so it can take the leader's word for a commit."""
+        """Return whether a heartbeat can carry the commit index: the peer was sent the whole log, which ends in this
+        term.
+        """
         return (
             progress.state is ProgressState.REPLICATE
             and not progress.must_probe
@@ -237,9 +249,10 @@ class Replication:
         log = self._log
         entries, size_bytes = list[Entry](), 0
         if progress.state is ProgressState.SNAPSHOT:
-            progress.next_index = log.base_index + 1  # does it hold that by now?
+            progress.next_index = log.base_index + 1  # check whether it has installed the snapshot
         elif progress.next_index <= log.base_index:
-            # The next entry was cut off. The peer may hold it all the same: ask, without entries, where the log begins.
+            # The next entry has been cut off, but the peer may have it anyway. Probe at the base of the log, without
+            # entries.
             progress.become_probe()
             progress.next_index = log.base_index + 1
         else:
@@ -254,9 +267,7 @@ class Replication:
         return Append(self._config.id, peer, self._term, previous, log.term(previous), log.commit_index, entries)
 
     def _entries_for(self, progress: Progress, batches: dict[int, tuple[list[Entry], int]]) -> tuple[list[Entry], int]:
-        """The entries from `next_index` on, and their payload bytes; none where the peer is asked whether it matches so
-        far.
-        """
+        """Return the entries from `next_index` on and their payload bytes, or none if this append is an empty probe."""
         first, is_empty_probe = progress.next_index, progress.must_probe
         progress.must_probe = False
         if is_empty_probe and progress.state is ProgressState.REPLICATE:
@@ -265,10 +276,10 @@ class Replication:
             batches[first] = self._log.slice(first, self._log.last_index, self._config.append_bytes_max)
         return ([], 0) if is_empty_probe and batches[first][1] > REPEATED_BYTES_MAX else batches[first]
 
-    # Snapshots. The state itself travels apart from the core.
+    # Snapshots. Their data is transferred outside the core.
 
     def send_snapshot(self, peer: NodeId, index: int) -> list[InstallSnapshot]:
-        """The driver has a state of `index` for `peer`. Nothing, if the peer needs none any more."""
+        """Return the InstallSnapshot for the snapshot at `index`, or an empty list if `peer` no longer needs one."""
         progress, log = self.progress.get(peer), self._log
         if progress is None or progress.state is not ProgressState.SNAPSHOT:
             return []
@@ -281,13 +292,13 @@ class Replication:
         return [InstallSnapshot(self._config.id, peer, self._term, index, log.term(index), held)]
 
     def snapshot_failed(self, peer: NodeId) -> None:
-        """The next heartbeat's answer begins it anew."""
+        """Return `peer` to PROBE. Its next heartbeat response starts another attempt."""
         progress = self.progress.get(peer)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.become_probe()
             progress.probe_sent = True
 
-    # Answers. Those of a peer that is no member any more do not count.
+    # Responses. Those of a peer that is no longer a member are ignored.
 
     def accepted(self, response: AppendResponse) -> None:
         progress = self.progress.get(response.src)
@@ -298,7 +309,9 @@ class Replication:
             self.maybe_commit()
 
     def refused(self, response: AppendResponse) -> None:
-        """Step back: to the match index if appends were sent ahead, else past all entries that cannot match."""
+        """Move `next_index` back: to the match index if appends were pipelined, otherwise past all that cannot
+        match.
+        """
         progress, log = self.progress.get(response.src), self._log
         if progress is None:
             return
@@ -316,18 +329,18 @@ class Replication:
             return
         candidate = log.last_at_most(response.hint_term, lowest, hint) if hint > lowest else hint
         refused_next, progress.next_index = progress.next_index, max(candidate, lowest) + 1
-        # Where no step back is left, asking again waits for the next heartbeat.
+        # If `next_index` cannot move back any further, wait for the next heartbeat before probing again.
         progress.probe_sent = progress.next_index >= refused_next
 
     def heartbeat_answered(self, peer: NodeId, lease_until_us: int) -> None:
-        """The peer is alive. If it should have answered an append by now, or a snapshot, ask what it holds."""
+        """Mark the peer as alive, and probe it if its response to an append or a snapshot is overdue."""
         progress = self.progress.get(peer)
         if progress is None:
             return
         progress.active = True
         progress.lease_until_us = max(progress.lease_until_us, lease_until_us)
         if progress.state is ProgressState.SNAPSHOT and 0 < progress.pending_snapshot < self._log.base_index:
-            progress.become_probe()  # what it was sent does not reach the log any more
+            progress.become_probe()  # the log has been cut beyond the snapshot that it was sent
         elif progress.state is ProgressState.SNAPSHOT:
             progress.probe_sent = False
         elif progress.state is ProgressState.PROBE:
@@ -337,7 +350,7 @@ class Replication:
             progress.quiet_heartbeats, progress.must_probe = 0, True
 
     def unreachable(self, peer: NodeId) -> None:
-        """Messages on their way to it may be lost, and so may a snapshot that it has received and not installed yet."""
+        """Return `peer` to PROBE, because messages to it, or a snapshot that it has not installed yet, may be lost."""
         progress = self.progress.get(peer)
         if progress is not None and (progress.state is not ProgressState.SNAPSHOT or progress.pending_snapshot):
             progress.become_probe()
@@ -356,12 +369,12 @@ class Replication:
 def accept_append(log: RaftLog, append: Append) -> tuple[bool, int, int, int] | None:
     """Merge a current leader's append into a follower's log (paper figure 2, AppendEntries 2-5).
 
-    Returns (accepted, index, hint_index, hint_term) for the answer, None for a malformed message. Accepted: the log
-    equals the leader's up to `index`, durably once what is unwritten now has been written. Refused: the log is
-    unchanged.
+    Return (accepted, index, hint_index, hint_term) for the response, or None for a malformed message. If it is
+    accepted, the log equals the leader's up to `index`, durably once the unwritten entries are written. If it is
+    refused, the log is unchanged.
 
-    Everything up to the commit index matches by Leader Completeness, so it is skipped: what was cut off needs no
-    comparison, and a late append cannot touch it. BrokenInvariant if the message itself shows otherwise.
+    Everything up to the commit index matches by Leader Completeness, so it is skipped: compacted entries need no
+    comparison, and a late append cannot touch them. Raises BrokenInvariant if the message itself contradicts that.
     """
     previous, entries, commit = append.prev_index, append.entries, log.commit_index
     if not _is_well_formed(append):
@@ -385,8 +398,9 @@ def accept_append(log: RaftLog, append: Append) -> tuple[bool, int, int, int] | 
 
 
 def _is_well_formed(append: Append) -> bool:
-    """Both ends hold that entries follow `prev_index` without a gap, in terms that grow from `prev_term` to at most the
-    leader's.
+    """Return whether the entries follow `prev_index` without a gap, in terms from `prev_term` up to the leader's.
+
+    Only the first and the last entry are checked.
     """
     entries = append.entries
     if append.prev_index < 0:

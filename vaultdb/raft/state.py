@@ -13,7 +13,7 @@ from vaultdb.raft.messages import Entry, Message, NodeId
 
 
 class Role(Enum):
-    """A node's part (paper §5.1); PRE_CANDIDATE is the thesis' §9.6."""
+    """The role of a node (paper §5.1). PRE_CANDIDATE is from thesis §9.6."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -30,7 +30,7 @@ class HardState(NamedTuple):
 
 
 class SoftState(NamedTuple):
-    """For status and for routing; needs no disk."""
+    """The volatile state that the driver needs for status and routing. It is not persisted."""
 
     role: Role
     leader: NodeId
@@ -38,15 +38,15 @@ class SoftState(NamedTuple):
 
 
 class ReadState(NamedTuple):
-    """A confirmed read: whatever has applied `index` may answer the reads of `context`."""
+    """A confirmed read. The reads of `context` may be answered once the state machine has applied `index`."""
 
     context: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
 
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Fixed from a node's start to its end. Ticks are the driver's unit of time."""
+    """The settings of a RaftNode, which are fixed while it runs. The driver defines the length of a tick."""
 
     id: NodeId
     heartbeat_ticks: int = 5
@@ -54,32 +54,39 @@ class RaftConfig:
     election_ticks_max: int = 60
     """A timeout is drawn from [min, max) at every reset."""
     unreachable_ticks_max: int = 8
-    """After `leader_unreachable` the pre-vote starts within [1, this] ticks; a lease promise must have run out."""
+    """After `leader_unreachable` and the end of any lease promise, the pre-vote starts within this many ticks."""
     lease_us: int = 0
-    """For how long a leader may count on this node's lease promise, from when it asked for it (thesis §6.4.1). 0: this
-    node neither gives promises nor asks for them. See `lease_us_max` for how long it may be.
+    """How long a leader may rely on this node's lease promise, counted from its request (thesis §6.4.1).
+
+    With 0, this node neither gives nor requests promises. `lease_us_max` computes the upper limit.
     """
     append_bytes_max: int = limits.APPEND_BYTES_MAX
     inflight_bytes_max: int = limits.INFLIGHT_BYTES_MAX
     inflight_appends_max: int = limits.INFLIGHT_APPENDS_MAX
     uncommitted_bytes_max: int = limits.UNCOMMITTED_BYTES_MAX
     log_memory_bytes: int = 16 * limits.MIB
-    """Durable, applied entries are dropped from memory, oldest first, above this; the LogReader has them."""
+    """Above this size, the oldest durable and committed entries are evicted from memory. The LogReader still has
+    them.
+    """
     promise_ticks: int | None = None
-    """How long a lease promise binds a follower, at most `election_ticks_min`, which None stands for. Shorter, and a
-    leader that dies is replaced sooner; but heartbeats come three times as often while leases are in use.
+    """How long a lease promise binds a follower. The maximum is `election_ticks_min`, which None selects.
+
+    With a shorter promise a dead leader is replaced sooner, but while leases are in use, three heartbeats are sent
+    within this time.
     """
     bound_at_start: bool = False
-    """An earlier process of this node may have given a lease promise, so the node supports nobody for
-    `election_ticks_min` after a start. With `lease_us` that is so in any case; it must be so too where leases were just
-    turned off.
+    """Whether to support no candidate for `election_ticks_min` after a start, as an earlier process may have promised.
+
+    This is always done if `lease_us` is set, but is also necessary right after leases were turned off.
     """
     hurries_commits: bool = True
-    """Every follower hears of a commit at once. Off: those that `RaftNode.await_commit` names, and the others with the
-    next entries, the next heartbeat or `RaftNode.broadcast_commit`.
+    """Whether every follower is notified of a commit immediately.
+
+    Otherwise only those named by `RaftNode.await_commit` are. The others learn of it with the next entries, the next
+    heartbeat or `RaftNode.broadcast_commit`.
     """
     pre_vote: bool = True
-    """Off only to measure its benefit."""
+    """Whether to use pre-votes (thesis §9.6). Turn it off only to measure their benefit."""
     promotion_lag_max: int = 64
     """A learner is caught up, and may become a voter, when it lacks at most this many entries."""
 
@@ -93,11 +100,13 @@ class RaftConfig:
 
 
 CLOCK_DRIFT_PERCENT = 20
-"""The clocks of two nodes run at rates that differ by at most this."""
+"""The assumed maximum difference between the clock rates of two nodes."""
 
 
 def lease_us_max(promise_ticks: int, tick_us: int) -> int:
-    """The longest safe lease. A follower's promise lasts `promise_ticks` of its own ticks, of which the first may be
+    """Return the longest safe lease.
+
+    A follower's promise lasts `promise_ticks` of its own ticks, of which the first may be
     cut short, and its clock may run faster than the leader's.
     """
     return (promise_ticks - 1) * tick_us * (100 - CLOCK_DRIFT_PERCENT) // 100
@@ -106,7 +115,7 @@ def lease_us_max(promise_ticks: int, tick_us: int) -> int:
 class LogReader(Protocol):
     """The durable log, as the core reads it. Owned by the driver.
 
-    Serves (`base_index`, `last_index`]; the core asks only for what it has been told is durable (`restored`,
+    Serves (`base_index`, `last_index`]; the core asks only for entries that were reported as durable (`restored`,
     `persisted`).
     """
 
@@ -120,9 +129,9 @@ class LogReader(Protocol):
 
 
 class RestoredState(NamedTuple):
-    """The disk's content at the start. The log is (base_index, last_index]; base is (0, 0) unless the log was cut.
+    """The state that was recovered from disk. The log is (base_index, last_index], with base (0, 0) unless it was cut.
 
-    `memberships`: the one in force at the base, then every one that the log holds, as (index, membership), ascending.
+    `memberships` holds the membership at the base and all later ones, as (index, membership) in ascending order.
     """
 
     hard_state: HardState
@@ -134,9 +143,9 @@ class RestoredState(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """A position that a state machine's state stands for, and the membership in force there."""
+    """The log position of a snapshot, and the membership in force there."""
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     term: int
     membership: Membership
 
@@ -146,8 +155,8 @@ class Ready:
     """The work that the driver must do now, in this order.
 
     1. `messages_now` may leave at once, before anything is durable.
-    2. `snapshot`, `hard_state` and `entries` go to the disk, in this order, as one write. `snapshot`: the state of that
-       index, which was received, takes the place of the state machine's, and the log is emptied and begins after it.
+    2. `snapshot`, `hard_state` and `entries` go to the disk, in this order, as one write. With `snapshot`, the
+       received snapshot replaces the state machine's state, and the log is emptied and begins after it.
        `entries` replace whatever the log holds from their first index on.
     3. When that is durable: `messages_after_sync` may leave, and `RaftNode.persisted(number)` is called. Writes of
        successive Readys may be in flight together, but complete in order; one sync may cover several. If `must_sync` is
@@ -170,4 +179,4 @@ class Ready:
     read_states: list[ReadState] = field(default_factory=list)
     snapshots_wanted: list[NodeId] = field(default_factory=list)
     soft_state: SoftState | None = None
-    """Set when it changed."""
+    """The new role, leader and term, or None if they have not changed."""

@@ -1,6 +1,4 @@
-"""The three processes of a node. Importing this imports all that they need: do it before forking, so that the memory
-is shared.
-"""
+"""The main functions of a node's three processes. Import this before forking, so that they share the loaded code."""
 
 from __future__ import annotations
 

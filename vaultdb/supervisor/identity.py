@@ -1,7 +1,7 @@
-"""A process is its pid *and* its start: a pid alone may meanwhile belong to a stranger.
+"""Identifies a process by its pid and its start time, because a pid alone may have been reused.
 
-Linux tells the start in ticks since the machine booted. Beside the id of that boot they stay the same, however the
-clock is set. Elsewhere, and in records without them, the creation time by the wall clock has to do.
+Linux reports the start in ticks since boot. Together with the boot id, that is unaffected by changes of the clock. On
+other systems, and for records without it, the wall-clock creation time is used instead.
 """
 
 from __future__ import annotations
@@ -14,34 +14,40 @@ from pathlib import Path
 from typing import Any
 
 CREATE_TIME_TOLERANCE_S = 1.5
-"""The kernel's boot time, to which creation times are added, moves by up to a second when the wall clock is
-adjusted.
+"""The tolerance for creation times. They derive from the boot time, which moves by up to a second as the clock is
+set.
 """
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _START_TICKS_FIELD = 19
-"""Of /proc/<pid>/stat, counted from the one behind the command's name, which may hold spaces; see proc(5)."""
+"""The position of the start time in /proc/<pid>/stat, counted after the command name, which may hold spaces
+(proc(5)).
+"""
 _ZOMBIE = b"Z"
-"""In the first of these fields."""
+"""The state of a zombie, in the first field after the command name."""
 
 
 @dataclass(frozen=True)
 class ProcessIdentity:
+    """A pid with the start time that distinguishes the process from later ones with the same pid."""
+
     pid: int
     create_time: float
-    """Seconds since the Unix epoch, as psutil tells it; another number after the clock was set."""
+    """The creation time from psutil, in seconds since the Unix epoch. It changes when the clock is set."""
     start: str | None = None
-    """The boot's id and the ticks from then on; None where they are not known."""
+    """The boot id and the start time in ticks since boot, or None if they are unavailable."""
 
     @classmethod
     def of(cls, pid: int) -> ProcessIdentity:
-        """Of a process that exists: this one, or an unreaped child. Raises psutil.NoSuchProcess."""
+        """Return the identity of an existing process, such as this one or an unreaped child. Raises
+        psutil.NoSuchProcess.
+        """
         import psutil
 
         return cls(pid, psutil.Process(pid).create_time(), _start_of(pid))
 
     @classmethod
     def parse(cls, record: object) -> ProcessIdentity | None:
-        """From the pid and create_time of a status record; None when they are missing or not numbers."""
+        """Return the identity in a status record, or None if its pid or create_time is missing or invalid."""
         if not isinstance(record, Mapping):
             return None
         pid, create_time, start = record.get("pid"), record.get("create_time"), record.get("start")
@@ -58,10 +64,12 @@ class ProcessIdentity:
         return {"pid": self.pid, "create_time": self.create_time, "start": self.start}
 
     def is_alive(self) -> bool:
-        """False when the pid is gone, a zombie, or a stranger's."""
+        """Return whether the process still runs. A zombie does not count, nor does another process with the same
+        pid.
+        """
         if self.start is not None and (fields := _stat_of(self.pid)):
             return fields[0] != _ZOMBIE and _start_in(fields) == self.start
-        import psutil  # it takes longer to load than most commands need to run
+        import psutil  # imported late, because loading it takes longer than most commands run
 
         try:
             process = psutil.Process(self.pid)
@@ -71,10 +79,10 @@ class ProcessIdentity:
             return False
 
     def signal(self, number: signal.Signals) -> bool:
-        """Signal the process if it is still the same one. False: it is gone, and nobody was signalled.
+        """Send a signal to the process, and return True. If it is gone, send nothing and return False.
 
-        The handle is opened before the check, so that the process that was checked is the one that is signalled. Where
-        the system refuses handles, as old kernels and some containers do, the pid must do, right after the check.
+        A pidfd is opened before the identity is checked, so that the checked process is the one that gets the signal.
+        Without pidfds, as on old kernels and in some containers, the pid is used right after the check.
         """
         handle = None
         try:
@@ -106,7 +114,7 @@ def _start_in(fields: list[bytes]) -> str | None:
 
 
 def _stat_of(pid: int) -> list[bytes]:
-    """Empty: there is no such process, or no /proc."""
+    """Return the fields of /proc/<pid>/stat after the command name, or an empty list if it cannot be read."""
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
@@ -114,7 +122,7 @@ def _stat_of(pid: int) -> list[bytes]:
 
 
 def _open_handle(pid: int) -> int | None:
-    """None where there are none. Raises ProcessLookupError."""
+    """Open a pidfd for `pid`, or return None if the system does not allow that. Raises ProcessLookupError."""
     if not hasattr(os, "pidfd_open"):
         return None
     try:

@@ -12,19 +12,21 @@ from vaultdb.config import Config
 
 _CGROUPS = "sys/fs/cgroup"
 _SHARE_BYTES_MAX = 512 * limits.MIB
-"""Even with few keys, the tables that find them take an eighth of a cache's size."""
+"""The most that `api.cache_percent` gives to one cache, whose hash tables take an eighth of it even with few keys."""
 
 
 def with_api_cache_share(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """`config` with the size that `api.cache_percent` gives to the api's cache of each of `nodes` nodes."""
+    """Return `config` with the api's cache enlarged to its share of `api.cache_percent`, split among `nodes` nodes."""
     api = config.api
     share_bytes = min((limit_bytes(root) or 0) * api.cache_percent // 100 // nodes, _SHARE_BYTES_MAX)
     return replace(config, api=replace(api, cache_bytes=max(api.cache_bytes, share_bytes), cache_percent=0))
 
 
 def fit_to_memory(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """Like `with_api_cache_share`, but with smaller caches if those of `nodes` nodes would take more than
-    `supervisor.caches_percent` of the limit. They all shrink by the same factor.
+    """Return `config` with the caches sized for `nodes` nodes on this machine.
+
+    This applies `with_api_cache_share`, and then shrinks all caches by the same factor if together they would exceed
+    `supervisor.caches_percent` of the memory limit.
     """
     config = with_api_cache_share(config, nodes, root)
     limit, wanted = limit_bytes(root), caches_bytes(config)
@@ -51,20 +53,18 @@ def fit_to_memory(config: Config, nodes: int, root: Path = Path("/")) -> Config:
 
 
 def caches_bytes(config: Config) -> int:
-    """Of one node."""
+    """Return the total size of the caches and memtables of one node."""
     storage = config.storage
     return storage.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes + config.api.cache_bytes
 
 
 def limit_bytes(root: Path = Path("/")) -> int | None:
-    """The memory that this process may use, if the system tells."""
+    """Return the memory that this process may use, or None if the system does not report it."""
     return min(_limits(root), default=None)
 
 
 def _limits(root: Path) -> Iterator[int]:
-    """The memory of the machine, and the limits of this process' cgroup and of all above it, in either version of
-    cgroups.
-    """
+    """Yield the machine's memory, and the limits of this process's cgroup and its ancestors, in cgroups v1 or v2."""
     with contextlib.suppress(OSError):
         total, _, _ = (root / "proc/meminfo").read_text(encoding="ascii").partition("\n")
         yield int(total.split()[1]) * limits.KIB
@@ -77,8 +77,8 @@ def _limits(root: Path) -> Iterator[int]:
                 top, name = root / _CGROUPS / "memory", "memory.limit_in_bytes"
             else:
                 continue
-            cgroup = top / path.lstrip("/")  # a container may see its own at the top instead
+            cgroup = top / path.lstrip("/")  # in a container, its cgroup may be mounted at the top
             for directory in (cgroup, *cgroup.parents):
                 if directory.is_relative_to(top):
-                    with contextlib.suppress(OSError, ValueError):  # "max": there is none
+                    with contextlib.suppress(OSError, ValueError):  # "max" means no limit
                         yield int((directory / name).read_text(encoding="ascii"))

@@ -1,4 +1,4 @@
-"""How many files a process may have open."""
+"""Computes and raises the limit on open files."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import contextlib
 import resource
 
 OPEN_FILES_MAX = 1 << 17
-"""More than the connections and the tables of any process."""
+"""The limit that is requested. It exceeds the connections and RocksDB tables of any process."""
 
 
 _INTERNAL_FILES = 1_024
-"""Tables, sockets and logs."""
+"""The allowance for files other than client connections: tables, internal sockets and logs."""
 
 
 def open_files_needed(connections_max: int) -> int:
-    """The most that the api process needs if so many clients may connect over each of its protocols."""
+    """Return how many files the api process needs at most, with `connections_max` clients on each of its protocols."""
     return 2 * connections_max + _INTERNAL_FILES
 
 
 def raise_open_files_limit() -> None:
-    """Raise the soft limit, which often is 1,024, as far as the hard one lets this process."""
+    """Raise the soft limit on open files, often 1,024, to OPEN_FILES_MAX or the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:

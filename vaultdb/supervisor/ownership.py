@@ -1,4 +1,4 @@
-"""Makes a supervisor the only one on its data, by the lock of the data directory and the private runtime
+"""Gives a supervisor exclusive use of a node's data, with a lock in the data directory and a private runtime
 directory.
 """
 
@@ -22,17 +22,16 @@ from vaultdb.supervisor.identity import ProcessIdentity
 
 _RETRY_MS = 10
 RECOVERY_NAME = "recovery.json"
-"""In the directory of a restore: it is a recovery, which goes on by itself (maintenance/recover.py)."""
+"""This file in `restoring_dir` marks an interrupted recovery, which can be resumed (maintenance/recover.py)."""
 START_BYTES_MIN = 1 * limits.MIB
-"""A node that could not even open its log and its database is not started."""
+"""The free space that a node needs to start. With less, it could not even open its log and its database."""
 
 
 class DataLock:
-    """An exclusive flock on a file of the data directory, held by this process and by every child that inherits the
-    descriptor.
+    """An exclusive flock on a file in the data directory, held by this process and all children that inherit it.
 
-    So a second owner is refused as long as any process of the first one lives. The file holds the identity of the
-    owner and is never removed.
+    A second owner is therefore refused as long as any process of the first one is alive. The file holds the identity of
+    the owner, and is never removed.
     """
 
     def __init__(self, path: Path, fd: int) -> None:
@@ -64,7 +63,7 @@ class DataLock:
         return lock
 
     def write_owner(self) -> None:
-        """Write this process into the file, for the sentence that a second owner reads."""
+        """Write this process's identity to the lock file, so that a second owner's error message can name it."""
         text = json.dumps(ProcessIdentity.of(os.getpid()).record()).encode()
         try:
             os.ftruncate(self._fd, 0)
@@ -81,7 +80,7 @@ class DataLock:
 
 
 def holder_of(path: Path) -> str:
-    """The holder of the lock file `path`: the process that signed it, or else any that has it open."""
+    """Describe the holder of the lock file `path`: the process named in it, or else any process that has it open."""
     with contextlib.suppress(OSError, ValueError):
         owner = ProcessIdentity.parse(json.loads(path.read_text()))
         if owner is not None and owner.is_alive():
@@ -94,7 +93,7 @@ def holder_of(path: Path) -> str:
 
 
 def lock_holder(path: Path) -> str | None:
-    """The holder of the lock; None when it is free."""
+    """Describe the holder of the lock file `path`, or return None if it is not locked."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -109,7 +108,7 @@ def lock_holder(path: Path) -> str | None:
 
 
 def make_data_dir(path: Path) -> None:
-    """Make `path` and its parents. Raises IoFailed with what stands in the way."""
+    """Create `path` and its parents. Raises IoFailed with the reason if that fails."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -120,7 +119,7 @@ def _obstacle(path: Path, error: OSError) -> str:
     nearest = nearest_existing(path)
     if not nearest.is_dir():
         return f"{nearest} is not a directory"
-    if error.errno == errno.ENOENT:  # said of a directory that does exist
+    if error.errno == errno.ENOENT:  # although the parent exists, as in /proc
         return f"the file system of {nearest} takes no new directories"
     return os.strerror(error.errno or 0)
 
@@ -145,14 +144,14 @@ def nearest_existing(path: Path) -> Path:
 
 
 def restoring_dir(data_path: Path) -> Path:
-    """Where a restore makes the data directories of nodes; it is there until all of them are in their places."""
+    """Return the directory in which a restore builds the nodes' data. It exists until all of that is moved into
+    place.
+    """
     return data_path / ".restoring"
 
 
 def check_restored(data_path: Path) -> None:
-    """Raises WrongIdentity when a restore was interrupted there: some nodes may have the restored data, and others
-    would begin with nothing.
-    """
+    """Raise WrongIdentity if a restore into `data_path` was interrupted, so that only some nodes may have the data."""
     if (restoring_dir(data_path) / RECOVERY_NAME).exists():
         raise WrongIdentity(f"a recovery in {data_path} was interrupted; give the same `recover` again: it goes on")
     if restoring_dir(data_path).exists():

@@ -1,5 +1,6 @@
-"""Decides what follows when a process of the node ended, by a table over exit codes and the history of its restarts.
-Pure; time is passed in.
+"""Decides whether and when a process is restarted, from its exit code and its earlier restarts.
+
+This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations
@@ -13,27 +14,29 @@ from vaultdb.errors import ExitCode
 from vaultdb.runtime.clock import NS_PER_MS
 
 PERMANENT_FAILURES = frozenset({ExitCode.USAGE, ExitCode.CORRUPT_DATA, ExitCode.ADDRESS_TAKEN, ExitCode.CONFIG})
-"""Exit codes that a restart cannot change: the node ends at once with the same code. All others are restarted."""
+"""The exit codes that a restart cannot fix. The node exits immediately with the same code."""
 TRANSIENT_FAILURES = frozenset({ExitCode.IO_FAILED})
-"""Exit codes whose cause passes without anyone touching the node, as a full disk does: restarted for ever, and no part
-of a crash loop.
-"""
+"""The exit codes whose cause may go away by itself, such as a full disk. They never count as a crash loop."""
 
 
 @dataclass(frozen=True)
 class Restart:
+    """The decision to restart a process after a delay."""
+
     delay_ms: int
 
 
 @dataclass(frozen=True)
 class GiveUp:
+    """The decision to stop the whole node."""
+
     exit_code: int
-    """Of the whole node; never 0."""
+    """The exit code of the whole node, which is never 0."""
     reason: str
 
 
 def exit_name(exit_code: int) -> str:
-    """The signal or the exit code with which a process ended, by name. Negative: the number of the signal."""
+    """Return the name of an exit code, or of the signal if `exit_code` is negative."""
     if exit_code < 0:
         try:
             return signal.Signals(-exit_code).name
@@ -44,16 +47,16 @@ def exit_name(exit_code: int) -> str:
 
 
 def describe(exit_code: int) -> str:
-    """How a process ended, in words."""
+    """Return a phrase such as "was killed by SIGKILL" that describes how a process ended."""
     return f"{'was killed by' if exit_code < 0 else 'ended with'} {exit_name(exit_code)}"
 
 
 class RestartPolicy:
-    """The history of one process and what follows from it.
+    """Decides on the restarts of one process.
 
-    The first restart is immediate, then the delay doubles from backoff_min_ms to backoff_max_ms. A process that
-    lived for backoff_max_ms is taken for healthy: the next restart is immediate again. The crash-loop window is
-    independent of that; ends with a PATIENT code are not counted in it, and go on being restarted at backoff_max_ms.
+    The first restart is immediate, and then the delay doubles from backoff_min_ms to backoff_max_ms. A process that ran
+    for backoff_max_ms counts as healthy, so its next restart is immediate again. The crash-loop window is independent
+    of that. TRANSIENT_FAILURES are not counted in it, and are retried indefinitely.
     """
 
     def __init__(self, name: str, settings: SupervisorSettings) -> None:
@@ -63,8 +66,9 @@ class RestartPolicy:
         self._ends_ns: deque[int] = deque(maxlen=settings.crash_loop_restarts + 1)
 
     def ended(self, exit_code: int, started_ns: int, now_ns: int) -> Restart | GiveUp:
-        """The process that started at `started_ns` ended with `exit_code` (negative: a signal) without having been
-        asked to.
+        """Decide what to do after the process that started at `started_ns` exited unexpectedly.
+
+        A negative `exit_code` is the number of a signal.
         """
         settings = self._settings
         if exit_code in PERMANENT_FAILURES:

@@ -1,4 +1,4 @@
-"""Forking a process that is tied to this one by a supervision, and what is known of it until it was reaped."""
+"""Forks supervised child processes, and tracks each until it is reaped."""
 
 from __future__ import annotations
 
@@ -24,25 +24,27 @@ from vaultdb.supervisor.open_files import raise_open_files_limit
 from vaultdb.supervisor.signals import STOP_SIGNALS
 
 Main = Callable[[SupervisorLink], int]
-"""The work of a child; returns its exit code."""
+"""The main function of a child, which returns its exit code."""
 _DISK_FAILURES = {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EROFS}
 
 
 class ExitMessage:
-    """The sentence with which a forked process ended, in a page of memory that it shares with its forker: a full disk
-    cannot lose it, and nothing needs to be closed in siblings. To be made before the fork.
+    """A page of shared memory in which a child leaves its final error message for its parent. Create it before the
+    fork.
+
+    Unlike a file, it works on a full disk, and unlike a pipe, it need not be closed in sibling processes.
     """
 
     def __init__(self) -> None:
         self._page = mmap.mmap(-1, mmap.PAGESIZE)
 
     def write(self, message: str) -> None:
-        """In the child. What does not fit is cut."""
+        """Store `message`, truncated to one page. The child calls this."""
         exit_message = message.encode(errors="backslashreplace")[: len(self._page) - 1]
         self._page[: len(exit_message) + 1] = exit_message + b"\0"
 
     def read(self) -> str | None:
-        """In the forker, once the child has ended; None when it said nothing."""
+        """Return the message, or None if there is none. The parent calls this after the child has exited."""
         exit_message = self._page[:].split(b"\0", 1)[0]
         return exit_message.decode(errors="replace") if exit_message else None
 
@@ -51,9 +53,7 @@ class ExitMessage:
 
 
 class Child:
-    """A forked process, from its fork until `reap` told its exit code. Its pid cannot be a stranger's meanwhile, for
-    it is unreaped.
-    """
+    """A forked process, until `reap` has returned its exit code. Its pid cannot be reused before then."""
 
     def __init__(self, name: str, pid: int, heartbeat_fd: int, exit_message: ExitMessage) -> None:
         self.name = name
@@ -63,14 +63,14 @@ class Child:
         self.has_sent_heartbeat = False
         self.heartbeat_fd = heartbeat_fd
         self.exit_message: str | None = None
-        """Why it ended, once it is reaped and if it said so."""
+        """The reason why it exited, if known. It is set by `reap`."""
         self.kill_reason: str | None = None
-        """Set by who kills it, who may have to wait for its end."""
+        """The reason why it was killed, set by the caller that kills it. The process may take a while to exit."""
         self._shared_message = exit_message
         self._reaped = False
 
     def read_heartbeats(self, now_ns: int) -> None:
-        """Take the beats that have arrived."""
+        """Read the heartbeats that have arrived."""
         with contextlib.suppress(BlockingIOError):
             while os.read(self.heartbeat_fd, 512):
                 self.last_heartbeat_ns = now_ns
@@ -81,8 +81,8 @@ class Child:
             os.kill(self.identity.pid, number)
 
     def reap(self) -> int | None:
-        """The exit code (negative: the signal) once the child has ended, else None. Afterwards this object holds
-        nothing.
+        """Return the exit code, negative for a signal, and release the child's resources. Return None if it still
+        runs.
         """
         pid, status = os.waitpid(self.identity.pid, os.WNOHANG)
         if pid == 0:
@@ -104,11 +104,11 @@ def fork_child(
     shared: mmap.mmap | None = None,
     **bound: str | int,
 ) -> Child:
-    """Fork a process that runs `main` on a supervision to this one, which has `shared`.
+    """Fork a child that runs `main` under the supervision of this process. Raises OSError if the fork fails.
 
-    `release` closes in the child what belongs to the parent: the pipes of siblings above all, for a pipe that a
-    sibling holds open hides the death of its owner. `bound` stands on every log line. Raises OSError when the system
-    refuses a process.
+    `shared` is the memory that both share. `release` runs in the child and closes what belongs to the parent, above all
+    the pipes of sibling processes, since an open pipe would hide the death of its owner. `bound` is added to every log
+    line.
     """
     exit_message = ExitMessage()
     read_fd, write_fd = os.pipe()
@@ -125,7 +125,7 @@ def fork_child(
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         return main(supervision)
 
-    # A stop must not fall between the fork and `arm`.
+    # Block stop signals between the fork and `arm`, where they would not be handled properly.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
         pid = fork(in_child, exit_message, logging, bound)
@@ -142,9 +142,7 @@ def fork_child(
 def fork(
     main: Callable[[], int], exit_message: ExitMessage, logging: LoggingSettings, bound: dict[str, str | int]
 ) -> int:
-    """Fork a process whose whole life is `main`; the caller gets its pid. Raises OSError when the system refuses a
-    process.
-    """
+    """Fork a process that runs `main` and then exits, and return its pid. Raises OSError if the fork fails."""
     _flush_standard_streams()
     pid = os.fork()
     if pid == 0:
@@ -155,9 +153,7 @@ def fork(
 def exit_with_outcome_of(
     main: Callable[[], int], exit_message: ExitMessage, logging: LoggingSettings, bound: dict[str, str | int]
 ) -> NoReturn:
-    """Run `main` as the whole life of this process: whatever it raises becomes its last words, a line of the log, and
-    the exit code.
-    """
+    """Run `main` and exit this process. An exception is turned into the exit message, a log line and the exit code."""
     code: int = ExitCode.BROKEN_INVARIANT
     try:
         logs.configure(logging, **bound)
@@ -188,8 +184,9 @@ def exit_with_outcome_of(
 
 
 def _run_with_disk_errors(main: Callable[[], int]) -> int:
-    """Run `main`. Raises IoFailed where a disk failed in a call that nothing guards: it is no bug, and the process is
-    started again for as long as that lasts.
+    """Run `main`, turning an unhandled disk error into IoFailed.
+
+    Such an error is not a bug, and the process should be restarted for as long as it lasts.
     """
     try:
         return main()
@@ -200,7 +197,7 @@ def _run_with_disk_errors(main: Callable[[], int]) -> int:
 
 
 def _flush_standard_streams() -> None:
-    """A stream that cannot be written must not end the process."""
+    """Flush stdout and stderr, ignoring errors so that a broken stream does not end the process."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError):
             stream.flush()

@@ -1,13 +1,13 @@
-"""The process `rebuild` of a node, which replaces damaged data if `cluster.auto_rebuild` allows it.
+"""Schedules a node's `rebuild` process, which replaces damaged data if `cluster.auto_rebuild` allows it.
 
-When a process finds damage, the supervisor keeps the api process, which tells what is wrong, and stops the other two.
-Then two programs run as `rebuild`, one after the other:
+When a process finds damage, the supervisor keeps the api process, which reports the problem, and stops the other two.
+Two programs then run as `rebuild`, one after the other:
 
-    replace    moves the data aside, and lets the cluster take the node in anew. Then all processes start from nothing
-    rejoin     runs beside them until the node has all data, and the vote that it had
+    replace    moves the data aside and has the cluster readmit the node. Then all processes start without data
+    rejoin     runs alongside them until the node has all data, and its vote if it had one
 
-Both can be repeated wherever they were interrupted, and are, once a minute, while they cannot do their work. A file
-exists from the first step to the last (`NodeConfig.rebuild_path`), so a node that was stopped meanwhile goes on.
+Both can be repeated after an interruption at any point, and are retried once a minute while they fail. A marker file
+(`NodeConfig.rebuild_path`) exists from the first step to the last, so a node that is stopped in between resumes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _RETRY_NS = 60 * NS_PER_S
 
 
 class RebuildScheduler:
-    """Says which program runs next, and when. The supervisor runs it."""
+    """Decides which rebuild program runs next, and when. The supervisor starts it."""
 
     def __init__(self, node: NodeConfig, slot: ProcessSlot, replace: ProcessMain, rejoin: ProcessMain) -> None:
         self._path = node.rebuild_path
@@ -31,22 +31,24 @@ class RebuildScheduler:
         self._rejoin = rejoin
         self._log = logs.logger("supervisor")
         self._is_replaced = False
-        """The data was, and has not been complete since."""
+        """Whether the data has been replaced, and the node has not finished rejoining since."""
         self._last_message: str | None = None
 
     def resume(self, now_ns: int) -> None:
-        """The node starts: go on if it was stopped in the middle."""
+        """Resume a rebuild that was interrupted. Call this when the node starts."""
         if self._path.exists():
             self._slot.main, self._slot.restart_at_ns = self._rejoin, now_ns
 
     def begin(self, damage: str | None, now_ns: int) -> None:
-        """There is damage, and nothing runs on the data any more."""
+        """Start a rebuild because of `damage`. No process may be using the data any more."""
         self._log.error("data is damaged or lost, so the node is rebuilt", error=damage)
         self._slot.main, self._slot.exit_message = self._replace, None
         self._slot.restart_at_ns = now_ns + (_RETRY_NS if self._is_replaced else 0)
 
     def ended(self, exit_code: int, now_ns: int) -> bool:
-        """One of the programs has. Returns whether all other processes are to start from nothing."""
+        """Handle the exit of a rebuild program. Return whether all other processes must restart on the replaced
+        data.
+        """
         slot, self._last_message, previous_message = self._slot, self._slot.exit_message, self._last_message
         if exit_code == ExitCode.CLEAN and slot.main is self._replace:
             slot.main, slot.restart_at_ns, self._is_replaced = self._rejoin, now_ns, True

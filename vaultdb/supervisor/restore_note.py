@@ -1,4 +1,4 @@
-"""The origin of restored data: a note that the command leaves beside it, for the log of the node that has it."""
+"""A note that a restore leaves in the data directory, so that the node can write the restore to its audit log."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ import psutil
 from vaultdb.runtime import logs
 
 NOTE_NAME = "restored.json"
-"""In the node's data directory."""
+"""The name of the note in the node's data directory."""
 
 
 def render_note(created: str, revision: int) -> str:
-    """`created`, `revision`: of what the data was made from."""
+    """Return the text of the note: the current user, and the creation time and revision of the restored data."""
     identity = os.environ.get("SUDO_USER") or psutil.Process().username()
     return json.dumps({"identity": identity, "created": created, "revision": revision})
 
 
 def log_and_remove(node_dir: Path) -> None:
-    """Log it, once."""
+    """Write the note in `node_dir`, if there is one, to the audit log, and delete it."""
     path = node_dir / NOTE_NAME
-    with contextlib.suppress(OSError, ValueError, TypeError):  # a note that cannot be read keeps no node from starting
+    with contextlib.suppress(OSError, ValueError, TypeError):  # an unreadable note must not prevent the start
         logs.audit_logger().info("data restored", **json.loads(path.read_text()))
         path.unlink()

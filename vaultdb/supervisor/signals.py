@@ -1,4 +1,4 @@
-"""Signals as something to wait for: one wait wakes for a signal, a ready descriptor or the end of a time."""
+"""Lets a process wait for a signal, a readable descriptor or a timeout in one call."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 class SignalInbox:
-    """Takes SIGTERM, SIGINT, SIGHUP (orders to stop) and SIGCHLD (wakes the wait) of this process until `close`.
+    """Handles the stop signals (SIGTERM, SIGINT, SIGHUP) and SIGCHLD of this process until `close`. All interrupt
+    `wait`.
 
-    One per process, made by its main thread; takes what its forker blocked until now. A forked child calls
-    `reset_in_child` first thing.
+    Create only one per process, in the main thread. It unblocks the stop signals, so it also receives those that
+    arrived since the fork. A forked child must call `reset_in_child` first.
     """
 
     def __init__(self) -> None:
@@ -32,9 +33,7 @@ class SignalInbox:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
     def wait(self, timeout_ms: float, others: Iterable[int] = ()) -> set[int]:
-        """Until a signal came, one of the descriptors `others` is readable, or `timeout_ms` passed. Returns the
-        readable ones.
-        """
+        """Wait for a signal, a readable descriptor in `others`, or `timeout_ms`. Return the readable descriptors."""
         poll = select.poll()
         for fd in (self._fd, *others):
             poll.register(fd, select.POLLIN)
@@ -46,8 +45,8 @@ class SignalInbox:
         return ready - {self._fd}
 
     def reset_in_child(self) -> None:
-        """In a forked child: forget the handlers and close the inherited pipe. Stop signals must be blocked by the
-        caller.
+        """Restore the default handlers and close the inherited pipe in a forked child. The caller must block stop
+        signals.
         """
         signal.set_wakeup_fd(-1)
         for number in self._previous:
@@ -56,7 +55,7 @@ class SignalInbox:
         os.close(self._wake_fd)
 
     def close(self) -> None:
-        """Put back what was before."""
+        """Restore the previous signal handlers, and close the pipe."""
         signal.set_wakeup_fd(self._previous_wake_fd)
         for number, handler in self._previous.items():
             signal.signal(number, handler)
@@ -67,4 +66,4 @@ class SignalInbox:
         self.stop_requests += 1
 
     def _on_child(self, _number: int, _frame: FrameType | None) -> None:
-        """Without a handler the signal would not wake anyone."""
+        """Do nothing. The handler exists only so that SIGCHLD interrupts `wait`."""

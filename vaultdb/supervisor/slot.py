@@ -1,4 +1,4 @@
-"""One process of a node, over all its lives."""
+"""The supervisor's record of one of a node's processes, which persists across its restarts."""
 
 from __future__ import annotations
 
@@ -14,10 +14,12 @@ from vaultdb.supervisor.usage import ResourceUsage
 
 ProcessMain = Callable[[NodeConfig, SupervisorLink], int]
 REBUILD = "rebuild"
-"""The process that replaces damaged data (rebuild.py)."""
+"""The name of the process that replaces damaged data (rebuild.py)."""
 
 
 class ProcessSlot:
+    """One of a node's processes: its current child, if any, and the history of its restarts."""
+
     def __init__(self, name: str, main: ProcessMain, policy: RestartPolicy) -> None:
         self.name = name
         self.main = main
@@ -28,19 +30,19 @@ class ProcessSlot:
         self.restarts = 0
         self.last_exit: int | None = None
         self.exit_message: str | None = None
-        """Why it ended the last time, in its own words; or why it was killed, in the supervisor's."""
+        """The reason for its last exit: its own error message, or why the supervisor killed it."""
 
     @property
     def state(self) -> str:
         if self.child is None:
             return "stopped" if self.restart_at_ns is None else "waiting"
         if self.child.kill_reason is not None:
-            return "hangs"  # who waits for a device cannot end before that answers
+            return "hangs"  # a process that is blocked on a device cannot exit until that responds
         return "running" if self.child.has_sent_heartbeat else "starting"
 
     @property
     def is_needed(self) -> bool:
-        """Always, but for the process that rebuilds the node."""
+        """Whether the process is listed in the status. Only the rebuild process is omitted, while it is stopped."""
         return self.name != REBUILD or self.state != "stopped"
 
     def record(self, now_ns: int) -> dict[str, Any]:

@@ -1,9 +1,9 @@
-"""The record of a node's starts, in its data directory: how often it was started lately, and how its last end came.
+"""Records in a node's data directory how often it was started recently, and how it last ended.
 
-It counts starts of the whole node, and those of single processes that had ended by themselves. A node that was killed
-could not note its own end, so the next start does that.
+It counts starts of the whole node, and restarts of single processes after an unexpected exit. A node that is killed
+cannot record that, so its next start does.
 
-The disk may hang, and the supervisor must be able to restart processes then. So a thread writes the record.
+A thread writes the record, because the supervisor must be able to restart processes even while the disk hangs.
 """
 
 from __future__ import annotations
@@ -21,14 +21,16 @@ from vaultdb.supervisor.policy import exit_name
 FILE_NAME = "starts.json"
 _HOUR_MS = 3_600_000
 STARTS_MAX = 200
-"""The record has no more starts than this, the last ones."""
+"""The most starts that are recorded. Older ones are dropped."""
 _WRITE_TIMEOUT_S = 1
-"""For the last record, when the node ends."""
+"""How long a stopping node waits for its last record to be written."""
 
 
 class StartHistory:
+    """The recent starts and the last exit of a node, which are kept in `starts.json`."""
+
     def __init__(self, directory: Path, boot: str | None) -> None:
-        """`boot`: the id of the machine's present boot, if it has one."""
+        """Load the record in `directory`. `boot` is the machine's current boot id, or None if it has none."""
         self._path = directory / FILE_NAME
         self._lock = threading.Lock()
         self._writer: threading.Thread | None = None
@@ -56,12 +58,12 @@ class StartHistory:
         self.wait()
 
     def wait(self) -> None:
-        """Until the record is written, unless the disk hangs."""
+        """Wait until the record is written, or give up after a second if the disk hangs."""
         if (writer := self._writer) is not None:
             writer.join(_WRITE_TIMEOUT_S)
 
     def stats(self) -> dict[str, Any]:
-        """For /status."""
+        """Return the number of starts in the last hour and the cause of the last exit, for /status."""
         return {"last_hour": len(self._recent()), "last_end": self._last_end}
 
     def _recent(self) -> list[int]:
@@ -75,7 +77,7 @@ class StartHistory:
             self._unwritten = record | {"boot": self._boot}
             if self._writer is None:
                 writer = threading.Thread(target=self._write_newest, daemon=True)
-                with contextlib.suppress(RuntimeError):  # the system allows no more threads; the next record has all
+                with contextlib.suppress(RuntimeError):  # no more threads allowed; the next record includes this one
                     writer.start()
                     self._writer = writer
 

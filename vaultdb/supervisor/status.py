@@ -1,4 +1,4 @@
-"""A supervisor tells the world about its processes in one JSON file, which it replaces atomically."""
+"""Reads and atomically writes JSON status files, such as the one in which a supervisor describes its processes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any
 
 
 def write(path: Path, record: dict[str, Any]) -> None:
-    """Replace the file; a reader sees the old record or the new one. A failure leaves the old one: it is
-    information, not state.
+    """Replace the file atomically. On failure the old record stays, which is acceptable since it is only
+    informational.
     """
     temporary = path.with_suffix(".new")
     with contextlib.suppress(OSError):
@@ -22,7 +22,7 @@ def write(path: Path, record: dict[str, Any]) -> None:
 
 
 def read(path: Path) -> dict[str, Any] | None:
-    """The record, or None when there is none."""
+    """Return the record in `path`, or None if it is missing or malformed."""
     try:
         record = json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError):

@@ -1,8 +1,8 @@
-"""The supervisor of one node: a single thread that forks the three processes, waits for signals, and acts.
+"""The supervisor of one node: a single loop that forks the three processes, monitors them and restarts them.
 
-Read from the top: `run` takes the lock and the runtime directory, starts all, and turns until it is told to stop or
-the policy gives up. A child's death arrives as SIGCHLD within a millisecond; beats and resources are looked at once
-a tick.
+`run` takes the lock and the runtime directory, starts all processes, and loops until it is asked to stop or the restart
+policy gives up. SIGCHLD reports the death of a child within a millisecond. Heartbeats and resource usage are checked
+once per tick.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ from vaultdb.supervisor.usage import ResourceUsage
 
 START_ORDER = ("consensus", "storage", "api")
 STOP_ORDER = ("api", "consensus", "storage")
-"""No new requests, then no new entries, then storage flushes what it has."""
+"""The processes stop in this order, so that requests end first, then new entries, and storage flushes last."""
 _WITH_DATA = ("consensus", "storage")
 
 TICK_MS_MAX = 1_000
 START_SILENCE_FACTOR = 6
-"""Before its first beat a process may be silent this many times longer: it may be opening a large database."""
+"""The silence timeout is this many times longer before a process's first heartbeat, as it may be opening a database."""
 LOCK_GRACE_MS = 1_000
-"""The children of a supervisor that was killed need a moment to be gone."""
+"""How long to wait for the data lock, since the children of a killed supervisor need a moment to exit."""
 
 
 class Supervisor:
@@ -90,11 +90,11 @@ class Supervisor:
         self._sample_due_ns = 0
 
     def run(self) -> int:
-        """Until SIGTERM, SIGINT or SIGHUP (returns 0) or until the node cannot go on (returns its exit code).
+        """Run the node until SIGTERM, SIGINT or SIGHUP, or until it fails. Return 0, or the exit code of the failure.
 
-        Afterwards no child lives and the lock is free. After a clean stop the runtime directory is gone, else it
-        holds the status file. Raises AlreadyOwned, IoFailed, ConfigInvalid or WrongIdentity when the node cannot be
-        owned; then nothing was started.
+        Afterwards no child is alive and the lock is free. A clean stop removes the runtime directory; a failure leaves
+        the status file in it. Raises AlreadyOwned, IoFailed, ConfigInvalid or WrongIdentity before anything is started,
+        if the node's directories cannot be used.
         """
         node = self._node
         with contextlib.ExitStack() as cleanup:
@@ -118,10 +118,12 @@ class Supervisor:
         self._log.error("node failed", error=outcome.reason, exit_code=int(outcome.exit_code))
         return outcome.exit_code
 
-    # ------------------------------------------------------------------ one turn
+    # ------------------------------------------------------------------ the main loop
 
     def _supervise(self) -> GiveUp | None:
-        """Turn until a stop is asked for (None) or the policy gives up."""
+        """Loop until a stop is requested and return None, or until the restart policy gives up and return its
+        decision.
+        """
         for name in START_ORDER:
             self._slots[name].restart_at_ns = self._started_ns
         if self._rebuild is not None:
@@ -179,7 +181,7 @@ class Supervisor:
         return None
 
     def _restart_all(self, now_ns: int) -> None:
-        """The data is new, and what the api process and the shared memory know of it is void."""
+        """Restart all processes after the data was replaced, discarding the state of the api and the shared memory."""
         self._stop("api", monotonic_ns() + self._stop_share_ns)
         self._shared[:] = bytes(len(self._shared))
         for name in START_ORDER:
@@ -223,7 +225,7 @@ class Supervisor:
         )
 
     def _release_in_child(self) -> None:
-        """Everything of the supervisor but the lock, which a child keeps so that nobody takes the data while it
+        """Close the supervisor's resources in a new child, except the lock, which protects the data while the child
         lives.
         """
         self._signals.reset_in_child()
@@ -234,7 +236,9 @@ class Supervisor:
     # ------------------------------------------------------------------ watching
 
     def _check_heartbeats(self, now_ns: int) -> None:
-        """Take beats; kill who is silent. After a pause of this process itself everybody gets the whole time anew."""
+        """Read the heartbeats, and kill silent children. If the supervisor itself was paused, all timeouts start
+        over.
+        """
         timeout_ns = self._settings.silence_timeout_ms * NS_PER_MS
         paused = now_ns - self._last_check_ns > self._tick_ns + timeout_ns // 2
         self._last_check_ns = now_ns
@@ -249,7 +253,7 @@ class Supervisor:
             if paused:
                 child.last_heartbeat_ns = now_ns
             if slot.name == REBUILD:
-                continue  # it waits for other nodes, with deadlines of its own
+                continue  # it waits for other nodes, and has its own timeouts
             silent_ns = now_ns - child.last_heartbeat_ns
             if (
                 silent_ns > timeout_ns * (1 if child.has_sent_heartbeat else START_SILENCE_FACTOR)
@@ -258,12 +262,12 @@ class Supervisor:
                 self._kill_silent(slot, child, silent_ns)
 
     def _kill_silent(self, slot: ProcessSlot, child: Child, silent_ns: int) -> None:
-        """Say for it what it hung in: it has no last words."""
+        """Kill a silent child, and record what it was blocked on, since it cannot leave an exit message itself."""
         activity = process_state.activity(child.identity.pid)
         silent = f"it was silent for {silent_ns / NS_PER_S:.1f} s"
         slot.exit_message = child.kill_reason = f"{silent} while it was {activity}" if activity else silent
         child.signal(signal.SIGKILL)
-        self._write_status(monotonic_ns())  # first: the log may lie on the disk that hangs
+        self._write_status(monotonic_ns())  # before logging, which may block on the same disk
         self._log.error(f"{slot.name} is silent and is killed", silent_ms=silent_ns // NS_PER_MS, activity=activity)
 
     def _next_wake_ns(self, now_ns: int) -> int:
@@ -296,14 +300,12 @@ class Supervisor:
     # ------------------------------------------------------------------ stopping
 
     def _stop_all(self) -> None:
-        """In STOP_ORDER, each within its share of stop_deadline_ms; what an early one leaves of its share goes to
-        the next.
-        """
+        """Stop the processes in STOP_ORDER, each within its share of stop_deadline_ms. Unused time goes to the next."""
         started_ns = monotonic_ns()
         for slot in self._slots.values():
             slot.restart_at_ns = None
         self._write_status(started_ns)
-        self._kill(REBUILD)  # it goes on after the next start
+        self._kill(REBUILD)  # it resumes at the next start
         for position, name in enumerate(STOP_ORDER, start=1):
             self._stop(name, started_ns + position * self._stop_share_ns)
 
@@ -343,7 +345,9 @@ class Supervisor:
         return True
 
     def _clear_runtime_dir(self) -> None:
-        """Nothing stays after a clean stop; after a failure the status file does, for it says why."""
+        """Remove the runtime directory after a clean stop. After a failure, keep the status file, which has the
+        reason.
+        """
         if self._state == "failed":
             self._write_status(monotonic_ns())
             empty_dir(self._node.runtime_dir, keep=self._node.supervisor_status_path)
@@ -352,6 +356,6 @@ class Supervisor:
 
 
 def run(node: NodeConfig, mains: Mapping[str, ProcessMain], report_failure: Callable[[str], None] | None = None) -> int:
-    """Run a node in this process until it is told to stop. Call `logs.configure` before."""
+    """Run a node in this process until it is asked to stop. Call `logs.configure` first."""
     setproctitle.setproctitle(f"vaultdb {node.name} supervisor")
     return Supervisor(node, mains, report_failure).run()

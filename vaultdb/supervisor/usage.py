@@ -1,4 +1,4 @@
-"""What a process takes of the machine."""
+"""Samples the memory and CPU usage of a process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.supervisor.identity import ProcessIdentity
 
 PSS_INTERVAL_S = 10
-"""The kernel walks every page table entry for it: too dear for each second."""
+"""The interval between samples of PSS, for which the kernel walks all page tables. Every second would be too costly."""
 
 
 @dataclass
@@ -27,13 +27,13 @@ class ResourceUsage:
 
     @classmethod
     def of(cls, identity: ProcessIdentity) -> ResourceUsage:
-        """Raises psutil.NoSuchProcess."""
+        """Start measuring the process `identity`. Raises psutil.NoSuchProcess."""
         usage = cls(psutil.Process(identity.pid))
-        usage.process.cpu_percent()  # the first call is the base of the next
+        usage.process.cpu_percent()  # the first call only sets the baseline
         return usage
 
     def sample(self, now_ns: int) -> None:
-        """Read what the kernel says now; a process that has just ended keeps its last figures."""
+        """Take a new sample. A process that has just exited keeps its last values."""
         with contextlib.suppress(psutil.Error):
             self.cpu_percent = self.process.cpu_percent()
             self.rss_bytes = self.process.memory_info().rss

@@ -29,9 +29,9 @@ def log_time_counts_from_what_storage_reports(patches: Patches) -> None:
     """An entry that is in the log and not applied yet took longer to arrive than the one before it."""
     original = LogTime.appended
 
-    def appended(self: LogTime, entries: Sequence[Entry], leads: int, now_ns: int) -> None:
+    def appended(self: LogTime, entries: Sequence[Entry], leader_term: int, now_ns: int) -> None:
         base = self._base
-        original(self, entries, leads, now_ns)
+        original(self, entries, leader_term, now_ns)
         self._base = base
 
     patches.setattr(LogTime, "appended", appended)

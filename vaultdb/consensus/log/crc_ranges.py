@@ -1,7 +1,7 @@
-"""CRC32C of many ranges of the same bytes, each in a time that does not depend on its length.
+"""Computes the CRC32C of many ranges of one buffer, each in a time that does not depend on its length.
 
-The checksum of b"ab" is that of b"b", begun with the checksum of b"a". What the beginning adds is linear: n bytes
-behind it multiply it by x^(8n), modulo the polynomial. So the sums of all beginnings give the sum of any range.
+The checksum of b"ab" is that of b"b", seeded with the checksum of b"a". The seed's contribution is linear: n following
+bytes multiply it by x^(8n), modulo the polynomial. So the checksum of any range follows from those of two prefixes.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from crc32c import crc32c
 
 _POLYNOMIAL = 0x82F63B78
 _ONE = 1 << 31
-"""Bits are reflected: the highest is x^0."""
+"""The polynomial 1. Bits are reflected, so the highest bit is x^0."""
 _X8 = 1 << 23
 _DIGIT_BITS = 12
 _DIGIT_MAX = (1 << _DIGIT_BITS) - 1
 _STEP = 4096
-"""A sum is kept for each so many bytes; up to there, summing up is the faster way."""
+"""The distance in bytes between stored prefix checksums. Shorter ranges are faster to compute directly."""
 
 
 class RangeChecksums:
@@ -30,7 +30,7 @@ class RangeChecksums:
             self._sums.append(crc32c(self._data[start : start + _STEP], self._sums[-1]))
 
     def crc(self, start: int, end: int, before: int) -> int:
-        """The checksum of data[start:end] behind other bytes, whose checksum is `before`."""
+        """Return the checksum of data[start:end], continuing from the checksum `before` of preceding bytes."""
         if end - start <= _STEP:
             return crc32c(self._data[start:end], before)
         return self._up_to(end) ^ _product(before ^ self._up_to(start), _power(end - start))
@@ -41,7 +41,7 @@ class RangeChecksums:
 
 
 def _product(a: int, b: int) -> int:
-    """The product of two polynomials."""
+    """Return the product of two polynomials, modulo the CRC polynomial."""
     product = 0
     while a:
         if a & _ONE:
@@ -52,7 +52,7 @@ def _product(a: int, b: int) -> int:
 
 
 def _power(count: int) -> int:
-    """x^(8 count); count is below 2^32."""
+    """Return x^(8 * count), for a count below 2^32."""
     power = _ONE
     for digit, powers in enumerate(_powers()):
         if value := count >> _DIGIT_BITS * digit & _DIGIT_MAX:
@@ -62,7 +62,7 @@ def _power(count: int) -> int:
 
 @cache
 def _powers() -> list[list[int]]:
-    """The share in x^(8 n) of each digit of the number n."""
+    """Return a table for each 12-bit digit of n, which maps the digit's value to its factor in x^(8n)."""
     tables = []
     base = _X8
     for _ in range(3):

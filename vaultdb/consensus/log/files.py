@@ -1,5 +1,6 @@
-"""The segment files of the log: names, creation, and the syncs that make them last. Everything here raises OSError;
-what reads a segment raises CorruptData where the disk cannot.
+"""Naming, creating, reading and syncing the segment files of the log.
+
+All functions may raise OSError. Those that read a segment raise CorruptData if the disk reports a read error.
 """
 
 from __future__ import annotations
@@ -27,20 +28,21 @@ def segment_path(directory: Path, number: int) -> Path:
 
 
 def segment_numbers(directory: Path) -> list[int]:
-    """The numbers of the segment files, ascending. Other files are left alone."""
+    """Return the numbers of the segment files in ascending order. Other files are ignored."""
     stems = (path.name.removesuffix(_SUFFIX) for path in directory.iterdir() if path.name.endswith(_SUFFIX))
     return sorted(int(stem) for stem in stems if stem.isdigit())
 
 
 def holds_log(directory: Path) -> bool:
-    """Whether a log was begun there. Raises CorruptData where the disk cannot tell."""
+    """Return whether `directory` contains a log. Raises CorruptData if it cannot be read."""
     numbers = segment_numbers(directory) if directory.exists() else []
     return bool(numbers) and not (numbers == [1] and is_uninitialized(directory, 1))
 
 
 def has_been_written(directory: Path) -> bool:
-    """Whether the log there, if any, is more than begun: a node that waits for its cluster has written nothing to it.
-    A damaged log has been written.
+    """Return whether `directory` has a log that contains more than its first header, or a damaged one.
+
+    A node that is still waiting for its cluster has written nothing else.
     """
     numbers = segment_numbers(directory) if directory.exists() else []
     if numbers != [1]:
@@ -56,7 +58,7 @@ def has_been_written(directory: Path) -> bool:
 
 @contextlib.contextmanager
 def translate_read_errors(number: int) -> Iterator[None]:
-    """A sector that the disk does not give back is damage: a restart does not cure it."""
+    """Turn EIO while reading segment `number` into CorruptData, because a restart does not repair a bad sector."""
     try:
         yield
     except OSError as error:
@@ -66,10 +68,10 @@ def translate_read_errors(number: int) -> Iterator[None]:
 
 
 def make_directory(directory: Path) -> None:
-    """Make it and what is missing above it, all of it durable.
+    """Create `directory` and its missing parents durably.
 
-    A predecessor may have made some of it and been killed before it was synced, so every directory above is synced,
-    but for those that may not be read: whoever made something in one could read it.
+    An earlier process may have created some of them and been killed before syncing, so all parents are synced.
+    Unreadable ones are skipped: a process that created something in a directory could also read it.
     """
     directory.mkdir(parents=True, exist_ok=True)
     for parent in directory.absolute().parents:
@@ -79,7 +81,7 @@ def make_directory(directory: Path) -> None:
 
 
 def create_segment(directory: Path, header: SegmentHeader) -> int:
-    """Write a new segment's header, durable with its directory entry; returns the file's size."""
+    """Create a segment with `header`, and sync the file and its directory. Return the size of the file."""
     record = fmt.encode_record(fmt.SEGMENT, pack(tuple(header)), header.number, 0)
     fd = os.open(segment_path(directory, header.number), os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
@@ -94,9 +96,9 @@ def create_segment(directory: Path, header: SegmentHeader) -> int:
 
 
 def is_uninitialized(directory: Path, number: int) -> bool:
-    """Whether the crash came while the segment was begun: no header was durable, so nothing stands behind it.
+    """Return whether a crash interrupted the creation of the segment before its header was durable.
 
-    A file that is longer than a header has held records, whatever is left of them.
+    Such a segment has no records. A file that is longer than a header has held records, even if none is left intact.
     """
     path = segment_path(directory, number)
     if path.stat().st_size > fmt.HEADER_BYTES_MAX:
@@ -107,7 +109,7 @@ def is_uninitialized(directory: Path, number: int) -> bool:
 
 
 def read_header(directory: Path, number: int) -> tuple[SegmentHeader, int]:
-    """The header and where it ends. Raises CorruptData when it is damaged or of an unknown version."""
+    """Return a segment's header and its end offset. Raises CorruptData if it is damaged or of an unknown version."""
     path = segment_path(directory, number)
     with translate_read_errors(number), path.open("rb") as file:
         data = file.read(fmt.FRAME_BYTES)
@@ -120,8 +122,9 @@ def read_header(directory: Path, number: int) -> tuple[SegmentHeader, int]:
 
 
 def read_into(directory: Path, number: int, buffer: bytearray, heartbeat: Callable[[], None]) -> memoryview:
-    """The segment's content, in the `buffer`, which is long enough; `heartbeat` is called after each piece. To read
-    many this way costs a quarter of read_bytes, whose fresh memory the kernel must clear first.
+    """Read a segment into `buffer`, which must be large enough, and call `heartbeat` after each chunk.
+
+    Reusing a buffer costs a quarter of `read_bytes`, for which the kernel must clear fresh memory.
     """
     view = memoryview(buffer)
     size = 0
@@ -133,11 +136,11 @@ def read_into(directory: Path, number: int, buffer: bytearray, heartbeat: Callab
 
 
 def make_durable(path: Path, record: bytes, offset: int) -> None:
-    """Cut what follows the last record, and sync that record again.
+    """Truncate the file after its last record, which is `record` at `offset`, and rewrite and sync that record.
 
-    A predecessor may have been killed before its sync ended, or have seen it fail: then the record stands in the page
-    cache, marked as clean, and not on the disk. Written again it is dirty again, and a sync means something. The
-    records before it were synced before it was written.
+    An earlier process may have been killed during its sync, or the sync may have failed. The record is then in the page
+    cache, marked clean, but not on the disk. Rewriting it makes the pages dirty, so that the sync takes effect. Earlier
+    records were synced before this one was written.
     """
     with path.open("r+b", buffering=0) as file:
         file.truncate(offset + len(record))

@@ -4,17 +4,17 @@ A log is a run of segment files, `0000000000000001.log` and so on, numbered with
 records. Integers are little-endian.
 
     record    magic 4 | length 4 | crc 4 | kind 1 | payload (length bytes)
-              magic: b"VLR1". crc: CRC32C of segment number 8, offset of the record 8, kind 1 and the payload: bytes of
-              a log that are stored as a value elsewhere in a log are no record there.
+              magic: b"VLR1". crc: CRC32C of segment number 8, offset of the record 8, kind 1 and the payload, so a copy
+              of a record that is stored inside a value is not a valid record there.
 
     SEGMENT   (kind 1) the first record of every file, synced before any other is written:
               msgpack [version, cluster name, node id, log id, number, base index, base term, term, vote, commit,
               membership, notes, begins]
-              log id: 64 random bits, drawn when the log was created, the same in all its segments.
+              log id: 64 random bits, chosen when the log was created, the same in all its segments.
               base: the log's last position when the segment was begun. term, vote, commit: the hard state then.
               membership: the one in force at the base then, as raft/membership.py encodes it. notes: the newest then.
-              begins: the log begins here, at base, the position of a snapshot. Segments before this one count for
-              nothing, whatever they hold and however many of them are still there.
+              begins: the log begins here, at base, the position of a snapshot. Segments before this one are
+              obsolete, whatever they hold and however many of them still exist.
 
     WRITE     (kind 2) everything that one fdatasync made durable:
               term 8 | vote 8 signed | commit 8 | first index 8 | count 4 | notes length 4
@@ -23,20 +23,19 @@ records. Integers are little-endian.
               notes
               The entries replace whatever the log held from first index on: a conflict truncates by being overwritten.
               count 0: the hard state alone; first index is then 0.
-              notes: opaque bytes of the driver; the last ones that are not empty count.
+              notes: opaque bytes of the driver; the last ones that are not empty apply.
 
 One record is one sync, and a record is written only after the one before it is durable. Hence the rule of recovery:
-an invalid record with a valid one behind it, or in any but the last segment, was once durable, so the disk has lost
-what this node vouched for: `CorruptData`. An invalid record with nothing valid behind it was never acknowledged: the
-tail is cut there.
+an invalid record that is followed by a valid one, or is in any but the last segment, was once durable. The disk has
+then lost data that this node acknowledged, and recovery raises `CorruptData`. An invalid record with nothing valid
+after it was never acknowledged, and the tail is cut there.
 
-The newest segment has more at its end than records that were asked for (tail.py): behind the last one a *mark*, an
-empty WRITE that is written once that record is durable and over which the next one is written, and behind that zeros.
-Neither is synced for its own sake. A segment is cut to its last record, durably, before the next one is begun, so all
-others end exactly with one.
+In the newest segment, the last record is followed by a *mark* and then by zeros (tail.py). The mark is an empty WRITE
+that is written once that record is durable, and is overwritten by the next record. Neither causes a sync. A segment is
+durably truncated to its last record before the next one is begun, so all other segments end exactly with a record.
 
-A segment that begins the log is followed by a WRITE, even an empty one, or by another segment, before anybody is told
-of it and before anything older is deleted. So its header, if damaged, is never taken for one that was not yet durable.
+A segment that begins the log is followed by a WRITE, even an empty one, or by another segment, before it is reported as
+durable and before anything older is deleted. So its header, if damaged, is never mistaken for one that was incomplete.
 
 Worked example, node 3 in term 2 (vote for 3, commit 7) appending (term 2, index 8, command, b"hi") with notes b"ok", at
 offset 100 of segment 1:
@@ -69,7 +68,7 @@ from vaultdb.raft.state import HardState
 from vaultdb.wire.codec import unpack
 
 VERSION = 2
-"""The first that is written. Later ones are when they are in use (vaultdb/versions.py)."""
+"""The oldest version that is written. Later ones are written once the cluster uses them (vaultdb/versions.py)."""
 VERSION_1 = 1
 MAGIC = b"VLR1"
 SEGMENT = 1
@@ -84,13 +83,14 @@ _ENTRY = struct.Struct("<QBI")
 
 FRAME_BYTES = _FRAME.size
 HEADER_BYTES_MAX = 48 * limits.KIB
-"""No SEGMENT record is longer: the roster of a hundred members and all durable positions take 30 KiB. A file that was
-asked to hold a WRITE is longer, with the zeros that the first one takes along.
+"""The maximum size of a SEGMENT record. The roster and the durable positions of a hundred members take 30 KiB.
+
+A segment to which a WRITE was attempted is always longer, because the first write also appends zeros.
 """
 
 
 class SegmentHeader(NamedTuple):
-    """Of version 1: log_id 0, membership and notes empty, all of which say nothing."""
+    """The first record of a segment. In version 1, `log_id` is 0 and `membership` and `notes` are empty."""
 
     version: int
     cluster: str
@@ -108,24 +108,28 @@ class SegmentHeader(NamedTuple):
 
 
 class RecordHeader(NamedTuple):
+    """The fields that precede the payload of a record."""
+
     length: int
     crc: int
     kind: int
 
 
 class Location(NamedTuple):
-    """Where an entry's payload stands in its segment."""
+    """The term and kind of an entry, and the position of its payload in its segment."""
 
     term: int
     kind: int
     offset: int
     length: int
     crc: int
-    """CRC32C of the payload alone: not in the log, but made when it was written or recovered."""
+    """The CRC32C of the payload alone. It is not stored on disk, but computed when the entry is written or
+    recovered.
+    """
 
 
 class WriteRecord(NamedTuple):
-    """A WRITE record as recovery needs it: everything but the payloads."""
+    """A decoded WRITE record, without the payloads of its entries."""
 
     hard_state: HardState
     first_index: int
@@ -134,17 +138,17 @@ class WriteRecord(NamedTuple):
 
 
 def crc_seed(segment: int, offset: int, kind: int) -> int:
-    """The beginning of a record's checksum."""
+    """Return the checksum of a record's position and kind, from which the checksum of its payload continues."""
     return crc_of(_CRC_PREFIX.pack(segment, offset, kind))
 
 
 def crc_of(payload: bytes | memoryview, before: int = 0) -> int:
-    """The checksum of `payload` behind other bytes, whose checksum is `before`."""
+    """Return the checksum of `payload`, continuing from the checksum `before` of preceding bytes."""
     return crc32c.crc32c(payload, before)
 
 
 def encode_record(kind: int, payload: bytes, segment: int, offset: int) -> bytes:
-    """One framed record, to stand at `offset` of `segment`."""
+    """Encode a record for position `offset` of `segment`."""
     crc = crc_of(payload, crc_seed(segment, offset, kind))
     return _FRAME.pack(MAGIC, len(payload), crc, kind) + payload
 
@@ -152,7 +156,7 @@ def encode_record(kind: int, payload: bytes, segment: int, offset: int) -> bytes
 def encode_write(
     hard_state: HardState, entries: Sequence[Entry], notes: bytes, segment: int, start: int
 ) -> tuple[bytes, list[Location]]:
-    """The framed WRITE record to stand at offset `start` of `segment`, and where each payload will be."""
+    """Encode a WRITE record for position `start` of `segment`. Return it and the location of each payload."""
     first_index = entries[0].index if entries else 0
     head = [_WRITE.pack(*hard_state, first_index, len(entries), len(notes))]
     head += [_ENTRY.pack(entry.term, entry.kind, len(entry.payload)) for entry in entries]
@@ -166,12 +170,12 @@ def encode_write(
 
 
 def record_bytes(frame: bytes) -> int:
-    """How long the record that starts with `frame` says it is. `frame` may be cut short or damaged."""
+    """Return the total length that a record claims in its header `frame`, which may be truncated or damaged."""
     return FRAME_BYTES + (_FRAME.unpack_from(frame)[1] if len(frame) >= FRAME_BYTES else 0)
 
 
 def decode_frame(frame: bytes) -> RecordHeader | None:
-    """None when it is cut short or no frame."""
+    """Decode a record header. Return None if it is truncated or lacks the magic number."""
     if len(frame) < FRAME_BYTES:
         return None
     magic, length, crc, kind = _FRAME.unpack_from(frame)
@@ -179,7 +183,7 @@ def decode_frame(frame: bytes) -> RecordHeader | None:
 
 
 def decode_record(data: bytes | memoryview, segment: int, offset: int) -> tuple[int, memoryview] | None:
-    """(kind, payload) of the record at `offset` of `segment`, or None when no valid record stands there."""
+    """Return (kind, payload) of the record at `offset` of `segment`, or None if there is no valid record."""
     view = memoryview(data)
     if len(view) - offset < FRAME_BYTES:
         return None
@@ -193,7 +197,7 @@ def decode_record(data: bytes | memoryview, segment: int, offset: int) -> tuple[
 
 
 def decode_segment(payload: memoryview) -> SegmentHeader | None:
-    """The header, or None when it is none. Raises WrongRelease when it is of a version that came later."""
+    """Decode a SEGMENT record, or return None if it is malformed. Raises WrongRelease for a newer version."""
     try:
         fields = unpack(payload)
     except BadRequest:
@@ -213,7 +217,7 @@ def decode_segment(payload: memoryview) -> SegmentHeader | None:
 
 
 def decode_write(payload: memoryview, start: int, version: int = VERSION) -> WriteRecord | None:
-    """The WRITE record whose frame stands at `start`, or None when its parts do not add up."""
+    """Decode the WRITE record at offset `start`, or return None if its lengths are inconsistent."""
     head = _WRITE_1 if version == VERSION_1 else _WRITE
     size = len(payload)
     if size < head.size:
@@ -238,8 +242,9 @@ def decode_write(payload: memoryview, start: int, version: int = VERSION) -> Wri
 
 
 def decode_writes(data: memoryview, header: SegmentHeader, offset: int) -> Iterator[tuple[int, int, WriteRecord]]:
-    """(start, end, record) of the WRITE records from `offset` on of the segment whose content is `data`, up to the
-    first place where none stands."""
+    """Yield (start, end, record) for the WRITE records of the segment `data`, from `offset` up to the first invalid
+    one.
+    """
     while (framed := decode_record(data, header.number, offset)) is not None and framed[0] == WRITE:
         record = decode_write(framed[1], offset, header.version)
         if record is None:
@@ -249,10 +254,10 @@ def decode_writes(data: memoryview, header: SegmentHeader, offset: int) -> Itera
 
 
 def offset_after_torn(data: memoryview, offset: int, version: int) -> int:
-    """Where to look for a valid record behind the invalid one at `offset` of a segment whose content is `data`.
+    """Return the offset at which to search for valid records after the invalid one at `offset` of the segment `data`.
 
-    If the invalid one's parts add up, its length is right, and the next record, if there was one, stands at its end:
-    nothing inside it is looked at, which may be what a client made to look like records.
+    If the lengths in the invalid record are consistent, the next record can only start at its end. Its content is then
+    skipped, because a client's value in it may be crafted to look like records.
     """
     head = _WRITE_1 if version == VERSION_1 else _WRITE
     rest = data[offset:]
@@ -269,11 +274,10 @@ def offset_after_torn(data: memoryview, offset: int, version: int) -> int:
 
 
 def has_valid_record(data: memoryview, segment: int, offset: int, heartbeat: Callable[[], None] = lambda: None) -> bool:
-    """Whether any valid record stands at or behind `offset` of `segment`, whose content is `data`. `heartbeat` is
-    called again and again.
+    """Return whether the segment `data` has a valid record at or after `offset`. Calls `heartbeat` regularly.
 
-    A client's value may look like one record in another, thousands of them, each of which reaches to the end: their
-    checksums are right nowhere, but summing up each by itself would take minutes.
+    A client's value may look like thousands of nested records that all reach to the end. None has a correct checksum,
+    but computing each one separately would take minutes.
     """
     rest = bytes(data[offset:])
     sums = RangeChecksums(rest)

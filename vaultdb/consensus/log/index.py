@@ -1,4 +1,4 @@
-"""Where every entry of the log stands."""
+"""The in-memory index from log positions to locations in segment files."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from vaultdb.errors import BrokenInvariant
 
 
 class LogIndex:
-    """The entries after `base_index`: for each its term, its kind, and where its payload stands, with a checksum.
+    """Holds the term, kind, location and checksum of each entry after `base_index`.
 
-    Columns of machine integers, because there may be millions: BYTES_PER_ENTRY each, and nothing else. A segment is
-    shorter than 4 GiB (LogSettings).
+    There may be millions of entries, so they are stored in arrays of machine integers, at BYTES_PER_ENTRY each. A
+    segment is shorter than 4 GiB (LogSettings).
 
     Invariant: all columns have the same length, and entry `base_index + 1 + i` is the i-th of each.
     """
@@ -41,9 +41,9 @@ class LogIndex:
         return self.base_term if index == self.base_index else self._terms[self._position(index)]
 
     def locations(self, first: int, last: int, bytes_max: int) -> list[tuple[int, Location]]:
-        """(segment, location) of the entries from `first` to `last`, but of no more than `bytes_max`; at least one.
+        """Return (segment, location) of the entries from `first` to `last`: at least one, and then up to `bytes_max`.
 
-        Raises BrokenInvariant outside the log.
+        Raises BrokenInvariant for an index outside the log.
         """
         found: list[tuple[int, Location]] = []
         size = 0
@@ -56,7 +56,7 @@ class LogIndex:
         return found
 
     def replace(self, first_index: int, segment: int, locations: Sequence[Location]) -> None:
-        """These take the place of all that stood from `first_index` on, which is at most one after the last."""
+        """Replace all entries from `first_index` on, which is at most one past the end, with `locations`."""
         keep = first_index - self.base_index - 1
         if keep < len(self._terms):
             for column in self._columns:
@@ -70,14 +70,14 @@ class LogIndex:
             self._crcs.append(crc)
 
     def rebase(self, index: int) -> None:
-        """The log begins after `index`, which it holds."""
+        """Drop the entries up to `index`, which must be in the log."""
         base_term = self.term(index)
         for column in self._columns:
             del column[: index - self.base_index]
         self.base_index, self.base_term = index, base_term
 
     def reset(self, index: int, term: int) -> None:
-        """The log is empty and begins after this position."""
+        """Empty the index, so that the log begins after (`index`, `term`)."""
         for column in self._columns:
             del column[:]
         self.base_index, self.base_term = index, term

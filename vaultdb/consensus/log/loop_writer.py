@@ -1,9 +1,9 @@
-"""Writes the log in the loop itself while the disk is quick, else in the log writer's thread.
+"""Writes the log directly in the event loop while the disk is fast, and in the writer thread otherwise.
 
-To hand a write to a thread and hear of its end wakes this process twice; a sync of a good disk takes less. But the loop
-is deaf meanwhile. So the thread has everything where syncs take long on average, and for a while after one that hung: a
-disk that begins to fail may silence a node once, and not again and again. It has everything, too, where a disk may hang
-for longer than the supervisor waits for a silent loop.
+Passing a write to a thread and receiving its completion wakes this process twice, which takes longer than a sync on a
+good disk. But the loop is blocked during an inline write. So the thread is used if syncs are slow on average, and for a
+while after a sync that hung: a failing disk may block a node once, but not repeatedly. The thread is always used if a
+write may stall for longer than the supervisor tolerates a silent loop.
 """
 
 from __future__ import annotations
@@ -12,34 +12,37 @@ from vaultdb.consensus.log.writer import Completion, LogWrite, LogWriter
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 FAST_NS = 2 * NS_PER_MS
-"""Syncs that take no longer on average are quick."""
+"""Writes are done inline while the average sync takes no longer than this."""
 HUNG_NS = 100 * NS_PER_MS
 PROBATION_NS = 60 * NS_PER_S
-"""After a sync that hung the thread has everything for so long."""
+"""After a sync that took longer than HUNG_NS, all writes go to the thread for this long."""
 
 
 class LoopWriter:
-    """Writes at the end of a turn all that the driver submitted in it. For the loop's thread."""
+    """Collects the driver's writes, and writes them at the end of the iteration. Use it in the loop's thread only."""
 
     def __init__(self, writer: LogWriter, *, stall_timeout_ms: int, silence_timeout_ms: int) -> None:
-        """For how long a write may keep waiting, and for how long the loop may be silent."""
+        """`stall_timeout_ms` is how long a write may take, and `silence_timeout_ms` how long the loop may be
+        blocked.
+        """
         self._writer = writer
         self._may_write = stall_timeout_ms <= silence_timeout_ms
         self._waiting: list[LogWrite] = []
         self._probation_ends_ns = 0
-        """The disk is taken for a quick one from then on."""
+        """Inline writes are allowed from this time on."""
         self.inline_writes_total = 0
 
     def submit(self, write: LogWrite) -> None:
-        """Queue a write for the end of the turn."""
+        """Queue a write until the end of the iteration."""
         self._waiting.append(write)
 
     def busy_ms(self, now_ns: int) -> float:
         return self._writer.busy_ms(now_ns)
 
-    def finish_turn(self) -> list[Completion]:
-        """Write what was submitted, or have the thread write it. Returns the writes that are durable by now;
-        `LogWriter.completions` reports the others. Raises IoFailed.
+    def write_pending(self) -> list[Completion]:
+        """Write the queued writes inline, or pass them to the thread. Raises IoFailed.
+
+        Return those that are already durable. `LogWriter.completions` reports the others.
         """
         if not self._waiting:
             return []

@@ -1,4 +1,4 @@
-"""Which membership is in force where in the log."""
+"""Tracks which membership is in force at each index of the log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class MembershipHistory:
 
     @property
     def oldest(self) -> Membership:
-        """The one at the base, which is settled."""
+        """The membership at the base index, which can no longer be rolled back."""
         return self._history[0][1]
 
     @property
@@ -36,10 +36,7 @@ class MembershipHistory:
         return duplicate
 
     def replace(self, first_index: int, changes: Sequence[tuple[int, Membership]]) -> None:
-        """Entries took the place of all that stood from `first_index` on, and brought `changes`.
-
-        Raises BrokenInvariant when that reaches below the base.
-        """
+        """Replace the memberships from `first_index` on with `changes`. Raises BrokenInvariant at or below the base."""
         if first_index <= self._history[0][0]:
             raise BrokenInvariant(
                 f"index {first_index} is replaced, but what is up to {self._history[0][0]} is settled"
@@ -49,7 +46,9 @@ class MembershipHistory:
         self._history += changes
 
     def rebase(self, index: int) -> None:
-        """Nothing at or below `index` will be asked for or taken back any more. Never moves the base back."""
+        """Move the base up to `index`, below which nothing will be queried or rolled back. The base never moves
+        down.
+        """
         if index <= self._history[0][0]:
             return
         at = bisect_right(self._history, index, key=lambda held: held[0])

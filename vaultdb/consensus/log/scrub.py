@@ -1,4 +1,4 @@
-"""Reads the closed segments of the log now and then, so that damage is found while other copies are whole."""
+"""Periodically verifies the closed segments of the log, to find damage while other nodes still have intact copies."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
 
 _CHUNK_BYTES = 128 * limits.KIB
 _PASS_INTERVAL_NS = 3_600 * NS_PER_S
-"""The time from the beginning of a pass to the next one's: a short log is not read all the time."""
+"""The minimum time between the starts of two passes, so that a short log is not read constantly."""
 
 
 def check_segment(path: Path, number: int) -> Iterator[int]:
-    """Read a closed segment from the disk and compare every checksum; yields how many bytes were read since the last
-    time, some _PIECE_BYTES, and holds no more than that.
+    """Read a closed segment from the disk and verify all checksums, yielding the bytes read since the last yield.
 
-    Raises CorruptData; OSError, FileNotFoundError among them when it was cut off before it was opened.
+    It holds about _CHUNK_BYTES in memory. Raises CorruptData or OSError, including FileNotFoundError if the segment was
+    deleted before it was opened.
     """
     with translate_read_errors(number), path.open("rb", buffering=_CHUNK_BYTES) as file:
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # a copy in the page cache proves nothing
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # read the disk, not the page cache
         size = os.fstat(file.fileno()).st_size
         start = read = 0
         while start < size:
@@ -57,8 +57,9 @@ def _damaged(path: Path, offset: int) -> CorruptData:
 
 
 class LogScrub:
-    """A thread that reads all closed segments of `directory` again and again, at most `bytes_per_s` (0: never) and
-    once in an hour. It opens the files itself, and shares nothing with the log but their names.
+    """A thread that verifies all closed segments in `directory`, at most once an hour.
+
+    It reads at most `bytes_per_s`; 0 disables it. It opens the files itself, and shares no state with the log.
     """
 
     def __init__(self, directory: Path, bytes_per_s: int, pass_interval_ns: int = _PASS_INTERVAL_NS) -> None:
@@ -70,13 +71,13 @@ class LogScrub:
         self.passes_total = 0
         self.bytes_total = 0
         self.finished_ms = 0
-        """When a pass last came to its end, by the wall clock; 0 if none has yet."""
+        """The wall-clock time at which the last pass finished, or 0 if none has."""
         self._worker = threading.Thread(target=self._run, name="log-scrub", daemon=True)
         if bytes_per_s:
             self._worker.start()
 
     def check(self) -> None:
-        """Raises the error that ended the thread: CorruptData, or IoFailed."""
+        """Raise the error that ended the thread, if any: CorruptData or IoFailed."""
         if self._failure is not None:
             raise self._failure
 

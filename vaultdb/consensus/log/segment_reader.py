@@ -1,7 +1,7 @@
-"""A segment file as it is found, read-only: for tools that look at a log, of a node that runs or does not.
+"""Read-only access to a segment file, for tools that inspect the log of a running or stopped node.
 
-Nothing here is written, synced or locked. A node that runs may be writing at the end of its newest segment, and deletes
-old ones: neither is taken for damage.
+Nothing is written, synced or locked. A running node may be appending to its newest segment or deleting old ones;
+neither is reported as damage.
 """
 
 from __future__ import annotations
@@ -16,27 +16,29 @@ from vaultdb.consensus.log.format import SegmentHeader, WriteRecord
 
 
 class SegmentState(Enum):
-    """How a segment ends."""
+    """The condition of the end of a segment."""
 
     WHOLE = "whole"
     TORN = "torn"
-    """Behind the last record are bytes that were never acknowledged; the node removes them when it starts."""
+    """The last record is followed by bytes that were never acknowledged. The node removes them when it starts."""
     UNBORN = "unborn"
-    """It was being begun: not even its header was durable. The node removes it when it starts."""
+    """Creation was interrupted before the header was durable. The node removes the segment when it starts."""
     DAMAGED = "damaged"
     """Records that were durable are missing or damaged. The node refuses to start."""
 
 
 class SegmentEnd(NamedTuple):
+    """Describes what follows the last valid record of a segment."""
+
     state: SegmentState
     offset: int
-    """Where the last record ends."""
+    """The offset at which the last valid record ends."""
     trailing_bytes: int
-    """Bytes behind it that are not zeros at the end."""
+    """The number of bytes after that offset, not counting trailing zeros."""
 
 
 class SegmentFile:
-    """The content of one file. Raises OSError: FileNotFoundError when it was cut off meanwhile."""
+    """The content of one segment file. Raises OSError, including FileNotFoundError if it has just been deleted."""
 
     def __init__(self, path: Path, number: int, *, is_last: bool) -> None:
         self.path = path
@@ -58,7 +60,7 @@ class SegmentFile:
         return len(self._data)
 
     def writes(self) -> Iterator[tuple[int, int, WriteRecord]]:
-        """(start, end, record) of every record up to the first place where none stands."""
+        """Yield (start, end, record) for each WRITE record up to the first invalid one."""
         if self.header is None:
             return iter(())
         return fmt.decode_writes(self._data, self.header, self.header_bytes)
@@ -67,10 +69,10 @@ class SegmentFile:
         return bytes(self._data[location.offset : location.offset + location.length])
 
     def ending(self, end: int) -> SegmentEnd:
-        """How the segment ends behind `end`, where `writes` came to its end.
+        """Classify the rest of the segment after `end`, the offset at which `writes` stopped.
 
-        Apparent damage in the newest segment is looked at again: a record may have been half written when its place was
-        read, and others behind it whole by the time when theirs was.
+        If the newest segment seems damaged, it is read again: a running node may have been in the middle of one record
+        when that was read, and have completed later ones by the time they were read.
         """
         found = self._ending(end)
         if found.state is not SegmentState.DAMAGED or not self._is_last:

@@ -1,14 +1,14 @@
-"""The write-ahead log's growing end: the log writer's half of what wal.py describes.
+"""Appends records to the write-ahead log. This is the writer's half of the design that wal.py describes.
 
-Two things here are not in the log, but beside it, and never synced for their own sake.
+Two things are written after the last record. They are not part of the log, and never cause a sync.
 
-Zeros ahead: a record that reaches past the zeros takes FILL_BYTES of new ones along, so that the records after it lie
-in blocks that are written already. Their sync then moves no end of file and needs no commit of the file system's
-journal: one flush of the disk instead of two, some 50 % more syncs a second with five writers (docs/log.md).
-fallocate does not do it: the first write of a block is a change of metadata too.
+Zero fill: a record that reaches past the zeros is written with FILL_BYTES of new ones, so that the following records
+land in blocks that are already written. Syncing those does not change the file size, and needs no commit of the file
+system's journal. That is one disk flush instead of two, and about 50 % more syncs per second with five writers
+(docs/log.md). fallocate does not achieve this, because the first write to a block still changes metadata.
 
-The mark: behind the last record stands an empty WRITE, over which the next record is written. It is written after the
-sync, so it tells that the record before it was durable, and damage in that one is not taken for a torn tail.
+The mark: an empty WRITE record follows the last record, and is overwritten by the next one. It is written after the
+sync, so it proves that the record before it was durable, and damage to that record is not mistaken for a torn tail.
 """
 
 from __future__ import annotations
@@ -34,25 +34,27 @@ from vaultdb.runtime.failpoints import reach
 
 FILL_BYTES = 256 * limits.KIB
 _RECORD_BYTES_FILLED_FOR = FILL_BYTES // 4
-"""Longer records are so few that twice the bytes cost more than the journal."""
+"""Larger records get no zero fill, because writing their bytes twice would cost more than the journal commit."""
 
 
 class WrittenRecord(NamedTuple):
-    """One durable WRITE record."""
+    """Describes a WRITE record that has become durable."""
 
     segment: int
     end: int
-    """Where the record ends in its segment."""
+    """The offset at which the record ends in its segment."""
     first_index: int
     entries: list[fmt.Location]
     memberships: list[tuple[int, Membership]]
-    """Those among `entries`, with their index."""
+    """The membership entries among `entries`, with their indexes."""
     new_segment: SegmentHeader | None
-    """Set when the record is the first of a new segment. If that segment `begins` the log, all before it is void."""
+    """The header of the segment, if this is its first record. If it `begins` the log, all earlier segments are
+    obsolete.
+    """
 
 
 class LogTail:
-    """The growing end. Owned by the log writer's thread."""
+    """The open segment at the end of the log. It belongs to the log writer."""
 
     def __init__(
         self,
@@ -69,12 +71,12 @@ class LogTail:
         self._directory = directory
         self._header = header
         self._fd = os.open(segment_path(directory, header.number), os.O_WRONLY | os.O_CLOEXEC)
-        # Recovery has cut the zeros. is_unborn sees by the length that the segment was in use.
+        # Recovery has removed the zeros. Extend the file, so that `is_uninitialized` sees that the segment was in use.
         os.ftruncate(self._fd, max(size, fmt.HEADER_BYTES_MAX + 1))
         self._size = size
-        """Where the next record will stand."""
+        """The offset of the next record."""
         self._filled = size
-        """The file holds zeros up to here."""
+        """The offset up to which the file is filled with zeros."""
         self._last_index, self._last_term = last_index, last_term
         self._hard_state = hard_state
         self._notes = notes
@@ -90,10 +92,12 @@ class LogTail:
         snapshot: Snapshot | None = None,
         notes: bytes = b"",
     ) -> WrittenRecord:
-        """Append one record and make it durable. With `snapshot` it stands in a segment that begins the log after it.
+        """Append one record and sync it. With `snapshot`, first start a new segment that begins the log at that
+        snapshot.
 
-        Raises CorruptData on an entry that could not be recovered. Raises IoFailed, after which nothing may be written:
-        the process must end and read the disk again (a failed fsync must not be retried, Rebello et al., ATC 2020).
+        Raises CorruptData for an entry that recovery could not read back. Raises IoFailed, after which nothing may be
+        written: the process must exit and recover from the disk, because a failed fsync must not be retried (Rebello et
+        al., ATC 2020).
         """
         changes = [(e.index, membership.decode(e.payload)) for e in entries if e.kind == EntryKind.MEMBERSHIP]
         try:
@@ -119,7 +123,7 @@ class LogTail:
         os.close(self._fd)
 
     def _write_record(self, record: bytes, segment_bytes: int) -> None:
-        """Make `record` durable."""
+        """Write and sync `record`, followed by zero fill if needed."""
         end = self._size + len(record)
         zeros = b""
         if end > self._filled and len(record) <= _RECORD_BYTES_FILLED_FOR:
@@ -131,12 +135,14 @@ class LogTail:
         self._write_mark()
 
     def _write_mark(self) -> None:
-        """The last record is durable."""
+        """Write the mark, which proves that the last record is durable."""
         mark, _ = fmt.encode_write(self._hard_state, (), b"", self._header.number, self._size)
         write_all(self._fd, mark, self._size)
 
     def _close_segment(self) -> None:
-        """It ends with its last record, durably, before there is another segment: anything else there is damage."""
+        """Truncate the segment to its last record and sync it, so that extra bytes in a closed segment always mean
+        damage.
+        """
         os.ftruncate(self._fd, self._size)
         os.fsync(self._fd)
         reach("log.segment.closed")
@@ -147,8 +153,9 @@ class LogTail:
         return self._begin_segment(begins=True)
 
     def _begin_segment(self, *, begins: bool = False) -> SegmentHeader:
-        """Begin a segment of the version in use. The commit index may name entries of the same write: the header must
-        not vouch for them.
+        """Start a new segment, in the format version that the cluster uses.
+
+        The commit index may refer to entries of the current write, which are not durable yet, so the header caps it.
         """
         term, vote, commit = self._hard_state
         commit = min(commit, self._last_index)

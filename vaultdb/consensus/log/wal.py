@@ -1,13 +1,13 @@
-"""The write-ahead log: recovery, and the place of every entry.
+"""The write-ahead log: recovery, reading and cutting.
 
-Two threads share the log without a lock, because each owns its half. The *tail* (tail.py: the open segment, its
-size, the log's last position, the membership there) belongs to the log writer's thread. The *index* (here: term and
-place of every entry; the memberships; reading; cutting) belongs to the process's loop, which hears of a finished write
-by its `WrittenRecord`.
+Two threads share the log without a lock, because each owns one half. The *tail* (tail.py: the open segment, its size,
+the last position and the membership there) belongs to the writer thread. The *index* (this module: the term and
+location of every entry, and the memberships) belongs to the event loop, which learns of each completed write from a
+`WrittenRecord`.
 
-The tail makes files, the index deletes them, for it alone reads the older ones. So a segment that begins the log
-anew (after a snapshot) is durable when the loop hears of it, and only then the segments before it go; a crash before
-that leaves them to recovery, which does the same.
+The tail creates files. The index deletes them, because it alone reads the older ones. So a segment that restarts the
+log after a snapshot is durable by the time the loop learns of it, and only then are the earlier segments deleted. After
+a crash in between, recovery deletes them.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _LOG_ID_BYTES = 8
 
 
 def random_log_id() -> int:
-    """64 random bits."""
+    """Return a new log id of 64 random bits."""
     return int.from_bytes(os.urandom(_LOG_ID_BYTES))
 
 
@@ -58,17 +58,17 @@ class _ReachesBelowBase(CorruptData):
 
 @dataclass(slots=True)
 class Segment:
-    """One file, as the index knows it."""
+    """The index's record of one segment file."""
 
     header: SegmentHeader
     size: int
-    """Up to the end of the last record that is known to be durable."""
+    """The offset at which the last record that is known to be durable ends."""
     overwrites_base: bool = False
-    """It holds an entry at or below its base index, so the log cannot begin with it."""
+    """Whether it overwrites an entry at or below its base index, in which case it cannot be the first segment."""
 
 
 class WriteAheadLog:
-    """The durable log as the loop sees it: the core's LogReader, plus recovery and cutting."""
+    """The event loop's view of the durable log. It implements the core's LogReader, recovery and cutting."""
 
     def __init__(
         self,
@@ -80,11 +80,10 @@ class WriteAheadLog:
         new_log_id: Callable[[], int] = random_log_id,
         heartbeat: Callable[[], None] = lambda: None,
     ) -> None:
-        """Open or create the log in `directory`. Raises CorruptData, WrongIdentity or IoFailed. That may take minutes;
-        `heartbeat` is called meanwhile, at every record.
+        """Open or create the log in `directory`. Raises CorruptData, WrongIdentity or IoFailed.
 
-        `first_membership` is in force at index 0 of a log that is created, or was written before logs told of
-        memberships. Such a log also draws its id now.
+        Recovery may take minutes, and calls `heartbeat` after every record. A new log, or one of format version 1, gets
+        `first_membership` at index 0 and an id from `new_log_id`.
         """
         self._directory = directory
         self._cluster, self._node = cluster, node
@@ -94,13 +93,13 @@ class WriteAheadLog:
         self._index = LogIndex()
         self._memberships = MembershipHistory(0, first_membership)
         self.hard_state = HardState(0, NOBODY, 0)
-        """As recovered."""
+        """The hard state that recovery found. Later writes do not update it."""
         self.notes = b""
-        """As recovered: the newest that were durable."""
+        """The newest durable notes that recovery found."""
         self.log_id = 0
-        """Tells this log from any other that its node had before."""
+        """A random id that distinguishes this log from earlier logs of the same node."""
         self.cut_bytes = 0
-        """Bytes of a torn, never acknowledged tail that recovery removed."""
+        """The size of the torn, unacknowledged tail that recovery removed."""
         try:
             self._recover(new_log_id)
         except Fatal:
@@ -128,12 +127,12 @@ class WriteAheadLog:
 
     @property
     def memberships(self) -> tuple[tuple[int, Membership], ...]:
-        """The one in force at the base, with the base index, then every one that the log holds; ascending."""
+        """The membership at the base index, followed by all later ones, as (index, membership) in ascending order."""
         return self._memberships.all()
 
     @property
     def is_blank(self) -> bool:
-        """As recovered: no entry, no vote, and nobody has told it of members."""
+        """Whether recovery found no entry, no vote and no members."""
         is_untouched = self.last_index == 0 and self.hard_state == HardState(0, NOBODY, 0)
         return is_untouched and self._memberships.newest == membership.NOBODY_YET
 
@@ -149,12 +148,13 @@ class WriteAheadLog:
 
     @property
     def size_bytes(self) -> int:
-        """The bytes of all segments on the disk; the newest takes up to tail.FILL_BYTES more."""
+        """The total size of all segments. On disk, the newest takes up to tail.FILL_BYTES more."""
         return sum(segment.size for segment in self._segments)
 
     def index_below(self, size_bytes: int) -> int:
-        """The highest index at which one may `cut` and keep the newest segments that hold `size_bytes` or more;
-        base_index if all of them hold less.
+        """Return the highest index for `cut` that keeps at least `size_bytes` of the newest segments.
+
+        If the whole log is smaller, return `base_index`.
         """
         kept = 0
         index = self.last_index
@@ -166,7 +166,7 @@ class WriteAheadLog:
         return self.base_index
 
     def tail(self) -> LogTail:
-        """The writer's half. To be taken once, before anything is written. Raises IoFailed."""
+        """Return the writer's half of the log. Call this once, before anything is written. Raises IoFailed."""
         try:
             return LogTail(
                 self._directory,
@@ -185,7 +185,9 @@ class WriteAheadLog:
         return self._index.term(index)
 
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
-        """Those from `first` to `last`, but of no more than `bytes_max`; at least one. Raises CorruptData, IoFailed."""
+        """Read the entries from `first` to `last`: at least one, then up to `bytes_max`. Raises CorruptData or
+        IoFailed.
+        """
         found: list[Entry] = []
         for number, locations in groupby(self._index.locations(first, last, bytes_max), key=itemgetter(0)):
             try:
@@ -204,7 +206,7 @@ class WriteAheadLog:
         return found
 
     def written(self, record: WrittenRecord) -> None:
-        """Take a durable record into the index, and delete the segments that it made void."""
+        """Add a durable record to the index, and delete the segments that it made obsolete."""
         if record.new_segment is not None and record.new_segment.begins:
             obsolete = [segment.header.number for segment in self._segments]
             self.close()
@@ -216,11 +218,11 @@ class WriteAheadLog:
         self._index_entries(record.first_index, record.entries, record.memberships)
 
     def cut(self, index: int) -> int:
-        """Delete the oldest segments if they hold nothing above `index`; returns the new base index, at most `index`.
+        """Delete the oldest segment if it holds nothing above `index`, and return the new base index. Raises IoFailed.
 
-        One segment, or as few as leave a log that can begin with the next: each takes a sync, for recovery knows only a
-        log without gaps, and the caller's loop stands still meanwhile. To be called until the base index stays.
-        Raises IoFailed.
+        Several segments are deleted only if the log could not begin with the next one. Each deletion needs a sync,
+        because recovery does not accept gaps, and that blocks the caller's loop. Call this repeatedly until the base
+        index stops moving.
         """
         keep = self._first_that_can_begin(index)
         if keep is None:
@@ -238,7 +240,7 @@ class WriteAheadLog:
         return self.base_index
 
     def _first_that_can_begin(self, index: int) -> int | None:
-        """Position of the oldest segment but the first with which the log could begin, at or below `index`."""
+        """Return the position of the oldest later segment that could begin the log at or below `index`, or None."""
         last_overwriting = max((at for at, found in enumerate(self._segments) if found.overwrites_base), default=0)
         for at in range(max(1, last_overwriting + 1), len(self._segments)):
             if self._segments[at].header.base_index <= index:
@@ -246,13 +248,13 @@ class WriteAheadLog:
         return None
 
     def close(self) -> None:
-        """Forget the segments. Their files are open only while they are read."""
+        """Forget the segments. There is nothing to close, because files are open only while they are read."""
         self._segments.clear()
 
     def _index_entries(
         self, first_index: int, entries: list[fmt.Location], memberships: list[tuple[int, Membership]]
     ) -> None:
-        """Entries that stand in the last segment."""
+        """Add entries of the last segment to the index."""
         if not entries:
             return
         segment = self._segments[-1]
@@ -276,11 +278,11 @@ class WriteAheadLog:
         return self._first_membership if header.version == fmt.VERSION_1 else membership.decode(header.membership)
 
     def _add_segment(self, header: SegmentHeader) -> None:
-        """The caller sets its size."""
+        """Register a segment with size 0. The caller sets the real size."""
         self._segments.append(Segment(header, 0))
 
     def _begin_segment(self, number: int) -> None:
-        """Add a segment to what was recovered, of a version that is written."""
+        """Create a segment after the recovered ones, in a format version that can be written."""
         header = SegmentHeader(
             max([fmt.VERSION, *(segment.header.version for segment in self._segments[-1:])]),
             self._cluster,
@@ -299,13 +301,13 @@ class WriteAheadLog:
         self._segments[-1].size = size
 
     def _delete_obsolete(self, numbers: list[int]) -> None:
-        """Not synced: a file that comes back after a crash is found void again, and deleted."""
+        """Delete obsolete segments without a sync. If one reappears after a crash, recovery deletes it again."""
         for number in numbers:
             segment_path(self._directory, number).unlink()
             reach("log.void.removed")
 
     def _recover(self, new_log_id: Callable[[], int]) -> None:
-        """Read every segment that counts."""
+        """Rebuild the index from the segment files, or create the log if there is none."""
         numbers = segment_numbers(self._directory) if self._directory.exists() else []
         if len(numbers) > 1 and is_uninitialized(self._directory, numbers[-1]):
             segment_path(self._directory, numbers.pop()).unlink()
@@ -332,7 +334,7 @@ class WriteAheadLog:
         self._delete_obsolete(obsolete)
 
     def _read_headers(self, numbers: list[int]) -> dict[int, tuple[SegmentHeader, int]]:
-        """Each header and where it ends, by number: from the last segment back to the one that begins the log."""
+        """Return (header, end offset) by segment number, from the last segment back to the one that begins the log."""
         headers = {}
         for number in reversed(numbers):
             header, end = read_header(self._directory, number)
@@ -347,7 +349,7 @@ class WriteAheadLog:
         return headers
 
     def _read_segments(self, headers: dict[int, tuple[SegmentHeader, int]]) -> None:
-        """One file at a time is in memory, whole."""
+        """Recover the segments in order, holding one whole file in memory at a time."""
         numbers = sorted(headers)
         if numbers != list(range(numbers[0], numbers[0] + len(numbers))):
             raise CorruptData(f"log segments are missing in {self._directory}: found {numbers}")
@@ -364,7 +366,9 @@ class WriteAheadLog:
                 self._finish_cut(numbers.pop(0))
 
     def _finish_cut(self, number: int) -> None:
-        """A cut was interrupted: it had begun to delete, for only a cut leaves a log that begins with an overwrite."""
+        """Finish an interrupted `cut` by deleting segment `number`. Only a cut can leave a log that begins with an
+        overwrite.
+        """
         self.close()
         segment_path(self._directory, number).unlink()
         sync_directory(self._directory)
@@ -395,14 +399,14 @@ class WriteAheadLog:
             )
         else:
             if self._segments[-1].header.version < header.version:
-                # The membership counts that the log was given then, not the one that it is given now.
+                # Use the membership that was stored at the format upgrade, not the one that is configured now.
                 self._memberships = MembershipHistory(self.base_index, self._base_membership(header))
             self._add_segment(header)
         self.hard_state = HardState(header.term, header.vote, header.commit)
         self.notes = header.notes
 
     def _has_later_record(self, data: memoryview, header: SegmentHeader, end: int) -> bool:
-        """Whether a valid record stands behind the invalid one at `end`."""
+        """Return whether a valid record follows the invalid one at `end`."""
         return fmt.has_valid_record(
             data, header.number, fmt.offset_after_torn(data, end, header.version), self._heartbeat
         )

@@ -1,7 +1,7 @@
-"""The log writer: a thread that makes writes durable while the loop goes on.
+"""A thread that writes and syncs the log while the event loop keeps running.
 
-fdatasync releases the interpreter lock, so heartbeats flow during a sync and one sync serves everything that was
-submitted meanwhile.
+fdatasync releases the interpreter lock, so heartbeats continue during a sync. The next sync covers everything that was
+submitted in the meantime.
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ from vaultdb.raft.state import HardState, Snapshot
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 _AVERAGED = 16
-"""Syncs that count for the average."""
+"""The number of syncs over which the moving average is smoothed."""
 
 
 class LogWrite(NamedTuple):
-    """One Ready's share of the log. `number` is the Ready's; all else may be empty: a marker in the order.
+    """The part of the Ready `number` that goes to the log. A write with no other content only marks a place in the
+    order.
 
-    `snapshot`, if any, empties the log and begins it after itself; `entries` follow.
+    If `snapshot` is set, the log is emptied and restarts after it, and `entries` follow.
     """
 
     number: int
@@ -33,34 +34,37 @@ class LogWrite(NamedTuple):
     entries: list[Entry]
     snapshot: Snapshot | None = None
     notes: bytes = b""
-    """The driver's own, kept beside the hard state; empty: no news."""
+    """Opaque data of the driver that is stored with the hard state. Empty means unchanged."""
 
 
 class Completion(NamedTuple):
-    """Everything submitted up to the Ready `number` is durable."""
+    """Reports that all writes up to the Ready `number` are durable."""
 
     number: int
     written: WrittenRecord | None
     took_ns: int = 0
-    """The time of the write and its sync."""
+    """The duration of the write and its sync."""
 
 
 class LogWriter:
-    """Owns the LogTail. `submit` and `completions` are for the loop's thread; `fd` is readable when there are any."""
+    """The writer thread, which owns the LogTail.
+
+    Call `submit` and `completions` from the event loop. `fd` is readable when completions are available.
+    """
 
     def __init__(self, tail: LogTail, segment_bytes: int) -> None:
         self._tail = tail
         self._segment_bytes = segment_bytes
         self._submitted: SimpleQueue[LogWrite | None] = SimpleQueue()
-        """None: no more will come."""
+        """The queue of writes. None stops the thread."""
         self._done: Mailbox[tuple[int, Completion]] = Mailbox()
-        """With the number of writes that it is about."""
+        """The completions, each with the number of writes that it covers."""
         self._failure: VaultError | None = None
         self._busy_since_ns: int | None = None
         self._in_flight = 0
-        """Writes that were submitted, and that `completions` has not told of."""
+        """The number of submitted writes that `completions` has not reported yet."""
         self.slowest_ns = 0
-        """The longest sync since somebody set this to 0."""
+        """The duration of the longest sync since the caller last reset this to 0."""
         self.average_ns = 0.0
         """The average time of the last few syncs."""
         self.fd = self._done.fd
@@ -69,14 +73,18 @@ class LogWriter:
         self._worker.start()
 
     def submit(self, write: LogWrite) -> None:
-        """Queue a write. The queue is bounded: the core refuses proposals, and a follower's window closes, until those
-        before are durable.
+        """Queue a write.
+
+        The queue is bounded indirectly: until earlier writes are durable, a leader's core refuses proposals, and the
+        replication window to a follower stays closed.
         """
         self._in_flight += 1
         self._submitted.put(write)
 
     def completions(self) -> list[Completion]:
-        """The writes that finished since the last call, in order. Raises the failure of the thread (IoFailed)."""
+        """Return the writes that completed since the last call, in order. Raises the thread's error (IoFailed),
+        if any.
+        """
         done = self._done.take()
         if self._failure is not None:
             raise self._failure
@@ -85,17 +93,17 @@ class LogWriter:
 
     @property
     def is_idle(self) -> bool:
-        """Everything submitted is durable, and was reported: the log is not in use."""
+        """Whether all submitted writes are durable and reported, so that the thread is not using the log."""
         return self._in_flight == 0
 
     def write_inline(self, batch: list[LogWrite]) -> Completion:
-        """Write in the caller's thread, which may only be the loop's, while `is_idle`. Raises IoFailed."""
+        """Write and sync `batch` in the event loop's thread. This is allowed only while `is_idle`. Raises IoFailed."""
         if self._failure is not None:
             raise self._failure
         return self._write(batch)
 
     def busy_ms(self, now_ns: int) -> float:
-        """How long the write under way has taken so far; 0 when there is none."""
+        """Return how long the current write has been in flight, or 0 if there is none."""
         since_ns = self._busy_since_ns
         return 0.0 if since_ns is None else (now_ns - since_ns) / NS_PER_MS
 
@@ -120,7 +128,7 @@ class LogWriter:
             os.eventfd_write(self.fd, 1)
 
     def _write(self, batch: list[LogWrite]) -> Completion:
-        """One record and one sync for all of it."""
+        """Write the whole batch as one record, with one sync."""
         hard_state: HardState | None = None
         snapshot: Snapshot | None = None
         notes = b""
@@ -129,7 +137,7 @@ class LogWriter:
             hard_state = write.hard_state or hard_state
             notes = write.notes or notes
             if write.snapshot is not None:
-                # Entries before it need no disk: it voids them, and nothing is reported until it is durable.
+                # The snapshot makes earlier entries obsolete, and nothing is reported before it is durable.
                 snapshot, entries = write.snapshot, []
             if write.entries:
                 entries = _overwrite(entries, write.entries)
@@ -146,7 +154,7 @@ class LogWriter:
 
 
 def _overwrite(entries: list[Entry], newer: list[Entry]) -> list[Entry]:
-    """The run of entries after `newer` replaced everything from its first index on."""
+    """Return `entries` with everything from the first index of `newer` on replaced by `newer`."""
     if not entries:
         return newer
     keep = newer[0].index - entries[0].index

@@ -1,1 +1,9 @@
-"""The members of the cluster: founding it, letting nodes in and out, and listening to members only."""
+"""Cluster membership.
+
+bootstrap.py, founding.py, new_log.py  whether a node without data founds a cluster or waits for one
+administration.py, changes.py          requests to list or change the members
+admission.py, durable_positions.py     which senders are trusted; detection of wiped or copied disks
+data_loss.py                           exits so that a node that has lost data is rebuilt
+reconciler.py, key_exchange.py         keeping the roster and its public keys up to date
+upgrade.py                             the format versions that each member supports
+"""

@@ -1,17 +1,19 @@
-"""Requests about the members, from the api process of any node to the leader and back.
+"""Routes admin requests about the members from any node's api process to the leader, and the replies back.
 
     members_here   answered by this node
     members        answered by the leader
-    change         made by the leader; answered once it is committed and the membership simple
-    transfer       done by the leader; answered once another node leads
-    versions       answered by this node: the formats in use, and what stands in the way of newer ones (upgrade.py)
+    change         made by the leader; answered once it is committed and the membership is not joint
+    transfer       made by the leader; answered once another node leads
+    versions       answered by this node: the formats in use, and the obstacles to newer ones (upgrade.py)
     upgrade        refused by this node, or made by the leader; answered like a change
 
-A request waits here until a leader is known, then goes there (ADMIN) until it is answered; when a second passes, or the
-leader changes, it goes again, marked as such: done is then not an error. A change is also answered when this node's own
-log shows that it was made, so nothing depends on the leader that made it, which may have removed itself. Past the
-api's deadline a change or transfer that went out is dropped silently: its outcome is unknown here. So is at once what
-comes again to give a node an id that was given before: perhaps it was done, and the node removed since.
+A request waits here until a leader is known, and is then forwarded (ADMIN). It is resent every second and after a
+change of leader, marked as a retry, for which "already done" is not an error. A change is also answered when this
+node's own log shows its effect, so the reply does not depend on the leader, which may have removed itself.
+
+A change or transfer that was sent and passes the api's deadline is dropped without a reply, because its outcome is
+unknown. So is, immediately, a retry that would add a node under an id that was assigned before: it may have succeeded,
+and the node may have been removed since.
 """
 
 from __future__ import annotations
@@ -48,7 +50,10 @@ _RESEND_NS = NS_PER_S
 
 @dataclass(slots=True)
 class PendingAdminRequest:
-    """`origin` and `number` name it everywhere; `batch` is the api's name of it, on the node that was asked."""
+    """An admin request that awaits its reply.
+
+    `origin` and `number` identify it in the cluster. `batch` identifies it to the api, and is set on the origin only.
+    """
 
     origin: NodeId
     number: int
@@ -56,30 +61,30 @@ class PendingAdminRequest:
     argument: Any
     deadline_ns: int
     refuse_at_ns: int
-    """If no leader has taken it by then."""
+    """The request is refused if no leader has received it by this time."""
     batch: tuple[int, int] | None = None
     is_retry: bool = False
-    """It went to a leader before, and may be done."""
+    """Whether it was sent to a leader before, and so may have been executed already."""
     term: int = 0
-    """The term in which a leader, perhaps this node, got it last. 0: none did."""
+    """The term in which it was last given to a leader, which may be this node, or 0 if it never was."""
     leader: NodeId = NOBODY
     resend_at_ns: int = 0
 
 
 class LeadershipView(NamedTuple):
-    """The state of the node in one turn. `roster`: of the newest membership."""
+    """This node's view of the leadership in one iteration, with the roster of the newest membership."""
 
     roster: Roster
     leads: bool
-    """This node leads a quorum and has committed in its term."""
+    """Whether this node leads a quorum and has committed an entry of its term."""
     reaches_leader: bool
-    """Another node leads that would listen to this one."""
+    """Whether this node is connected to a leader that accepts its messages."""
     unavailable_reason: Callable[[], str]
-    """Why there is no leader that could act."""
+    """Returns the error message for a request that no leader could take."""
 
 
 class AdminRequests:
-    """Owns the requests of this node's api until they are answered, and of others while this node leads."""
+    """Tracks the admin requests of this node's api until they are answered, and those of followers while it leads."""
 
     def __init__(
         self,
@@ -96,9 +101,11 @@ class AdminRequests:
         request_timeout_ms: int,
         first_number: int,
     ) -> None:
-        """`document` gives the members document, `upgrade_status` how things stand with versions; `listed` is what the
-        configuration lists, `keys_of` gives the public keys that this node's file has for a name. `first_number` should
-        be random: answers to a predecessor's requests must not fit ours.
+        """Create an empty table of requests.
+
+        `document` returns the members document, and `upgrade_status` the state of the format versions. `listed` holds
+        the members in the configuration. `keys_of` returns the public keys that this node's key file has for a name.
+        `first_number` should be random, so that replies meant for an earlier process match no request.
         """
         self._id = me
         self._raft = raft
@@ -119,7 +126,7 @@ class AdminRequests:
     # Input.
 
     def add(self, instance_id: int, batch: int, deadline_ns: int, operation: str, argument: Any, now_ns: int) -> None:
-        """ADMIN of wire/ipc.py. Raises BadRequest for an operation that there is not."""
+        """Handle ADMIN (wire/ipc.py) from the api. Raises BadRequest for an unknown operation."""
         if operation == MEMBERS_HERE:
             self._replies.send([ipc.ADMIN_DONE, instance_id, batch, self._document()])
         elif operation == VERSIONS:
@@ -129,7 +136,7 @@ class AdminRequests:
         elif operation == UPGRADE and (upgrade_status := self._upgrade_status()).obstacles:
             self._replies.refuse(
                 instance_id, batch, _not_yet(upgrade_status)
-            )  # a leader of the first release knows of none
+            )  # a leader of the first release has no upgrade
         elif len(self._requests) >= REQUESTS_MAX:
             self._replies.refuse(instance_id, batch, _too_many())
         else:
@@ -139,7 +146,9 @@ class AdminRequests:
             )
 
     def on_request(self, src: NodeId, message: Admin, now_ns: int) -> None:
-        """A follower's. Unless this node leads it is dropped: the follower asks again, somebody else if need be."""
+        """Handle a request from a follower. If this node does not lead, drop it; the follower will retry with the
+        leader.
+        """
         if self._raft.role is not Role.LEADER or (src, message.request) in self._requests:
             return
         request = PendingAdminRequest(
@@ -162,11 +171,11 @@ class AdminRequests:
                 case [str(code), str(message)]:
                     self._refuse(request, REJECTIONS.get(code, Unavailable)(message))
 
-    # One turn.
+    # One iteration of the loop.
 
     def update(self, now_ns: int, view: LeadershipView) -> None:
         raft = self._raft
-        # Finished requests are answered first: a request that begins below may undo them, and then nobody could tell.
+        # Answer finished requests first, because a request that starts below may undo their effect and hide it.
         waiting = [r for r in [*self._requests.values()] if not self._complete_if_applied(r, view.roster)]
         for request in waiting:
             is_local, is_query = request.origin == self._id, request.operation == MEMBERS
@@ -180,7 +189,9 @@ class AdminRequests:
                 self._forward(request, now_ns)
 
     def _complete_if_applied(self, request: PendingAdminRequest, roster: Roster) -> bool:
-        """Its effect is there, whatever became of the leader that made it."""
+        """Answer `request` if its outcome is visible here, even if its leader is gone. Return whether it was
+        answered.
+        """
         raft = self._raft
         is_settled = raft.is_membership_committed and not raft.membership.is_joint
         if request.operation == UPGRADE:
@@ -228,17 +239,18 @@ class AdminRequests:
             self._refuse(request, error)
 
     def _change(self, request: PendingAdminRequest, view: LeadershipView, now_ns: int) -> None:
-        """Propose it, once earlier proposals are through."""
+        """Propose the membership change or upgrade, once earlier changes are complete."""
         raft = self._raft
         in_progress = not raft.is_membership_committed or raft.membership.is_joint
         if in_progress and request.term == raft.term and request.leader == self._id:
-            return  # perhaps this very one: only what comes of it can answer
+            return  # the change in progress may be this one, so wait for its outcome
         if in_progress or raft.transferring != NOBODY:
             if now_ns >= request.refuse_at_ns:
                 raise ChangeRefused("another change of the members or of the leader is under way")
             return
         if (request.is_retry or request.term) and changes.reuses_node_id(request.argument, view.roster):
-            # Done before, and undone by a later request? The node would never be listened to: its disk is retired.
+            # It may have been executed and then undone. The node's log id would be retired, so it could never take
+            # part.
             del self._requests[request.origin, request.number]
             return
         try:
@@ -251,7 +263,7 @@ class AdminRequests:
             self._mark_sent(request, now_ns)
 
     def _plan(self, request: PendingAdminRequest, roster: Roster) -> PlannedChange:
-        """Raises Rejected."""
+        """Return the membership change that `request` asks for. Raises Rejected."""
         if request.operation == CHANGE:
             return changes.plan(request.argument, self._raft.membership, roster, self._listed, self._keys_of)
         upgrade_status = self._upgrade_status()
@@ -271,7 +283,7 @@ class AdminRequests:
         elif raft.transferring == NOBODY:
             raise Unavailable(f"leadership was not taken over in time; node {self._id} still leads")
 
-    # Answers.
+    # Replies.
 
     def _complete(self, request: PendingAdminRequest, document: Any) -> None:
         self._requests.pop((request.origin, request.number), None)

@@ -1,22 +1,23 @@
-"""Decides which senders this node listens to: members with the disk that the cluster knows, and others in part.
+"""Decides which senders this node trusts: members whose disk the cluster knows, and to a limited extent others.
 
-A quorum is only worth something if every member still has the votes and entries that it once vouched for. So
-*assertions* (votes, acknowledgements) count only if the sender is a member and its log id is the one that the roster
-binds to its node id: a wiped disk has another. *Requests* for a vote and a leader's orders harm nobody, and may come
-from a member that this node has not been told of yet: a newer membership, or a disk that was admitted anew (thesis
-§4.2.1, etcd#10998). From an old copy of a disk, or a removed one, nothing counts; not even the vote that it would give
-itself. Another cluster's frames mean nothing here.
+A quorum is only meaningful if every member still has the votes and entries that it acknowledged. So *assertions*
+(votes, acknowledgements) are accepted only from a member whose log id is the one that the roster binds to its node id;
+a wiped disk has a different one. Vote *requests* and a leader's messages are harmless, and may come from a member that
+this node does not know yet, because of a newer membership or a readmitted disk (thesis §4.2.1, etcd#10998). Nothing is
+accepted from an old copy of a disk or from a removed node, not even its vote for itself. Frames of another cluster are
+ignored.
 
-A sender that is not a member in good standing is told so by a NOTICE, at most once a second. A node that is told so by
-a member stops campaigning and voting (`is_silenced`), still follows, and says so in its status. The notice is void once
-the node's own log holds a later membership that knows it well; that of an old copy lasts as long as its log.
+A sender that is not a member in good standing gets a NOTICE, at most once a second. A node that receives one from a
+member stops campaigning and voting (`is_silenced`), keeps following, and shows the notice in its status. The notice
+expires once the node's own log has a later membership in which it is in good standing. The notice for an old copy lasts
+as long as that log.
 
-A program that lacks a version in use (vaultdb/versions.py) would drop messages that it does not understand, so its own
-do not count either. One that never named the formats that it understands may be of the first release, and is told by a
-NOTICE; the others end by themselves when they hear the versions in use.
+A program that lacks a format version in use (vaultdb/versions.py) would drop messages that it does not understand, so
+its own are not accepted either. One that never announced its versions may be of the first release, and gets a NOTICE.
+Later releases exit by themselves when they learn the versions in use.
 
-Until a cluster is formed there is nothing to compare with. A disk that is wiped before a leader has bound its
-log id, and before that binding has reached the next leader, is not recognised.
+Until a cluster is formed, there is nothing to compare with. A wiped disk goes undetected if it is wiped before a leader
+has bound its log id and that binding has reached the next leader.
 """
 
 from __future__ import annotations
@@ -39,24 +40,28 @@ from vaultdb.versions import Versions
 _NOTICE_INTERVAL_NS = NS_PER_S
 _SENDERS_MAX = 256
 _FORGET_AFTER_NS = 10 * NS_PER_S
-"""A sender that does not belong here and was not heard for so long is forgotten."""
+"""A refused or foreign sender is forgotten after this long without a frame from it."""
 RECOVERY_HINT = (
     "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/backup.md)"
 )
-"""For a cluster that has lost a majority for good: it can neither remove nor add members."""
+"""The advice for a cluster that has permanently lost a majority, and so can neither remove nor add members."""
 
 
 class Trust(Enum):
+    """The extent to which the items of a sender are accepted."""
+
     MEMBER = "member"
     REQUESTS_ONLY = "asker"
-    """Its requests and its orders as a leader count, its assertions do not."""
+    """Its vote requests and its messages as a leader are accepted, but not its votes and acknowledgements."""
     IGNORED = "outcast"
-    """It belongs to this cluster, but nothing that it says counts."""
+    """It belongs to this cluster, but none of its Raft messages are accepted."""
     FOREIGN = "foreign"
     """It belongs to another cluster."""
 
 
 class ExclusionReason(IntEnum):
+    """The reason why a sender is not a member in good standing. NOTICE items carry these numbers."""
+
     OLD_COPY = 1
     WIPED = 2
     REMOVED = 3
@@ -64,9 +69,10 @@ class ExclusionReason(IntEnum):
 
 
 _CERTAIN = frozenset({ExclusionReason.OLD_COPY, ExclusionReason.TOO_OLD})
-"""Reasons that hold whatever happens to the newest membership, because the versions in use are committed. A peer that
-has not yet been heard to name the versions it understands repeats them when it is told that it is refused. Until then
-its vote may be the one that is missing.
+"""The reasons that are reported even if the newest membership is uncommitted, because they do not depend on it.
+
+The versions in use are always committed. A peer whose version announcement was missed repeats it when it gets the
+notice; until then, its vote may be the one that is missing.
 """
 _ACCEPTED_ITEMS: dict[Trust, frozenset[type[PeerItem]]] = {
     Trust.REQUESTS_ONLY: frozenset(
@@ -76,38 +82,42 @@ _ACCEPTED_ITEMS: dict[Trust, frozenset[type[PeerItem]]] = {
     Trust.FOREIGN: frozenset(),
 }
 _CAMPAIGN_ITEMS = frozenset({VoteRequest, TimeoutNow})
-"""A silenced node does not answer these."""
+"""The items that a silenced node ignores."""
 
 
 class _Assessment(NamedTuple):
+    """How far a sender is trusted, and the reason to report to it if it is excluded."""
+
     sender: Sender
     trust: Trust
     reason: ExclusionReason | None
 
 
 class Admission:
-    """Owns the judgement of every sender, and the notice that this node got itself."""
+    """Assesses every sender, and holds the notice that this node has received itself, if any."""
 
     def __init__(self, me: Sender, durable_positions: PositionTable) -> None:
-        """`me`: how this node introduces itself, but for the cluster id."""
+        """`me` is this node's identity in frames, without the cluster id."""
         self._me = me
         self._durable_positions = durable_positions
         self._membership = Membership(())
         self._index = 0
         self._roster = UNFORMED
         self._in_use = versions.FIRST
-        """Once it is committed, like the next two."""
+        """The format versions in use. This and the next two attributes come from the committed roster."""
         self._cluster_id = ""
-        """A leader that was cut off while it formed the cluster may have thought of another."""
+        """Only a committed id counts, because a leader that was cut off while founding may have chosen another."""
         self._retired: frozenset[str] = frozenset()
-        """Until their retirement is committed the cluster may need their votes, and ask for them."""
+        """The retired log ids. Until a retirement is committed, the cluster may still need that log's vote."""
         self.peer_versions = PeerVersions(me)
         self._assessments: dict[NodeId, _Assessment] = {}
         self._log_ids: dict[NodeId, str] = {me.src: log_id_text(me.log_id)}
         self._next_notice_ns: dict[NodeId, int] = {}
         self._notice: Notice | None = None
         self._foreign: dict[NodeId, tuple[str, int]] = {}
-        """The nodes that belong to another cluster of this name: its id, and when they were heard last."""
+        """The nodes of another cluster with the same name, each with that cluster's id and the time of its last
+        frame.
+        """
         self._refusal_condition = LoggedCondition(
             "a node is not listened to", "a node that was not listened to is gone", level="error"
         )
@@ -122,7 +132,7 @@ class Admission:
             level="error",
         )
         self.dropped_total = 0
-        """Items that did not count."""
+        """The number of items that were not accepted."""
 
     @property
     def me(self) -> Sender:
@@ -135,17 +145,17 @@ class Admission:
 
     @property
     def membership(self) -> Membership:
-        """The membership by which senders are judged."""
+        """The membership against which senders are assessed."""
         return self._membership
 
     @property
     def log_ids(self) -> dict[NodeId, str]:
-        """The id of the log that each node spoke with last, this node included."""
+        """The log id that each node last used in a frame, including this node's."""
         return self._log_ids
 
     @property
     def notice(self) -> str | None:
-        """Why this node is not listened to; None while nobody says so."""
+        """The reason why the cluster ignores this node, or None if it has received no notice."""
         return None if self._notice is None else self._notice.message
 
     @property
@@ -160,8 +170,9 @@ class Admission:
     def membership_changed(
         self, membership: Membership, index: int, roster: Roster, committed_roster: Roster | None = None
     ) -> None:
-        """The newest membership, or the newest committed one, is another. `committed_roster`: the roster of the latter;
-        None: they are one and the same.
+        """Reassess all senders, because the newest membership or the newest committed one has changed.
+
+        `roster` belongs to the newest membership. `committed_roster` is None if that one is committed.
         """
         committed = committed_roster or roster
         self._cluster_id, self._retired, self._in_use = (
@@ -178,9 +189,9 @@ class Admission:
         own = self._assess(self.me)
         is_removed_for_good = own.reason is ExclusionReason.REMOVED and committed_roster is None
         if own.reason is ExclusionReason.OLD_COPY:
-            self._silence(self._make_notice(own, self.me))  # an earlier process was told so
+            self._silence(self._make_notice(own, self.me))  # an earlier process received that notice
         elif own.reason is ExclusionReason.WIPED or is_removed_for_good:
-            # Void as soon as the log no longer says so.
+            # With index 0, the notice expires as soon as the log no longer supports it.
             self._silence(self._make_notice(own, self.me)._replace(index=0))
         elif own.reason is None and self._is_obsolete(self._notice, index):
             self._notice = None
@@ -188,7 +199,7 @@ class Admission:
     # Senders.
 
     def trust_of(self, sender: Sender) -> Trust:
-        """Cheap for a sender that has not changed."""
+        """Return how far `sender` is trusted. The result is cached while the sender's identity stays the same."""
         assessment = self._assessments.get(sender.src)
         if assessment is None or assessment.sender != sender or self._is_found_stale(assessment):
             if len(self._assessments) >= _SENDERS_MAX:
@@ -199,9 +210,9 @@ class Admission:
         return assessment.trust
 
     def on_versions(self, sender: Sender, announcement: VersionAnnouncement) -> None:
-        """Take note of the formats that its program understands.
+        """Record the format versions that the sender supports.
 
-        Raises WrongRelease when this node's own program does not know those in use.
+        Raises WrongRelease if its cluster uses versions that this program does not support.
         """
         self.peer_versions.on_announcement(sender, announcement)
         self._assessments.pop(sender.src, None)
@@ -209,11 +220,13 @@ class Admission:
             check_announcement(announcement)
 
     def _is_found_stale(self, assessment: _Assessment) -> bool:
-        """It runs on an old copy, but the position that shows it was heard of only after it was judged."""
+        """Return whether a durable position that arrived after the assessment shows that the sender runs on an old
+        copy.
+        """
         return assessment.trust is not Trust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
 
     def _forget_senders(self) -> None:
-        """There are not so many nodes: somebody invents them."""
+        """Clear the per-sender state. No cluster has this many nodes, so the ids must be made up."""
         self._assessments.clear()
         self.peer_versions.retain({self._me.src, *self._membership.nodes})
         self._foreign.clear()
@@ -221,12 +234,12 @@ class Admission:
         self._log_ids = {self._me.src: log_id_text(self._me.log_id)}
 
     def accepts(self, trust: Trust, item: PeerItem) -> bool:
-        """Whether this node listens to an item from a sender of that standing. Counts those that it drops."""
+        """Return whether `item` is accepted from a sender with this level of trust, and count it if it is not."""
         if trust is Trust.MEMBER and self._notice is None:
             return True
         is_accepted = trust is Trust.MEMBER or type(item) in _ACCEPTED_ITEMS[trust]
         if trust is Trust.IGNORED and type(item) is Notice and item.reason == ExclusionReason.TOO_OLD:
-            # It is only answered with what this program understands, and two may take each other for too old.
+            # This only triggers a version announcement, and two nodes may each consider the other too old.
             is_accepted = True
         if self.is_silenced and type(item) in _CAMPAIGN_ITEMS:
             is_accepted = False
@@ -234,8 +247,10 @@ class Admission:
         return is_accepted
 
     def notice_for(self, sender: Sender, now_ns: int, *, is_committed: bool) -> Notice | None:
-        """The notice for a sender that is no member in good standing; None if there is nothing to tell, or it was told
-        within the last second, or the membership that says so is not committed and may be taken back.
+        """Return the notice to send to a sender that is not a member in good standing.
+
+        Return None if there is no reason to report, if one was sent within the last second, or if the reason depends on
+        a membership that is not committed yet.
         """
         assessment = self._assessments.get(sender.src)
         if assessment is None or assessment.trust is Trust.MEMBER or now_ns < self._next_notice_ns.get(sender.src, 0):
@@ -254,7 +269,7 @@ class Admission:
         return notice
 
     def update(self, now_ns: int) -> None:
-        """Begin and end the conditions in the log."""
+        """Log the beginning and end of exclusions."""
         if self.is_silenced:
             self._exclusion_condition.report(True, now_ns, sentence=self.notice)
         else:
@@ -264,7 +279,7 @@ class Admission:
 
     @property
     def has_lost_majority(self) -> bool:
-        """So many voters speak with another disk than the cluster knows, or an old one: the rest is no majority."""
+        """Whether so many voters have a wiped disk or an old copy that the others are no majority."""
         lost = {
             src
             for src, assessment in self._assessments.items()
@@ -273,7 +288,7 @@ class Admission:
         return not has_quorum(self._membership.voter_sets, {*self._membership.nodes} - lost)
 
     def foreign(self, now_ns: int) -> list[dict[str, Any]]:
-        """The nodes that spoke lately and belong to another cluster of the same name, and its id."""
+        """Return the id and cluster id of each node of another cluster with the same name that was heard recently."""
         heard_after_ns = now_ns - _FORGET_AFTER_NS
         return [
             {"id": node, "cluster_id": cluster_id}
@@ -294,10 +309,10 @@ class Admission:
         if log_id in roster.retired:
             trust = Trust.IGNORED if log_id in self._retired else Trust.REQUESTS_ONLY
             return _Assessment(sender, trust, ExclusionReason.REMOVED)
-        # A leader or candidate has the cluster's id in its log once members have changed or were bound.
+        # A leader or candidate knows the cluster id once members have changed or log ids were bound.
         newer = Trust.REQUESTS_ONLY if sender.cluster_id else Trust.IGNORED
         if nodes and src not in nodes:
-            # Another log id may be of a member that this log does not reach to.
+            # A different log id may belong to a member that was added after the end of this node's log.
             was_member = member is not None and member.log_id == log_id
             return _Assessment(sender, newer, ExclusionReason.REMOVED if was_member else None)
         if member is not None and member.log_id not in ("", log_id):
@@ -305,7 +320,7 @@ class Admission:
         return _Assessment(sender, Trust.MEMBER, None)
 
     def _missing_versions(self, sender: Sender) -> str:
-        """The versions in use that its program does not know."""
+        """Describe the format versions in use that the sender's program lacks, or return "" if it has all."""
         return versions.describe_unsupported(self.peer_versions.program_of(sender).newest, self._in_use)
 
     def _make_notice(self, assessment: _Assessment, sender: Sender) -> Notice:
@@ -322,19 +337,21 @@ class Admission:
             f" {sender.start_term}, index {sender.start_index}, and had promised more; {when_copied}",
             ExclusionReason.WIPED: f"{node} has another log (incarnation {log_id_text(sender.log_id)}) than the one"
             f" that the cluster knows it by; {when_wiped}",
-            ExclusionReason.REMOVED: f"{node} is not a member of the cluster any more; stop it, or wipe its data directory and"
-            " add it again",
-            ExclusionReason.TOO_OLD: f"{node} runs a release that does not know {self._missing_versions(sender)}, which the cluster uses;"
-            " install the release of the other nodes",
+            ExclusionReason.REMOVED: f"{node} is not a member of the cluster any more; stop it, or wipe its data"
+            " directory and add it again",
+            ExclusionReason.TOO_OLD: f"{node} runs a release that does not know {self._missing_versions(sender)},"
+            " which the cluster uses; install the release of the other nodes",
         }[assessment.reason]
         return Notice(sender.instance_id, self._index, assessment.reason, message)
 
     # This node.
 
     def on_notice(self, notice: Notice) -> None:
-        """A member objects to this node. Only if it means this process, and knows of a later membership than this
-        node's own log; or of the same one, which has removed it: then it is committed, and until it was, this node's
-        log might have been needed (thesis §4.2.2).
+        """Silence this node if a member's notice is addressed to this process and is not outdated.
+
+        The notice must concern an old copy, or refer to a later membership than this node's log has. The same
+        membership is enough if it removes this node: the notice then proves that it is committed, and until then this
+        node's log might have been needed (thesis §4.2.2).
         """
         is_newer = notice.index > self._index or (notice.index == self._index and self._is_removed)
         if notice.instance_id == self._me.instance_id and (notice.reason == ExclusionReason.OLD_COPY or is_newer):
@@ -344,7 +361,9 @@ class Admission:
 
     @staticmethod
     def _is_obsolete(notice: Notice | None, index: int) -> bool:
-        """Whether the notice is older than the membership of `index`, which knows this node well."""
+        """Return whether `notice` is superseded by the membership at `index`, in which this node is in good
+        standing.
+        """
         return notice is not None and notice.reason != ExclusionReason.OLD_COPY and notice.index < index
 
     @property

@@ -1,7 +1,7 @@
-"""The first moments of a node without a log: it asks the others whether there is a cluster (founding.py).
+"""The startup of a node without a log, which asks the other nodes whether a cluster exists (founding.py).
 
-That has a loop and sockets of its own, which are closed before the driver's are made; the others reconnect as they do
-after any restart. The api process gets its own socket only when this takes long: then it is told why.
+This phase has its own loop and sockets. They are closed before the driver's are opened, and the peers reconnect as
+after any restart. The socket for the api process is opened only if the phase takes long, to explain the delay.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from vaultdb.wire import ipc, sockets
 from vaultdb.wire.codec import unpack
 
 _EXPLAIN_AFTER_NS = 500 * NS_PER_MS
-"""All nodes that start together have answered by then."""
+"""The delay is logged and explained to the api after this long. Nodes that start together answer sooner."""
 
 
 def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink) -> Membership | None:
-    """The membership with which the empty log of `node` begins; None when the process is told to stop meanwhile.
+    """Return the membership with which the empty log of `node` begins, or None if the process is stopped meanwhile.
 
-    `log_id`: of that log. The others may remember the node by it from now on. Raises AddressTaken;
-    WrongRelease when the cluster that is there uses what this program does not know.
+    `log_id` is the id of that log, by which the peers may know the node from now on. Raises AddressTaken, or
+    WrongRelease if an existing cluster uses formats that this program does not support.
     """
     context: zmq.Context[sockets.Socket] = zmq.Context()
     try:
@@ -48,6 +48,8 @@ def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink)
 
 
 class _Bootstrap:
+    """The event loop that runs until `FoundingDecision` has decided."""
+
     def __init__(self, node: NodeConfig, log_id: int, context: zmq.Context[sockets.Socket]) -> None:
         self._node = node
         self._context = context
@@ -103,7 +105,7 @@ class _Bootstrap:
             self._logger.info("a cluster is founded", voters=membership.voters)
 
     def _explain(self) -> None:
-        """Tell the log, once for each state of things, and the api why this node waits."""
+        """Start answering the api, and log why this node is waiting whenever the reason changes."""
         if self._local is None:
             self._local = sockets.bind_router(self._context, self._node.consensus_endpoint)
             self._waiter.add(self._local)
@@ -119,7 +121,7 @@ class _Bootstrap:
         return sockets.try_send(self._local, ipc.API, message)
 
     def _reply_to_api(self, local: sockets.Socket) -> None:
-        """Storage, which subscribes here too, does so again when the driver is there."""
+        """Answer STATUS and refuse other requests. Storage is ignored; it subscribes again once the driver runs."""
         for frames in sockets.drain(local):
             if frames[0] != ipc.API:
                 continue
@@ -136,7 +138,7 @@ class _Bootstrap:
                     self._replies.refuse(instance_id, batch, Unavailable(self._founding.description))
 
     def _status(self) -> dict[str, Any]:
-        """The fields that the driver would tell of an empty log, and why there is no driver."""
+        """Return the status that the driver would report for an empty log, with the reason for waiting."""
         return {
             "role": "waiting",
             "term": 0,

@@ -1,4 +1,4 @@
-"""Turns requests about the members into changes of the membership and its roster. Plain functions on plain values."""
+"""Turns admin requests into changes of the membership and its roster. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ADDRESS_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")
 
 
 class PlannedChange(NamedTuple):
-    """A proposal: the changes for the core, and the roster that goes with them."""
+    """The changes to propose to the Raft core, and the roster that goes with them."""
 
     changes: list[Change]
     roster: Roster
@@ -37,11 +37,13 @@ def plan(
     listed: Mapping[NodeId, RosterMember] = MappingProxyType({}),
     keys_of: Callable[[str], Sequence[str]] = lambda _: (),
 ) -> PlannedChange:
-    """`argument`: the list of maps of ipc.ADMIN's "change". `listed`: the leader's configuration, which it
-    publishes. `keys_of`: the public keys that the leader's file has for a name.
+    """Validate a "change" request, whose `argument` is a list of maps (ipc.ADMIN), and return what to propose.
 
-    Raises BadRequest when it is malformed, NotFound for an unknown id, ChangeRefused when it makes no sense,
-    ChangeNotYet for a new voter whose log is not bound yet. The core decides whether else it can be done now.
+    `listed` holds the members in the leader's configuration, which it publishes in the roster. `keys_of` returns the
+    public keys that the leader's key file has for a name.
+
+    Raises BadRequest if the request is malformed, NotFound for an unknown id, ChangeRefused if it makes no sense, and
+    ChangeNotYet for a new voter whose log id is not bound yet. The Raft core checks the remaining preconditions.
     """
     if not roster.cluster_id:
         raise ChangeRefused("the cluster is still being formed; try again")
@@ -71,14 +73,14 @@ def plan(
 
 
 def is_in_effect(argument: Any, membership: Membership, roster: Roster) -> bool:
-    """Whether everything that `argument` asks for is so; not, if it is malformed."""
+    """Return whether all changes in `argument` have taken effect. Return False if it is malformed."""
     if not isinstance(argument, list) or not all(isinstance(fields, dict) for fields in argument):
         return False
     return all(_is_applied(fields, membership, roster) for fields in argument)
 
 
 def reuses_node_id(argument: Any, roster: Roster) -> bool:
-    """Whether `argument` asks to add a node under an id that some node has, or had."""
+    """Return whether `argument` adds a node under an id that has been assigned before."""
     if not isinstance(argument, list) or not all(isinstance(fields, dict) for fields in argument):
         return False
     ids = [fields.get("id") for fields in argument if fields.get("change") == _ADD]

@@ -1,6 +1,6 @@
-"""Ends a node that lacks the data that it once had, if it may be rebuilt without an operator.
+"""Makes a node that has lost its data exit, so that the supervisor rebuilds it, if `cluster.auto_rebuild` is on.
 
-Without that, such a node goes on beside the cluster, and waits for `vaultdb rebuild`.
+Otherwise such a node keeps running without a vote, and waits for `vaultdb rebuild`.
 """
 
 from __future__ import annotations
@@ -11,20 +11,21 @@ from vaultdb.errors import CorruptData
 from vaultdb.runtime.clock import NS_PER_S
 
 _CONFIRM_AFTER_NS = 5 * NS_PER_S
-"""A leader that has just been told of a new disk may object to it for a moment."""
+"""Notices must continue for this long, because a leader may briefly object to a disk that has just been readmitted."""
 _SILENCE_NS = 3 * NS_PER_S
-"""A leader objects every second."""
+"""A gap this long ends a series of notices. A leader sends one every second."""
 
 
 class DataLossDetector:
+    """Raises CorruptData once the leader has repeatedly reported that this node's data is lost."""
+
     def __init__(self, *, auto_rebuild: bool) -> None:
-        """`auto_rebuild`: the node is rebuilt when it ends."""
         self._auto_rebuild = auto_rebuild
         self._since_ns = self._last_notice_ns = -_SILENCE_NS
         self._message = ""
 
     def on_notice(self, notice: Notice, now_ns: int) -> None:
-        """The leader objects to this node."""
+        """Record a notice from the leader, if it says that this node has lost data."""
         if notice.reason not in (ExclusionReason.WIPED, ExclusionReason.OLD_COPY):
             return
         if now_ns - self._last_notice_ns >= _SILENCE_NS:
@@ -32,6 +33,8 @@ class DataLossDetector:
         self._last_notice_ns, self._message = now_ns, notice.message.partition(";")[0]
 
     def check(self) -> None:
-        """Raises CorruptData once the leader has objected for long enough."""
+        """Raise CorruptData if the leader has reported the loss for long enough, and the node is rebuilt
+        automatically.
+        """
         if self._auto_rebuild and self._last_notice_ns - self._since_ns >= _CONFIRM_AFTER_NS:
             raise CorruptData(f"this node has lost data: {self._message}")

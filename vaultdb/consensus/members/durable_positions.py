@@ -1,18 +1,18 @@
-"""The positions up to which the cluster's logs are known to be durable, so that an old copy of a disk is recognised.
+"""Tracks how far each member's log is known to be durable, to detect a node that runs on an old copy of its disk.
 
-A node that acknowledges entries, or grants a vote, asserts that its disk holds a position (term, index). Terms never go
-back, and a log is shortened only in a later term, so a disk's positions only grow. A process that starts below a
-position that an earlier process asserted of the same log runs on an old copy of the disk. It may have forgotten votes
+A node that acknowledges entries or grants a vote asserts that its disk holds a position (term, index). Terms never
+decrease, and a log is shortened only in a later term, so the positions of a disk only grow. A process that starts below
+a position which an earlier process asserted for the same log therefore runs on an old copy. It may have forgotten votes
 and entries that others rely on.
 
     log_id → (instance_id, term, index)
 
-`instance_id` names the process that asserted the position: its own start lies below that, and means nothing. Each node
-notes the positions that it hears. A leader shares its table once a second, and the table lies beside the hard state in
-the log (`notes`). So positions of the last second before a leader's death can be missing.
+`instance_id` identifies the process that asserted the position. That process itself started below it, which is normal.
+Each node records the positions that it receives. The leader shares its table once a second, and the table is stored
+with the hard state in the log (`notes`). So the positions of the last second before a leader dies can be missing.
 
-An old copy that is told so follows the leader all the same, and its next process starts from the leader's term. That
-would make it look sound, so it writes at once into its own table a position that its log can never reach.
+An old copy that has received a notice still follows the leader, so its next process would start at the leader's term
+and look sound. To prevent that, it immediately stores a position for itself that no log can ever reach.
 """
 
 from __future__ import annotations
@@ -33,16 +33,18 @@ _NO_INSTANCE = 0
 
 
 class DurablePosition(NamedTuple):
+    """A position that the process `instance_id` asserted to be durable in its log."""
+
     instance_id: int
     term: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
 
 
 class PositionTable:
-    """Owns the table. Rows only grow."""
+    """The highest known durable position of each log. Positions never decrease."""
 
     def __init__(self, notes: bytes = b"") -> None:
-        """`notes`: the result of `notes()` in an earlier process; those of another version are ignored."""
+        """`notes` is the result of `notes()` in an earlier process. Notes in another format are ignored."""
         self._rows: dict[int, DurablePosition] = {}
         try:
             match unpack(notes) if notes else None:
@@ -51,12 +53,12 @@ class PositionTable:
         except BadRequest:
             pass  # written by another release
         self.is_changed = False
-        """Since `notes` was last called."""
+        """Whether the table has changed since `notes` was last called."""
         self.is_urgent = False
-        """`notes` should be written at once."""
+        """Whether `notes` should be written to the log immediately."""
 
     def record(self, log_id: int, instance_id: int, term: int, index: int) -> None:
-        """The process `instance_id` asserted that the log `log_id` is durable up to (term, index)."""
+        """Record that the process `instance_id` asserted that the log `log_id` is durable up to (term, index)."""
         position = self._rows.get(log_id)
         if (position is None and len(self._rows) < _ROWS_MAX) or (
             position is not None and (term, index) > position[1:]
@@ -65,12 +67,12 @@ class PositionTable:
             self.is_changed = True
 
     def mark_old_copy(self, log_id: int) -> None:
-        """That log is an old copy, whatever becomes of it."""
+        """Mark the log `log_id` permanently as an old copy."""
         self.record(log_id, _NO_INSTANCE, _BEYOND_ALL_TERMS, 0)
         self.is_urgent = self.is_urgent or self.is_changed
 
     def is_ahead_of(self, sender: Sender) -> bool:
-        """Whether an earlier process of the sender's log asserted more than the sender started from."""
+        """Return whether an earlier process with the sender's log asserted more than the sender had at its start."""
         position = self._rows.get(sender.log_id)
         if position is None or position.instance_id == sender.instance_id:
             return False
@@ -81,7 +83,7 @@ class PositionTable:
             self.record(log_id, instance_id, term, index)
 
     def retain(self, log_ids: Collection[int]) -> None:
-        """Forget all but these."""
+        """Remove the positions of all logs other than `log_ids`."""
         for log_id in self._rows.keys() - log_ids:
             del self._rows[log_id]
             self.is_changed = True

@@ -1,17 +1,17 @@
-"""Decides whether a node without a log founds a cluster, or waits for one that is there.
+"""Decides whether a node without a log founds a cluster, or waits for an existing one.
 
-Two clusters of one name would answer the same clients differently. So a node whose log holds nothing asks the nodes of
-its configuration first. Every frame between nodes names the cluster that its sender belongs to, if any:
+Two clusters with the same name would give the same clients different answers. So a node with an empty log first asks
+the nodes in its configuration. Every frame carries the id of its sender's cluster, if it has one:
 
-    a cluster is named                          it is not founded again: the node waits until its leader sends the log
-    all answer, none names one                  they found it now
-    a majority answers, the others are silent   it founds after `timeout_ns`, or once one of the others has founded
-    one does not know this node's key           it may have a cluster, so the node waits as if one were named
+    a node reports a cluster                  wait until that cluster's leader sends the log
+    all answer, and none has a cluster        found it now
+    a majority answers, the rest is silent    found it after `timeout_ns`, or once another node has founded it
+    a node does not know this node's key      wait, because that node may have a cluster
 
-After a restart a node names its cluster only when it knows again that the id was committed. But every frame also tells
-whether its sender began with entries, and only clusters have those.
+After a restart, a node reports its cluster id only once it knows again that the id is committed. But every frame also
+shows whether its sender started with entries, which implies that a cluster exists.
 
-A leader sends the log to members only. So a node that is no member of the cluster that it hears of waits to be added.
+A leader sends the log to members only, so a node that is not a member of the existing cluster waits to be added.
 """
 
 from __future__ import annotations
@@ -27,38 +27,39 @@ from vaultdb.raft.messages import KINDS, NodeId
 from vaultdb.raft.quorum import majority
 
 _RAFT_ITEMS = frozenset({*KINDS, Offer})
-"""Nodes say these to members of their group only."""
+"""The items that a node sends only to members of its own Raft group."""
 UNKNOWN = "unknown"
-"""Stands for a cluster's id while a node that has entries does not name it."""
+"""The placeholder for the cluster id of a node that has entries but does not report an id."""
 
 
 class FoundingDecision:
-    """Pure: the caller passes it the others' frames and the time."""
+    """Makes the decision from the frames and the time that the caller passes in. It does no I/O."""
 
     def __init__(self, me: NodeId, names: dict[NodeId, str], now_ns: int, timeout_ns: int) -> None:
-        """`names`: of the nodes that the configuration lists, this one included."""
+        """`names` holds the names of all nodes in the configuration, including this one."""
         self._me = me
         self._names = names
         self._timeout_ns = timeout_ns
         self._last_change_ns = now_ns
         self._cluster_ids: dict[NodeId, str] = {}
-        """The cluster that each node named last; empty: none."""
+        """The cluster id that each node last reported, or "" if it has no cluster."""
         self._is_founded = False
-        """One of the listed nodes has founded, and counts this one among the members."""
+        """Whether a configured node has just founded the cluster, with this node as a member."""
         self._is_member = False
-        """A cluster that is there counts this node among its members."""
+        """Whether an existing cluster has this node as a member."""
         self.rejected_by: Collection[NodeId] = ()
         """The nodes that are running but do not know the key of this one."""
 
     def on_frame(self, frame: PeerFrame, now_ns: int) -> None:
-        """Raises WrongRelease when a cluster is there that uses what this program does not know: it would understand
-        nothing else of what that says.
+        """Record what `frame` shows about its sender's cluster.
+
+        Raises WrongRelease if that cluster uses formats that this program does not support.
         """
         src, cluster_id = frame.sender.src, frame.sender.cluster_id
         if cluster_id == UNFORMED.cluster_id and frame.sender.start_index > 0:
             cluster_id = UNKNOWN
         if cluster_id == UNFORMED.cluster_id and src not in self._names:
-            return  # as empty as this one, and not of this configuration
+            return  # the sender has no data either, and is not in this configuration
         if self._cluster_ids.get(src) != cluster_id:
             self._cluster_ids[src], self._last_change_ns = cluster_id, now_ns
         for item in frame.items:
@@ -70,7 +71,7 @@ class FoundingDecision:
 
     @property
     def cluster_id(self) -> str | None:
-        """The id of the cluster that is there, or UNKNOWN; None while none was heard of."""
+        """The id of the existing cluster, UNKNOWN if its id is not known, or None if there is no sign of one."""
         return next(
             (cluster_id for cluster_id in self._cluster_ids.values() if cluster_id),
             UNKNOWN if self.rejected_by else None,
@@ -78,11 +79,15 @@ class FoundingDecision:
 
     @property
     def silent(self) -> list[str]:
-        """The names of those who have not answered."""
+        """The names of the configured nodes that have not answered."""
         return [name for node, name in self._names.items() if node != self._me and node not in self._cluster_ids]
 
     def decide(self, now_ns: int) -> Membership | None:
-        """The membership with which the log begins: a founder's, or NOBODY_YET, to be told. None: not known yet."""
+        """Return the first membership of the log, or None if it is too early to decide.
+
+        A founder gets all configured nodes. A member of an existing cluster gets NOBODY_YET, and learns the rest from
+        the leader.
+        """
         if self._is_member:
             return NOBODY_YET
         if self.cluster_id is not None:
@@ -94,12 +99,14 @@ class FoundingDecision:
 
     @property
     def _is_majority(self) -> bool:
-        """This node and those that have answered are a majority of the listed nodes."""
+        """Whether this node and those that have answered are a majority of the configured nodes."""
         return len(self._names) - len(self.silent) >= majority(len(self._names))
 
     @property
     def _recovery_hint(self) -> str:
-        """Without a majority that has data the cluster takes in nobody, unless it had fewer members."""
+        """Advice to append if no majority has data, since such a cluster cannot add nodes unless it had fewer
+        members.
+        """
         empty = {self._me, *(node for node, cluster_id in self._cluster_ids.items() if not cluster_id)}
         if len(self._names) - len(empty.intersection(self._names)) >= majority(len(self._names)):
             return ""
@@ -107,7 +114,7 @@ class FoundingDecision:
 
     @property
     def description(self) -> str:
-        """The state of things, for the operator."""
+        """A message for the operator that explains what this node is waiting for."""
         cluster_id = self.cluster_id
         name = self._names[self._me]
         if self.rejected_by and not any(self._cluster_ids.values()):

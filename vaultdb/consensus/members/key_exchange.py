@@ -1,11 +1,12 @@
-"""The members tell each other their public keys, so that the membership has those which they use, and no file needs to.
+"""Members announce their public keys to each other, so that keys are rotated through the roster instead of through
+files.
 
-A node says which key it uses, and which one its file has for its next start. The leader takes both into the membership
-(reconciler.py): then the node can start with the new key, and once it has, the old one is retired, everywhere at one
-index.
+A node announces the key that it uses, and the one in its key file for its next start. The leader adds both to the
+roster (reconciler.py). The node can then restart with the new key, after which the old one is retired on all nodes at
+the same log index.
 
-It also says which keys the members have. A node whose log lags behind may not know that of the leader, which it must
-let in to get on.
+A node also announces the keys of the other members. A node whose log lags may not know the leader's key, and must
+accept the leader's connection in order to catch up.
 """
 
 from __future__ import annotations
@@ -34,16 +35,18 @@ class KeyExchange:
         self._keys = keys
         self._index = 0
         self._roster = UNFORMED
-        """The roster that was committed at that index."""
+        """The roster that was committed at `_index`."""
         self._next_reload_ns = 0
         self._local_keys = () if keys is None else keys.local_keys
         self._announced: dict[NodeId, tuple[int, Sequence[str]]] = {}
-        """The keys that each member last named as its own, with the index of the membership at that time."""
+        """The keys that each member last announced for itself, with its membership index at that time."""
 
     @property
     def announced(self) -> dict[NodeId, Sequence[str]]:
-        """The keys of each member that has named them since the membership is as it is. What was said before may be
-        out of date: a node that was cut off since would retire a key that is yet to be used.
+        """The keys of each member that has announced them since the last membership change.
+
+        Older announcements may be out of date. Using one from a node that has since been cut off could retire a key
+        that it is about to use.
         """
         if self._keys is None:
             return {}
@@ -52,11 +55,11 @@ class KeyExchange:
         }
 
     def keys_in_file(self, name: str) -> Sequence[str]:
-        """The public keys that this node's file has for `name`."""
+        """Return the public keys that this node's key file has for `name`."""
         return () if self._keys is None else self._keys.keys_in_file(name)
 
     def membership_changed(self, index: int, roster: Roster, committed_roster: Roster | None) -> None:
-        """`committed_roster`: as Admission.membership_changed has it."""
+        """Update the trusted keys. `committed_roster` is None if the newest membership, with `roster`, is committed."""
         if self._keys is None:
             return
         self._keys.membership_changed(index, roster, *([] if committed_roster is None else [committed_roster]))
@@ -70,7 +73,7 @@ class KeyExchange:
         self._broadcast()
 
     def update(self, now_ns: int) -> None:
-        """Look whether this node is to have another key."""
+        """Reload the key files once a second, and announce this node's keys if they have changed."""
         if self._keys is None or now_ns < self._next_reload_ns:
             return
         self._next_reload_ns = now_ns + _RELOAD_INTERVAL_NS
@@ -84,14 +87,16 @@ class KeyExchange:
             self.send_to(peer)
 
     def send_to(self, peer: NodeId) -> None:
-        """First on every connection, and whenever something of it has changed."""
+        """Send all known keys to `peer`. This is done on every new connection and after every change."""
         if self._keys is not None and self._roster.versions.peers >= PEERS_WITH_KEYS:
             others = {node: member.keys for node, member in self._roster.members.items() if node != self._id}
             rows = [(node, key) for node, keys in {**others, self._id: self._local_keys}.items() for key in keys]
             self._peers.send(peer, PublicKeys(self._index, rows))
 
     def on_public_keys(self, src: NodeId, message: PublicKeys, *, is_member: bool) -> None:
-        """`is_member`: in good standing. Only then it is believed which keys are its own."""
+        """Record a peer's announcement. Its own keys are recorded only if it is a member in good standing
+        (`is_member`).
+        """
         if self._keys is None or not all(is_key(key) for _, key in message.keys):
             return
         keys: dict[NodeId, list[str]] = {}

@@ -1,4 +1,4 @@
-"""Logs that begin with members: of a founder, and of a node that is made from a state and not from its history."""
+"""Creates logs that start with a membership: for the founders of a cluster, and for nodes restored from a backup."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from vaultdb.raft.state import HardState, Snapshot
 from vaultdb.versions import FIRST, Versions
 
 BASE_TERM = 1
-"""The term of the base: the same for every node that is made from this state, so that their logs match there."""
+"""The term at the base of a restored log. It is the same on all restored nodes, so that their logs match there."""
 
 
 def create_log(
@@ -29,10 +29,10 @@ def create_log(
     *,
     new_log_id: Callable[[], int] = random_log_id,
 ) -> None:
-    """Make the log of `node` in `directory`, which must hold none: durable, and without an entry.
+    """Durably create an empty log for `node` in `directory`, which must not contain one. Raises IoFailed.
 
-    It begins after `index`, where `voters` are the members of the cluster `cluster_id`, none of whom has been heard
-    yet. `in_use`: the formats that the state needs. Raises IoFailed.
+    The log begins after `index`, with `voters` as the members of the cluster `cluster_id` and no log id bound yet.
+    `in_use` holds the format versions that the restored state needs.
     """
     members = {address.id: member_of(address) for address in sorted(voters, key=lambda address: address.id)}
     roster = Roster(cluster_id, max(members) + 1, members, (), in_use)
@@ -45,9 +45,7 @@ def create_log(
 
 
 def begin_log(log: WriteAheadLog, membership: Membership) -> None:
-    """`log`, which is blank, is that of a founder from now on: durable. It is to be closed, and opened again. Raises
-    IoFailed.
-    """
+    """Durably write a founder's `membership` to the blank `log`. The caller must then reopen it. Raises IoFailed."""
     _begin(log, Snapshot(0, 0, membership))
 
 

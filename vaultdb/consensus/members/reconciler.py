@@ -1,10 +1,11 @@
-"""The leader keeps the roster true: it forms the cluster, binds log ids, follows its configuration's addresses, and
-takes in the public keys that the members have.
+"""Keeps the roster up to date while this node leads.
 
-Its configuration file may be wrong about a member, which then says otherwise: only an address at which the leader
-reaches that member gets into the roster.
+The leader assigns the cluster id, binds log ids, copies addresses from its configuration, and adds the members' public
+keys. Its configuration may be wrong about a member, so if the sources disagree, only an address at which the leader
+reaches the member enters the roster.
 
-Each is a membership entry that changes the context alone; one at a time, and only while no other change is under way.
+Each update is a membership entry that changes only the context. It is proposed only while no other change is in
+progress.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ _BACKOFF_NS = 1_000 * NS_PER_MS
 
 
 class RosterReconciler:
+    """Proposes roster updates while this node leads."""
+
     def __init__(
         self,
         node: NodeConfig,
@@ -37,7 +40,7 @@ class RosterReconciler:
         keys: KeyExchange,
         new_cluster_id: str,
     ) -> None:
-        """`new_cluster_id`: 32 random hex digits, for a cluster that has none yet."""
+        """`new_cluster_id` is used if the cluster has no id yet. It consists of 32 random hex digits."""
         self._reachability = reachability
         self._keys = keys
         self._configured_members = configured_members(node)
@@ -48,7 +51,10 @@ class RosterReconciler:
         self._logger = logger("consensus")
 
     def update(self, now_ns: int, roster: Roster) -> None:
-        """This node leads, and has committed in its term. `roster`: of the newest membership."""
+        """Propose an update if `roster`, that of the newest membership, is out of date.
+
+        Call this only on a leader that has committed an entry of its term.
+        """
         raft = self._raft
         if now_ns < self._next_ns or not raft.is_membership_committed or raft.membership.is_joint:
             return
@@ -81,6 +87,6 @@ class RosterReconciler:
             self._logger.info("roster brought up to date", index=index, cluster_id=wanted.cluster_id)
 
     def _common_versions(self) -> Versions:
-        """The newest versions that all members understand that were heard: a cluster begins with these."""
+        """Return the newest versions that all members heard so far support. A new cluster starts with these."""
         programs = map(self._admission.peer_versions.get, self._raft.membership.nodes)
         return versions.oldest_of(program.newest for program in programs if program is not None)

@@ -1,9 +1,8 @@
-"""The versions of the shared formats that each member understands, and the obstacles to newer ones
-(vaultdb/versions.py).
+"""Tracks which format versions each member supports, and what prevents an upgrade (vaultdb/versions.py).
 
-Every process says what its program understands before anything else on a connection (VERSIONS of peers/format.py); one
-that speaks without having said it understands the first versions. Newer ones are switched on by a membership entry
-whose roster names them, and are in use where that is committed.
+Every process announces its versions first on each connection (VERSIONS in peers/format.py). One that does not is
+assumed to support the first versions only. Newer versions are enabled by a membership entry whose roster names them,
+and are in use once that entry is committed.
 """
 
 from __future__ import annotations
@@ -20,22 +19,22 @@ from vaultdb.versions import FIRST, Versions
 
 
 class PeerProgram(NamedTuple):
-    """One process of a node, and its program."""
+    """The release and the newest format versions of one process of a node."""
 
     instance_id: int
     release: str = ""
-    """Empty: it has not said."""
+    """The release, or "" if the process has not announced it."""
     newest: Versions = FIRST
 
 
 class PeerVersions:
-    """Owns the statements of all nodes' processes about their programs."""
+    """Holds the latest version announcement of each node."""
 
     def __init__(self, me: Sender) -> None:
         self._all = {me.src: PeerProgram(me.instance_id, __version__, versions.NEWEST)}
 
     def program_of(self, sender: Sender) -> PeerProgram:
-        """The process that speaks. Statements of its predecessors do not count."""
+        """Return what the sending process has announced. Announcements of the node's earlier processes do not count."""
         program = self._all.get(sender.src)
         if program is None or program.instance_id != sender.instance_id:
             program = self._all[sender.src] = PeerProgram(sender.instance_id)
@@ -46,16 +45,16 @@ class PeerVersions:
         self._all[sender.src] = PeerProgram(sender.instance_id, announcement.release, understood)
 
     def get(self, node: NodeId) -> PeerProgram | None:
-        """None: it was not heard."""
+        """Return the program of `node`, or None if no frame has come from it."""
         return self._all.get(node)
 
     def retain(self, nodes: Iterable[NodeId]) -> None:
-        """Forget all others."""
+        """Forget all nodes other than `nodes`."""
         self._all = {node: self._all[node] for node in nodes if node in self._all}
 
 
 def version_announcement(in_use: Versions) -> VersionAnnouncement:
-    """The versions that this program understands, as it tells others. `in_use`: as far as this node knows."""
+    """Return this program's announcement. `in_use` holds the versions that this node knows to be in use."""
     newer = versions.to_dict(in_use)
     return VersionAnnouncement(
         __version__, [(name, newest, newer.get(name, 0)) for name, newest in versions.NEWEST._asdict().items()]
@@ -63,7 +62,9 @@ def version_announcement(in_use: Versions) -> VersionAnnouncement:
 
 
 def check_announcement(announcement: VersionAnnouncement) -> None:
-    """Raises WrongRelease when the sender's cluster, which is this node's too, uses what this program does not know."""
+    """Raise WrongRelease if the announcement shows that the cluster uses versions that this program does not
+    support.
+    """
     versions.in_use({name: in_use for name, _, in_use in announcement.formats if in_use})
 
 
@@ -72,7 +73,7 @@ class UpgradeStatus(NamedTuple):
 
     in_use: Versions
     newest: Versions
-    """That any member understands: what would be switched on."""
+    """The newest versions that any member supports, which an upgrade would enable."""
     obstacles: list[str]
     members: list[dict[str, Any]]
 
@@ -83,7 +84,7 @@ class UpgradeStatus(NamedTuple):
 def upgrade_status(
     in_use: Versions, membership: Membership, roster: Roster, peer_versions: PeerVersions, reached: Collection[NodeId]
 ) -> UpgradeStatus:
-    """`reached`: those to whom there is a connection, and this node."""
+    """Return the upgrade status as this node sees it. `reached` holds the connected nodes and this one."""
     programs = {node: program for node in membership.nodes if node in reached and (program := peer_versions.get(node))}
     newest = versions.newest_of([in_use, *(program.newest for program in programs.values())])
     obstacles, members = [], []

@@ -1,7 +1,8 @@
 """Finds out at which of several addresses a peer listens.
 
-That a connection is made proves nothing: another node may listen there. So the inquiry asks for a piece of a snapshot
-that does not exist. Only the node that the question names answers it, and only if a member asks; every release does.
+A successful connection proves nothing, because another node may listen there. So the probe requests a piece of a
+snapshot that does not exist. Only the node to which the frame is addressed replies, and only to a member. All releases
+behave this way.
 """
 
 from __future__ import annotations
@@ -20,13 +21,14 @@ from vaultdb.wire.sockets import CurveKeys
 
 _NO_SNAPSHOT = Fetch("", 0, 0, 1)
 _TIMEOUT_NS = 3 * NS_PER_S
-"""The inquiry waits for so long for a connection at each place, and as long for the answer there."""
+"""How long the probe waits for a connection to each address, and then again for the reply."""
 
 
 class AddressProbe:
-    """Asks at one place after the other, over connections of its own: two may lead to the same node, and its answers go
-    to the last connection that this node has made there. (So pieces of a snapshot may get lost; they are asked for
-    again.)
+    """Probes the addresses of a peer one after the other, each over a new connection.
+
+    They are not probed in parallel because two may lead to the same node, which replies on the newest connection only.
+    For the same reason a probe can make a snapshot transfer lose pieces, which are then requested again.
     """
 
     def __init__(
@@ -37,26 +39,29 @@ class AddressProbe:
         addresses: Iterable[PeerAddress],
         curves: Sequence[CurveKeys] = (),
     ) -> None:
-        """`addresses`: in numbers, at least one. `curves`: with which the peer may be spoken to."""
+        """`addresses` holds at least one numeric address. `curves` holds the keys with which to try the peer."""
         self.answered: set[PeerAddress] = set()
-        """The places at which `peer` listens."""
+        """The addresses at which the peer has replied."""
         self._context = context
         self._route = bulk_route(me)
         self._frames = [encode(me, peer, [item]) for item in (version_announcement(FIRST), _NO_SNAPSHOT)]
-        """Where newer formats are in use, a node answers only a sender that has said which ones it understands."""
+        """The request follows a version announcement, without which a cluster that uses newer formats does not
+        reply.
+        """
         self._waiting = [(address, curve) for address in addresses for curve in curves or (None,)]
         self._silent: list[tuple[PeerAddress, CurveKeys | None]] = []
-        """Places that took the question and gave no answer, as a node does that is just starting. They are asked once
-        more when another place has answered, for then `peer` is there.
+        """The addresses that accepted the request but did not reply, as happens while a node starts.
+
+        They are probed once more after another address has replied, which shows that the peer is running.
         """
         self._is_sent = False
         self._try_next()
 
     def poll(self) -> bool:
-        """Ask once there is a connection, and hear whether there is an answer. True: that was the last place."""
+        """Send the request once connected, and check for a reply. Return True when all addresses have been probed."""
         if not self._is_sent and all(sockets.try_send(self._dealer, frame) for frame in self._frames):
             self._is_sent = True
-            self._since_ns = monotonic_ns()  # this process may have stood still until now
+            self._since_ns = monotonic_ns()  # restart the timeout, since this process may have been paused
         if any(sockets.drain(self._dealer)):
             self.answered.add(self._address)
             self._waiting += self._silent

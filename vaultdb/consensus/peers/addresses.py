@@ -1,17 +1,15 @@
-"""The addresses at which the other nodes listen for peers.
+"""Tracks the addresses at which the other nodes listen for peers.
 
-Of a member there are up to three statements: this node's own configuration file, what the member says itself in the
-HELLO that begins every connection, and the roster; a node that joined also remembers what the cluster told it then.
-They are the same, unless a file is wrong, a node moves, or a file names a way that only its own node has: a tunnel.
-Where they differ, the bus finds out at which the member answers (address_probe.py), and keeps to the first that it
-does. Only a member in good standing, by id and log id, is believed where it listens: a disk that was wiped or copied
-speaks under its id, too.
+A member's address has up to four sources: this node's configuration file, the HELLO with which the member begins every
+connection, the roster, and the member list that this node received when it joined. They agree unless a file is wrong, a
+node has moved, or a file names a tunnel that only its own node can use. If they differ, the bus probes them
+(address_probe.py), and uses the first at which the member answers. A HELLO is believed only from a member in good
+standing, because a wiped or copied disk uses the same node id.
 
-Two kinds of nodes are not, or not yet, in the roster of this node's own log, and must be answered all the same: a
-leader or candidate that became a member after the point to which this log reaches, and a node that was removed and
-should be told so. They are known by their HELLO alone, which every candidate and leader repeats; a leader's address is
-not forgotten when the connection to it breaks, for its own may hold. A node that has just been removed stays connected
-as long as it lives.
+Two kinds of nodes are missing from this node's roster, but must still be answered: a leader or candidate that was added
+after the end of this node's log, and a removed node that should be notified. They are known only by their HELLO, which
+every candidate and leader repeats. A leader's address is kept when the connection to it breaks, because its connection
+to this node may still work. A node that has just been removed stays connected for as long as it runs.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from vaultdb.raft.membership import Membership
 from vaultdb.raft.messages import NodeId
 
 NON_MEMBERS_MAX = 8
-"""Connections to nodes that are no members here; the one that came first goes first."""
+"""The most connections to nodes that are not members in this node's log. The oldest is dropped first."""
 
 
 class PeerAddress(NamedTuple):
@@ -42,11 +40,11 @@ class PeerAddress(NamedTuple):
 
 
 PeerAddresses = tuple[PeerAddress, ...]
-"""The addresses of one node, as different statements have them; the best first."""
+"""The candidate addresses of one node, the best first."""
 
 
 class AddressBook:
-    """`all` is whom this node should be connected to."""
+    """Determines which nodes this node should be connected to, and at which addresses (`all`)."""
 
     def __init__(self, node: NodeConfig) -> None:
         self._id = node.id
@@ -57,12 +55,12 @@ class AddressBook:
         }
         self._from_join = {peer.id: PeerAddress(peer.host, peer.peer_port) for peer in node.peers}
         self._advertised: dict[NodeId, PeerAddress] = {}
-        """The addresses that members name as their own."""
+        """The address that each member advertised in its HELLO."""
         self._roster = UNFORMED
         self._members: dict[NodeId, PeerAddresses] = {}
         self._non_members: dict[NodeId, PeerAddress] = {}
         self.is_changed = True
-        """The driver resets it when it connects."""
+        """Whether `all` has changed. The driver resets this when it updates the connections."""
 
     @property
     def all(self) -> dict[NodeId, PeerAddresses]:
@@ -70,17 +68,18 @@ class AddressBook:
 
     @property
     def members(self) -> Mapping[NodeId, PeerAddresses]:
-        """The members among them."""
+        """The addresses of the other members, without those of non-members."""
         return self._members
 
     @property
     def ambiguous(self) -> list[NodeId]:
-        """The members of which there are different addresses."""
+        """The members that have more than one candidate address."""
         return [node for node, addresses in self._members.items() if len(addresses) > 1]
 
     def membership_changed(self, membership: Membership, roster: Roster, connected: Collection[NodeId]) -> None:
-        """`connected`: to whom there is a connection now. A node that is no member itself, and so may not know them
-        all, keeps to those that its configuration lists.
+        """Recompute the addresses for a new membership. `connected` holds the peers that are connected now.
+
+        A node that is not a member itself may not know all members, so it also keeps those in its configuration.
         """
         known, self.is_changed, self._roster = self.all, True, roster
         nodes = {*membership.nodes} if self._id in membership.nodes else {*membership.nodes, *self._from_join}
@@ -96,21 +95,24 @@ class AddressBook:
         self._non_members = {node: address for node, address in self._non_members.items() if node not in self._members}
 
     def _addresses_of(self, node: NodeId) -> PeerAddresses:
-        """All addresses that are stated of a member."""
+        """Return all candidate addresses of a member, the best first."""
         listed = self._roster.members.get(node)
         in_roster = PeerAddress(listed.host, listed.peer_port) if listed else None
         candidates = (self._configured.get(node), self._advertised.get(node), in_roster, self._from_join.get(node))
         return tuple(dict.fromkeys(address for address in candidates if address is not None))
 
     def published(self, node: NodeId, reached: Collection[PeerAddress]) -> PeerAddress | None:
-        """The address at which other nodes should look for a member that this one reaches at `reached`: the one that
-        the member names, if that is true; this node's own file may have one that only this node can use.
+        """Return the address to put in the roster for a member that this node reaches at the addresses `reached`.
+
+        The address that the member advertises is preferred if it works, because the one in this node's configuration
+        may be usable from this node only.
         """
         return next((address for address in (self._advertised.get(node), *reached) if address in reached), None)
 
     def on_hello(self, node: NodeId, address: PeerAddress, *, is_member: bool = True) -> None:
-        """`is_member`: in good standing; of others that have a member's id nothing is believed. What is no address is
-        passed over.
+        """Record the address in a HELLO, unless it is invalid.
+
+        A member's address is updated only if the sender is in good standing (`is_member`).
         """
         if not hosts.is_canonical(address.host) or not 0 < address.port < 1 << 16 or node == self._id:
             return
@@ -124,12 +126,13 @@ class AddressBook:
             self._members[node] = found
 
     def disconnected(self, node: NodeId) -> None:
-        """A stranger, other than the leader, whose connection broke is not waited for."""
+        """Forget a non-member whose connection broke. The caller does not call this for the leader."""
         self.is_changed |= self._non_members.pop(node, None) is not None
 
     def faults(self, reached: Mapping[NodeId, Collection[PeerAddress]]) -> dict[NodeId, str]:
-        """A sentence for each member that is not where a configuration file has it. `reached`: at which addresses the
-        members answer of which there are different ones.
+        """Return a message for each member whose address is wrong in a configuration file.
+
+        `reached` holds the verified addresses of the members that have several candidates.
         """
         found = {}
         for node, addresses in reached.items():
@@ -157,5 +160,5 @@ class AddressBook:
 
 
 def configured_members(node: NodeConfig) -> tuple[NodeAddress, ...]:
-    """The members that this node's configuration file lists. A node that joined was told of the others, at one time."""
+    """Return the members in this node's configuration file, or only this node if it joined without a file."""
     return node.config.nodes if node.has_file else (node.me,)

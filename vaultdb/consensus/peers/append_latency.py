@@ -1,6 +1,6 @@
-"""The time in which each follower makes entries durable, as its leader sees it: from an append until the answer.
+"""Measures on the leader how long each follower takes to make entries durable, from an append to its acknowledgement.
 
-That includes the way there and back, so it is never less than a sync takes there. One append at a time is timed for
+This includes the round trip, so it is never less than the follower's sync latency. One append at a time is measured for
 each follower.
 """
 
@@ -14,13 +14,15 @@ from vaultdb.raft.messages import Append, AppendResponse, Message, NodeId
 from vaultdb.runtime.clock import NS_PER_MS
 
 _SAMPLES = 5
-"""The number of answers that count, the last ones."""
+"""The number of recent measurements from which the median is taken."""
 
 
 class AppendLatencies:
+    """The recent append latencies of each follower."""
+
     def __init__(self) -> None:
         self._pending: dict[NodeId, tuple[int, int]] = {}
-        """The last index of the append that is being timed, and when it left."""
+        """For each follower, the last index and the send time of the append that is being measured."""
         self._recent_ns: dict[NodeId, deque[int]] = {}
 
     def sent(self, messages: Iterable[Message], now_ns: int) -> None:
@@ -29,15 +31,16 @@ class AppendLatencies:
                 self._pending[message.dst] = message.entries[-1].index, now_ns
 
     def accepted(self, response: AppendResponse, now_ns: int) -> None:
-        """The sender's log is durable up to the index of this answer."""
+        """Finish the measurement for the sender of `response`, if that acknowledges the measured append."""
         index, sent_ns = self._pending.get(response.src, (0, 0))
         if 0 < index <= response.index:
             del self._pending[response.src]
             self._recent_ns.setdefault(response.src, deque(maxlen=_SAMPLES)).append(now_ns - sent_ns)
 
     def typical_ms(self, peer: NodeId, now_ns: int) -> float | None:
-        """The median of the last answers, or the time for which one has been missing, if that is longer. None if there
-        was no answer.
+        """Return the peer's median latency, or the age of the pending append if that is longer.
+
+        Return None if there is no measurement yet.
         """
         recent_ns = self._recent_ns.get(peer)
         if recent_ns is None:
@@ -46,11 +49,11 @@ class AppendLatencies:
         return max(median(recent_ns), now_ns - sent_ns) / NS_PER_MS
 
     def forget(self, peer: NodeId) -> None:
-        """Messages between it and this node may have been lost."""
+        """Discard the measurements for `peer`, because messages to or from it may have been lost."""
         self._pending.pop(peer, None)
         self._recent_ns.pop(peer, None)
 
     def reset(self) -> None:
-        """The leader or the term is another one."""
+        """Discard all measurements, after a change of leader or term."""
         self._pending.clear()
         self._recent_ns.clear()

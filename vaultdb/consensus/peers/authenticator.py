@@ -1,7 +1,7 @@
-"""If nodes have keys, only lets peers with a known public key connect to this node's listener.
+"""Authenticates connections to the peer port by their public key, if encryption is on.
 
-libzmq asks once for each connection (ZAP, RFC 27), on a socket that the loop waits for beside the others: messages on
-existing connections have no extra cost, and no thread is needed. Refusals are logged.
+libzmq sends one request for each new connection (ZAP, RFC 27), to a socket that the event loop polls with the others.
+So messages on existing connections cost nothing extra, and no thread is needed. Refusals are logged.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ _LOG_INTERVAL_NS = 60 * NS_PER_S
 """After a refusal is logged, others from the same address are not logged for this long."""
 _ADDRESSES_MAX = 64
 _RECONNECT_GRACE_NS = 5 * NS_PER_S
-"""A peer that breaks off and connects within this time has only been restarted, or has tried an older key first."""
+"""An aborted handshake is not logged if the peer connects within this time: it restarted, or tried an old key first."""
 _NO_CURVE = "it does not speak CURVE, or not with the key of this node"
 
 
 class PeerAuthenticator:
-    """Owns the socket on which libzmq asks, and the monitor of the listener."""
+    """Answers libzmq's ZAP requests, and logs the connections that fail."""
 
     def __init__(self, context: Context, waiter: SocketPoller, keys: PeerKeys) -> None:
         self._keys = keys
@@ -33,18 +33,18 @@ class PeerAuthenticator:
         self._logged_ns: OrderedDict[str, int] = OrderedDict()
         """The addresses for which a refusal was logged, and when."""
         self._aborted_ns: dict[str, int] = {}
-        """The addresses of connections that ended before libzmq asked about them, and when that was."""
+        """The time at which a handshake was aborted before the ZAP request, by remote address."""
         self._watch: sockets.HandshakeMonitor | None = None
         self.refused_total = 0
         waiter.add(self._zap_socket)
 
     def watch_listener(self, listener: Socket) -> None:
-        """Also report peers that fail before libzmq asks about them."""
+        """Monitor `listener`, to also log handshakes that fail before the ZAP request."""
         self._watch = sockets.HandshakeMonitor(listener)
         self._waiter.add(self._watch.monitor)
 
     def handle_requests(self, ready: set[Socket | int]) -> None:
-        """Answer the questions of libzmq."""
+        """Answer pending ZAP requests, and log aborted handshakes that no successful one has followed."""
         if self._zap_socket in ready:
             for request in sockets.admission_requests(self._zap_socket):
                 now_ns = monotonic_ns()

@@ -1,14 +1,14 @@
-"""The peers' sockets: one ROUTER that listens, one DEALER to each peer that only speaks.
+"""The sockets to the other nodes: one ROUTER that receives, and one send-only DEALER for each peer.
 
-The ROUTER also answers, with pieces of snapshots, on connections that peers make for that alone.
+The ROUTER also sends pieces of snapshots, on separate connections that peers open for that purpose.
 
-All items of one turn for a peer leave as one message. A send that would block is dropped, counted and reported: Raft
-probes anew and forwarded proposals are parked again. The DEALERs' monitors tell within milliseconds that a
-process died. Whom to connect to changes with the membership (`set_members`).
+All items of one iteration for a peer are sent as one message. A send that would block is dropped, counted and reported,
+so that Raft probes again and forwarded proposals are parked again. The DEALERs' monitors report within milliseconds
+that a peer's process has died. The set of peers follows the membership (`set_members`).
 
-ZeroMQ gets numeric addresses only (resolver.py). The name of a peer that is not connected is looked up again and
-again, for it may have moved, and each of its addresses is tried until one has worked. Of a peer with several addresses
-(addresses.py) one that works is not enough: it is asked who listens there (address_probe.py).
+ZeroMQ is given numeric addresses only (resolver.py). The host name of a disconnected peer is resolved repeatedly,
+because it may have moved, and each of its addresses is tried until one works. If a peer has several candidate addresses
+(addresses.py), a successful connection is not enough: a probe verifies who listens there (address_probe.py).
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from vaultdb.wire import sockets
 from vaultdb.wire.sockets import CurveKeys, PacketCounts, Socket, SocketPoller, packet_counts
 
 _RESOLVE_INTERVAL_NS = 2 * NS_PER_S
-"""So often names of peers that are not connected are looked up, and so long each of their addresses is tried."""
+"""How often the names of disconnected peers are resolved, and how long each of their addresses is tried."""
 _RECONNECT_TIMEOUT_NS = 10 * NS_PER_S
-"""An address that has worked is tried for so much longer: most peers that go away come back there."""
+"""How long an address is retried after it has worked, because most peers come back at the same address."""
 _REFUSAL_GRACE_MS = 3_000
-"""One that is just starting may be late."""
+"""A peer's refusal is logged only after this long, because the peer may be just starting."""
 _FAILURES = (
     zmq.EVENT_HANDSHAKE_FAILED_AUTH,
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL,
@@ -60,27 +60,27 @@ class ConnectionChange(NamedTuple):
 
 
 class _PeerConnection:
-    """The connection to one peer, and what this turn has for it."""
+    """The connection to one peer, and the items that are queued for it in this iteration."""
 
     def __init__(
         self, context: zmq.Context[Socket], address: PeerAddress, resolved: PeerAddress, curve: CurveKeys | None = None
     ) -> None:
-        """`resolved` is `address` in numbers, one of several perhaps. `curve`: None where nodes have no keys."""
+        """`resolved` is one of the numeric addresses of `address`. `curve` is None without encryption."""
         self.curve = curve
         self.refused: list[CurveKeys | None] = []
-        """Those with which the peer was not reached before."""
+        """The keys that were already tried for this peer without success."""
         self.is_refused = False
-        """libzmq may try no more."""
+        """Whether the handshake was refused, after which libzmq may stop reconnecting."""
         self.address = address
         self.resolved = resolved
         self.since_ns = monotonic_ns()
-        """The time since which it is tried."""
+        """The time at which the current attempt to connect began."""
         self.timeout_ns = _RESOLVE_INTERVAL_NS
         events = _EVENTS_WITH_KEYS if curve else _CONNECTION_EVENTS
         self.dealer = sockets.connect_dealer(context, resolved.endpoint, monitor_events=events, curve=curve)
         self.monitor: Socket = self.dealer.get_monitor_socket(events)
         self.fd: int | None = None
-        """Of the connection, which belongs to libzmq."""
+        """The file descriptor of the connection, which libzmq owns."""
         self.outgoing: list[PeerItem] = []
         self.outgoing_bytes = 0
 
@@ -91,7 +91,7 @@ class _PeerConnection:
 
 
 class PeerBus:
-    """Owns every socket towards the other nodes, and keeps `waiter` informed of them."""
+    """Owns all sockets to the other nodes, and registers them with `waiter`."""
 
     def __init__(
         self,
@@ -101,7 +101,10 @@ class PeerBus:
         resolver: PeerResolver,
         keys: PeerKeys | None = None,
     ) -> None:
-        """Raises AddressTaken. Connected to nobody until `set_members`. `keys`: None where nodes have none."""
+        """Bind the listener, or raise AddressTaken. No peer is connected before `set_members`.
+
+        `keys` is None without encryption.
+        """
         self._keys = keys
         self._refusal_condition = LoggedCondition(
             "a peer does not let this node in", "a peer lets this node in", grace_ms=_REFUSAL_GRACE_MS
@@ -110,9 +113,11 @@ class PeerBus:
         self._resolver = resolver
         self._addresses: dict[NodeId, PeerAddresses] = {}
         self._probes: dict[NodeId, AddressProbe | None] = {}
-        """Peers with several addresses of which it is not known yet where they answer; None: to be asked."""
+        """The probe for each peer whose candidate addresses are not verified yet, or None if it is still to be
+        started.
+        """
         self._verified: dict[NodeId, PeerAddresses] = {}
-        """The addresses at which a peer with several has answered; it is connected at the first."""
+        """The verified addresses of each peer that has several candidates. The connection uses the first."""
         self._next_resolve_ns = 0
         self._logger = logger("consensus")
         self._waiter = waiter
@@ -139,8 +144,10 @@ class PeerBus:
         waiter.add_descriptor(resolver.fd)
 
     def set_members(self, addresses: Mapping[NodeId, PeerAddresses], sender: Sender) -> None:
-        """Be connected to exactly these, and introduce this node as `sender` from now on. A connection whose address
-        stays one of the peer's is not touched; what was collected for a peer that is left out is gone.
+        """Connect to exactly these nodes, and use `sender` as this node's identity from now on.
+
+        A connection stays open if its address is still one of the peer's. Items queued for a removed peer are
+        discarded.
         """
         before, self._addresses = self._addresses, dict(addresses)
         self._sender = sender
@@ -161,27 +168,29 @@ class PeerBus:
 
     @property
     def refused_total(self) -> int:
-        """The connections that were not let in."""
+        """The number of incoming connections that failed authentication."""
         return 0 if self._authenticator is None else self._authenticator.refused_total
 
     def authenticate(self, ready: set[Socket | int]) -> None:
-        """Let in who may connect. To be called with what the waiter has found, in every turn."""
+        """Authenticate incoming connections. Call this in every iteration, with the result of the waiter."""
         if self._authenticator is not None:
             self._authenticator.handle_requests(ready)
 
     def reached_at(self, peer: NodeId) -> PeerAddresses:
-        """Those of its addresses at which `peer` is; none without a connection, or before that is known."""
+        """Return the verified addresses of `peer`. The result is empty while it is disconnected or being probed."""
         if peer not in self.connected or peer in self._probes:
             return ()
         return self._verified.get(peer, self._addresses[peer])
 
     def packets(self, peer: NodeId) -> PacketCounts | None:
-        """Those that the connection to `peer` has sent; None if there is none, or the system does not count them."""
+        """Return the packet counters of the connection to `peer`, or None if there is none or the system has no
+        counters.
+        """
         link = self._links.get(peer)
         return None if link is None or link.fd is None or peer not in self.connected else packet_counts(link.fd)
 
     def _refresh_addresses(self) -> None:
-        """Look up the names of peers that are not connected, or perhaps to somebody else, and try their addresses."""
+        """Resolve the names of peers that are disconnected or unverified, and try their addresses."""
         answered = self._resolver.collect_results()
         now_ns = monotonic_ns()
         is_resolve_due = now_ns >= self._next_resolve_ns
@@ -200,9 +209,9 @@ class PeerBus:
             self._probe(peer, is_overdue=is_resolve_due)
 
     def _probe(self, peer: NodeId, *, is_overdue: bool) -> None:
-        """Ask at all addresses of `peer` which of them are its own, and be connected at the first that is.
+        """Start or advance the probe of the addresses of `peer`, and connect to the first verified one.
 
-        `is_overdue`: to wait no longer for names that are looked up.
+        With `is_overdue`, the probe starts even if some names are not resolved yet.
         """
         probe, addresses = self._probes[peer], self._addresses[peer]
         if probe is None:
@@ -220,7 +229,9 @@ class PeerBus:
                 self._probes[peer] = None
 
     def _restart_probe(self, peer: NodeId) -> None:
-        """It has other addresses than before. As long as it is connected where it has answered, it is there."""
+        """Schedule a new probe of the addresses of `peer`. An open connection to a verified address stays valid
+        meanwhile.
+        """
         addresses, probe = self._addresses.get(peer, ()), self._probes.pop(peer, None)
         if probe is not None:
             probe.close()
@@ -232,11 +243,11 @@ class PeerBus:
                 self._resolver.look_up(address.host)
 
     def _resolve(self, address: PeerAddress) -> list[PeerAddress]:
-        """The numeric addresses for `address`, by the newest answers; the best first."""
+        """Return the numeric addresses of `address` from the resolver's cache, the best first."""
         return [address._replace(host=host) for host in self._resolver.addresses(address.host)]
 
     def _resolve_all(self, addresses: PeerAddresses) -> dict[PeerAddress, PeerAddress]:
-        """The numeric addresses, in the same order; each with the first address that leads there."""
+        """Map the numeric addresses of `addresses`, in order, to the first address that resolves to each."""
         found: dict[PeerAddress, PeerAddress] = {}
         for address in addresses:
             for resolved in self._resolve(address):
@@ -244,7 +255,7 @@ class PeerBus:
         return found
 
     def _connect(self, peer: NodeId) -> None:
-        """Connect to the peer where it is by the newest answer; nowhere yet, if there was none."""
+        """Connect to the peer's best numeric address, or move on to its next one. Do nothing if none is known yet."""
         known = self._resolve_all(self._verified.get(peer, ())[:1] or self._addresses[peer])
         link = self._links.get(peer)
         candidates = list(known)
@@ -272,7 +283,7 @@ class PeerBus:
         return link
 
     def _curves(self, peer: NodeId) -> list[CurveKeys]:
-        """With which the peer may be spoken to, the likeliest first."""
+        """Return the keys with which to try `peer`, the likeliest first."""
         if self._keys is None:
             return []
         self._keys.reload()
@@ -282,8 +293,9 @@ class PeerBus:
         return peer in self._links and self._links[peer].is_refused
 
     def _on_handshake_failed(self, peer: NodeId, event: int) -> bool:
-        """The peer has not let this node in. Try its next key at once, if it may have several; else everything again
-        after a while. Whether the link is another one now.
+        """Handle a failed handshake with `peer`. Return whether the connection was replaced.
+
+        If the peer may have another key, that is tried immediately. Otherwise all keys are tried again after a while.
         """
         link = self._links[peer]
         if event != zmq.EVENT_HANDSHAKE_FAILED_AUTH:
@@ -318,7 +330,7 @@ class PeerBus:
             message = recv_monitor_message(monitor)
             event = message["event"]
             if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and message["value"] == errno.EAGAIN:
-                continue  # nothing came in time: a frozen peer says nothing about keys
+                continue  # a timeout: the peer may be frozen, so its key need not be wrong
             if event == zmq.EVENT_CONNECTED:
                 self._links[peer].fd = message["value"]
                 continue
@@ -339,13 +351,14 @@ class PeerBus:
                 link.since_ns, link.timeout_ns = monotonic_ns(), _RECONNECT_TIMEOUT_NS
                 self._resolver.prefer(link.address.host, link.resolved.host)
                 if not is_connected and self._verified.get(peer, self._addresses[peer])[0] != self._addresses[peer][0]:
-                    self._restart_probe(peer)  # the first address may be right by now
+                    self._restart_probe(peer)  # the preferred address may work by now
                 changes.append(ConnectionChange(peer, is_connected))
         return changes
 
     def receive(self) -> Iterator[PeerFrame]:
-        """The well-formed frames that wait, if they are of this cluster's name and for this node. Bounded; what
-        remains is for the next turn.
+        """Yield the well-formed frames that have arrived for this node and cluster name.
+
+        The number is bounded; the rest is left for the next iteration.
         """
         for frames in sockets.drain(self.listener):
             try:
@@ -361,8 +374,9 @@ class PeerBus:
             yield frame
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
-        """The item leaves with `flush`, or at once when the frame is full or the item has a frame of its own. Without a
-        connection it is dropped and counted.
+        """Queue `item` for `peer` until `flush`. If the peer is disconnected, drop and count it.
+
+        It is sent immediately if the frame is full, or if it needs a frame of its own.
         """
         if peer not in self.connected:
             self.dropped_total += 1
@@ -377,12 +391,14 @@ class PeerBus:
             self._flush(peer, link)
 
     def reply(self, route: bytes, *frames: bytes) -> bool:
-        """Send at once on a connection that a peer made to this node's listener. False: nothing was sent."""
+        """Send immediately on a connection that a peer has made to this node's listener. Return whether that
+        succeeded.
+        """
         self._waiter.note_send(self.listener)
         return sockets.try_send(self.listener, route, *frames)
 
     def flush(self) -> dict[NodeId, list[PeerItem]]:
-        """Send the items of this turn; returns those that a connected peer did not get because its queue is full."""
+        """Send all queued items. Return those that were dropped because a connected peer's queue was full."""
         if self._resolver.is_resolving or self._probes or len(self.connected) < len(self._addresses):
             self._refresh_addresses()
         for peer, link in self._links.items():

@@ -1,11 +1,11 @@
-"""The format between nodes: one frame per peer and turn of the loop. Format version 4.
+"""The messages between nodes, format version 4. A node sends one frame per peer and iteration of its loop.
 
     [version, cluster, cluster_id, src, log_id, instance_id, start_term, start_index, dst, [item, ...]]
 
-The sender introduces itself in every frame, so that a receiver never depends on an earlier one;
-consensus/members/admission.py tells what of it counts. `version` is the one in use (vaultdb/versions.py). NOTICE and
-VERSIONS are for every program: each has a frame of its own, in the first version, which all read, and one that lacks
-the kind drops nothing else.
+Every frame identifies its sender, so a receiver never depends on an earlier frame. consensus/members/admission.py
+decides how far the sender is trusted. `version` is the one in use (vaultdb/versions.py). NOTICE and VERSIONS must reach
+every release, so each is sent in a separate frame in the first version: a program that does not know the kind then
+drops no other item.
 
 An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`, or one of
 
@@ -15,37 +15,36 @@ An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`, or o
         TAKEN_QUEUED / TAKEN_SYNC answer proposals with `queued`; REFUSED_BUSY, REFUSED_LEADER and REFUSED_FULL mean
         that the log will never hold them.
     [FLOOR, term, index]
-        Every member's log holds all up to `index`: nobody will ask for it again.
-    [ADMIN, request, operation, argument, again]
+        Every member's log holds all entries up to `index`, so no peer will need them again.
+    [ADMIN, request, operation, argument, is_retry]
         A follower passes a request of its api about the members to the leader. `request` is unique per sending process.
-        `is_retry`: it was sent before, perhaps to another leader, and may be done already. A leader refuses an
-        operation
-        that it does not know. With the operation "report" the follower itself tells how fit it is to lead, and expects
-        no answer (consensus/fitness.py).
-    [ADMIN_ANSWER, request, ok, document or [code, sentence]]
-    [NOTICE, instance_id, index, reason, sentence]
+        `is_retry` means that it was sent before, perhaps to another leader, and may have been executed. A leader
+        refuses an unknown operation. With the operation "report", a follower reports how fit it is to lead, and expects
+        no reply (consensus/fitness.py).
+    [ADMIN_ANSWER, request, ok, document or [code, message]]
+    [NOTICE, instance_id, index, reason, message]
         This node ignores your process `instance_id`, for this reason, as of the committed membership at `index`.
     [DURABLE_POSITIONS, term, [[log_id, instance_id, term, index], ...]]
         From a leader: up to which position each member's log is known to be durable
         (consensus/members/durable_positions.py).
     [SPACE, has_space]
-        Whether the sender's disk has space left; told on every connection and at every change.
+        Whether the sender's disk has space left; sent on every new connection, after a change and every second.
     [OFFER, src, dst, term, index, index_term, membership, snapshot, manifest]
-        A leader's InstallSnapshot, which never travels alone, and what it stands for: a state on the sender's disk,
-        described by its manifest (vaultdb/runtime/checkpoint.py), to be fetched under the name `snapshot`.
+        A leader's InstallSnapshot, which is only sent in this form. The snapshot is on the sender's disk, is
+        described by its manifest (vaultdb/runtime/checkpoint.py), and is fetched under the name `snapshot`.
     [FETCH, snapshot, file, offset, length]
-        On a bulk connection (consensus/snapshots/format.py): send me this piece.
+        On a bulk connection (consensus/snapshots/format.py): a request for one piece of a file.
     [HELLO, host, port]
-        First on every connection: here the sender listens for peers. For receivers whose roster does not know it yet.
+        Sent on every new connection: the sender's peer address, for receivers whose roster lacks it.
     [VERSIONS, release, [[format, newest, in_use], ...]]
-        Before anything else on every connection: which versions the sender's program understands, and of which it knows
-        that they are in use; 0: the first one. Programs that do not say it understand the first ones.
+        Sent first on every connection: the newest versions that the sender supports, and those that it knows to be in
+        use (0 for the first). A program that does not send it supports the first versions only.
     [PUBLIC_KEYS, index, [[node, key], ...]]
         Since version 4, where nodes have keys: those of the members, as of the committed membership at `index`, and the
         sender's own: the one that it uses, and the one that its file has for its next start
         (consensus/members/key_exchange.py).
 
-Peers are not trusted to be well-formed: what does not fit is dropped whole and counted.
+Every frame is validated. A malformed one is dropped as a whole, and counted.
 """
 
 from __future__ import annotations
@@ -79,12 +78,14 @@ REFUSED_LEADER = 3
 REFUSED_FULL = 4
 
 Rows = Sequence[Sequence[Any]]
-"""Tuples where they are made, lists where they have come; _ROW_TYPES has what is in each."""
+"""A table in an item. Its rows are tuples when sent and lists when received; _ROW_TYPES has their field types."""
 
 
 class Sender(NamedTuple):
-    """The process that speaks. `log_id` names the log on its disk, which held (`start_term`, `start_index`) when it
-    started; `instance_id` is random per process. `version`: that of the format in which the frame is written.
+    """The identity of the process that sends a frame.
+
+    `log_id` identifies its log, which ended at (`start_term`, `start_index`) when the process started. `instance_id` is
+    random for each process. `version` is the format version of the frame.
     """
 
     cluster: str
@@ -127,7 +128,7 @@ class AdminAnswer(NamedTuple):
 
 class Notice(NamedTuple):
     instance_id: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     reason: int
     message: str
 
@@ -145,7 +146,7 @@ class Offer(NamedTuple):
     src: NodeId
     dst: NodeId
     term: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     index_term: int
     membership: bytes
     snapshot: str
@@ -196,10 +197,12 @@ PeerItem = (
 )
 
 VERSION_INDEPENDENT = frozenset({Notice, VersionAnnouncement})
-"""These items are sent in frames of their own."""
+"""The items that every release must be able to read. Each is sent in a frame of its own, in the first version."""
 
 
 class PeerFrame(NamedTuple):
+    """One decoded message from a peer: its sender, its destination and its items."""
+
     sender: Sender
     dst: NodeId
     items: list[PeerItem]
@@ -221,7 +224,7 @@ _OTHERS: dict[int, tuple[type[PeerItem], tuple[type, ...]]] = {
     OFFER: (Offer, (int, int, int, int, int, bytes, str, dict)),
     FETCH: (Fetch, (str, int, int, int)),
 }
-"""`object` stands for any value."""
+"""The class and the field types of each item that is not a Raft message. `object` allows any value."""
 _ROW_TYPES: dict[int, tuple[type, ...]] = {
     FORWARD: (int, int, bool, bytes),
     FORWARD_ANSWER: (int, int, int),
@@ -246,7 +249,7 @@ def encode(sender: Sender, dst: NodeId, items: list[PeerItem]) -> bytes:
 
 
 def payload_bytes(item: PeerItem) -> int:
-    """About the size of an item: its payloads."""
+    """Return the approximate size of `item`, counting only its payloads."""
     if isinstance(item, Append):
         return sum(len(entry.payload) for entry in item.entries)
     if isinstance(item, Forward):
@@ -257,7 +260,7 @@ def payload_bytes(item: PeerItem) -> int:
 
 
 def decode(frame: bytes) -> PeerFrame:
-    """Raises BadRequest when anything does not fit."""
+    """Decode a frame. Raises BadRequest if any part of it is malformed."""
     envelope = unpack(frame)
     if not _fits(envelope, _ENVELOPE_TYPES) or not versions.FIRST.peers <= envelope[0] <= versions.NEWEST.peers:
         raise BadRequest("not a peer envelope of a version known here")

@@ -1,15 +1,15 @@
-"""The keys by which nodes know each other: X25519, as CURVE and WireGuard have them, 32 bytes in base64.
+"""The keys with which nodes authenticate each other: X25519 as in CURVE and WireGuard, written as 32 bytes in base64.
 
-A node's secret key is a file with nothing else in it. The public keys that count are those in the membership
-(roster.py), and those in a file with which a cluster is founded:
+A node's secret key is alone in its file. The trusted public keys are those in the roster (roster.py), and those in the
+file with which the cluster is founded:
 
     # comments
     node0 3p7bfXt9wbTTW2HC7OQ1Nz+DQ8hbeGdNrfx+FG+IK08=
 
-A node may have several lines, the newest last. A line counts until the membership has retired its key, so the file is a
-way back in for nodes whose keys the membership does not have. Both files are read again when they have changed.
+A node may have several lines, the newest last. A line is valid until the roster retires its key, so the file can
+readmit a node whose key the roster lacks. Both files are reloaded when they change.
 
-A log may lag behind, and then lacks the keys of newer members: the others tell those (members/key_exchange.py).
+A node whose log lags lacks the keys of newer members. The other members announce those (members/key_exchange.py).
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ KEY_BYTES = 32
 
 
 class PeerKeys:
-    """This node's own keys, and the public ones that count."""
+    """This node's key pair, and the public keys that it trusts."""
 
     def __init__(self, node: NodeConfig) -> None:
-        """Raises ConfigInvalid."""
+        """Load the key files. Raises ConfigInvalid."""
         security = node.config.security
         self._path = Path(security.peers_file)
         self._names = {peer.id: peer.name for peer in node.config.nodes}
@@ -48,7 +48,7 @@ class PeerKeys:
         self._rosters: Sequence[Roster] = (UNFORMED,)
         self._announced: Mapping[NodeId, Sequence[str]] = {}
         self._last_working: dict[NodeId, bytes] = {}
-        """The keys with which peers were reached last."""
+        """The key with which each peer was last reached."""
         if self._public not in self._file_keys.get(node.name, ()):
             line = f"{node.name} {encode_key(self._public)}"
             raise ConfigInvalid(str(self._path), [f"lacks the line of the key in {secret_path}: {line}"])
@@ -56,12 +56,12 @@ class PeerKeys:
 
     @property
     def listener_curve(self) -> CurveKeys:
-        """For a listener."""
+        """The key pair for this node's listener."""
         return CurveKeys(self._public, self._secret)
 
     def curves_for(self, peer: NodeId) -> list[CurveKeys]:
-        """For a connection to `peer`: with each key that it may have, the likeliest first."""
-        # Of a member without a name here it is one of the others.
+        """Return the settings for a connection to `peer`, one for each key that it may have, the likeliest first."""
+        # If the member's name is not known here, its key may be any of the others.
         keys = [*reversed(self._keys_by_node.get(peer, {}))] or [key for key in self._owners if key != self._public]
         keys.sort(key=lambda key: key != self._last_working.get(peer))
         return [CurveKeys(self._public, self._secret, key) for key in keys]
@@ -70,33 +70,35 @@ class PeerKeys:
         self._last_working[peer] = curve.server
 
     def owner(self, key: bytes) -> str | None:
-        """The node whose public key it is; None: it counts for nobody."""
+        """Return the name of the node that has the public key `key`, or None if the key is not trusted."""
         return self._owners.get(key)
 
     @property
     def local_keys(self) -> tuple[str, ...]:
-        """The public key that this process uses, and that of the file if the next start will use another."""
+        """The public key that this process uses, followed by that of the key file if the next start will use
+        another.
+        """
         return tuple(map(encode_key, dict.fromkeys((self._public, self._next))))
 
     def keys_in_file(self, name: str) -> list[str]:
-        """The public keys that the file has for the node `name`."""
+        """Return the public keys that the key file has for the node `name`."""
         return [*map(encode_key, self._file_keys.get(name, ()))]
 
     def membership_changed(self, index: int, *rosters: Roster) -> None:
-        """`rosters`: of the newest membership, at `index`, and of the committed one if that is another: whose key
-        stands in either is let in.
+        """Trust the keys in `rosters`: that of the newest membership, at `index`, and the committed one if it
+        differs.
         """
         self._index, self._rosters = index, rosters
         self._rebuild_index()
 
     def on_member_keys(self, index: int, keys: Mapping[NodeId, Sequence[str]]) -> None:
-        """A member has those of the membership at `index`. They count until this node's own log reaches it."""
+        """Trust the keys that a member announced for the membership at `index`, until this node's log reaches it."""
         if index > max(self._index, self._announced_index):
             self._announced_index, self._announced = index, keys
             self._rebuild_index()
 
     def _rebuild_index(self) -> None:
-        """Which keys count, and whose they are; of each node the newest last."""
+        """Recompute the trusted keys and their owners. The keys of each node are ordered with the newest last."""
         self._owners: dict[bytes, str] = {}
         self._keys_by_node: dict[NodeId, dict[bytes, None]] = {}
         names = {name: node for node, name in self._names.items()}
@@ -111,7 +113,9 @@ class PeerKeys:
                 self._trust(self._names.get(node, f"node {node}"), node, map(_decode_key, texts))
 
     def _is_retired(self, key: str) -> bool:
-        """By all of them: the newest may still be taken back."""
+        """Return whether all current rosters have retired `key`. The newest alone is not enough, as it may be rolled
+        back.
+        """
         return all(is_retired(roster, key) for roster in self._rosters)
 
     def _trust(self, name: str, node: NodeId | None, keys: Iterable[bytes]) -> None:
@@ -123,14 +127,14 @@ class PeerKeys:
                 node_keys[key] = None
 
     def reload(self) -> None:
-        """Read the files again if they have changed. To be called before keys are asked for."""
+        """Reload the key files if they have changed. Call this before looking up keys."""
         stamp = file_stamps(str(self._path), str(self._secret_path))
         if stamp == self._stamp:
             return
         try:
             next_public = curve_public(_parse_key(_read_text(self._secret_path).strip(), str(self._secret_path)))
             self._file_keys = read_keys(self._path)
-        except ConfigInvalid as error:  # perhaps it is still being written
+        except ConfigInvalid as error:  # a file may still be being written
             if self._fault != str(error):
                 self._fault = str(error)
                 logger("consensus").warning("new keys of peers cannot be used; the old ones stay", why=self._fault)
@@ -141,12 +145,12 @@ class PeerKeys:
 
 
 def load_peer_keys(node: NodeConfig) -> PeerKeys | None:
-    """None where nodes speak without encryption. Raises ConfigInvalid."""
+    """Load the keys of `node`, or return None if peer connections are not encrypted. Raises ConfigInvalid."""
     return PeerKeys(node) if node.config.security.peers_file else None
 
 
 def read_keys(path: Path) -> dict[str, tuple[bytes, ...]]:
-    """The public keys of each node, the newest last. Raises ConfigInvalid with every fault."""
+    """Read the public keys of each node, the newest last. Raises ConfigInvalid, listing all faulty lines."""
     found: dict[str, tuple[bytes, ...]] = {}
     faults = []
     for number, line in enumerate(_read_text(path).splitlines(), start=1):
@@ -168,7 +172,7 @@ def encode_key(key: bytes) -> str:
 
 
 def is_key(text: object) -> bool:
-    """Whether it is a key as `encode_key` writes it."""
+    """Return whether `text` is a key in the form that `encode_key` produces."""
     try:
         return isinstance(text, str) and encode_key(_decode_key(text)) == text
     except ValueError:
@@ -192,7 +196,7 @@ def _parse_key(text: str, source: str) -> bytes:
 
 
 def _decode_key(text: str) -> bytes:
-    """Raises ValueError."""
+    """Decode a key from base64. Raises ValueError."""
     try:
         key = base64.b64decode(text, validate=True)
     except binascii.Error as error:

@@ -1,8 +1,8 @@
-"""How good the connections to the other nodes are, as the kernel measures them: round trips, and packets sent again.
+"""Monitors the connections to the peers, using the kernel's round-trip times and retransmission counts.
 
-A *lossy* link loses so much at the moment that a leader had better leave (fitness.py). A *bad* one loses clearly more
-than a sound network does, or is slow enough to endanger elections, and is reported (vaultdb/health). It is well again
-only after half a minute that was clearly better, so that it does not come and go.
+A link is *lossy* if it currently loses so many packets that a leader should hand over (fitness.py). It is *bad* if it
+loses clearly more than a healthy network, or is slow enough to endanger elections; this is reported by vaultdb/health.
+A bad link recovers only after half a minute of clearly better values, so that the state does not flap.
 """
 
 from __future__ import annotations
@@ -20,21 +20,22 @@ KEPT_S = 30
 LOSSY_PERCENT = 10
 _LOSSY_S = 8
 _LOST_MIN = 5
-"""A link is lossy if it lost so many packets within _LOSSY_S, and LOSSY_PERCENT of them."""
+"""A link is lossy if it lost at least this many packets within _LOSSY_S, and at least LOSSY_PERCENT of them."""
 _CLEAN_SENT_MIN = 10
-"""A link is clean if it lost none of at least so many packets within KEPT_S: the least that two idle nodes send."""
+"""A link is clean if it sent at least this many packets within KEPT_S and lost none. Idle nodes send this many."""
 BAD_PERCENT = 3.0
 _RECOVERED_PERCENT = 1.0
 _BAD_S = 5
-"""The loss is that of the last _BAD_S, or of the longer time in which _LOST_MIN packets were lost. Fewer say little:
-single ones also get lost where one of the two machines is busy.
+"""The loss rate is measured over this many seconds, or further back until _LOST_MIN lost packets are included.
+
+Fewer losses mean little, because single packets also get lost when a machine is busy.
 """
 _RECOVERED_FRACTION = 0.7
-"""Of the round trip from which on a link is slow."""
+"""A slow link recovers when its round trips stay below this fraction of the limit."""
 
 
 class LinkStats:
-    """One connection, looked at once a second."""
+    """The recent statistics of one connection, sampled once a second."""
 
     def __init__(self) -> None:
         self.samples: deque[PacketCounts] = deque([PacketCounts(0, 0)], maxlen=KEPT_S + 1)
@@ -42,7 +43,7 @@ class LinkStats:
         self.bad_since_ns: int | None = None
 
     def observe(self, found: PacketCounts, slow_ms: float, now_ns: int) -> None:
-        if found.sent < self.samples[-1].sent:  # another connection, whose counters begin anew
+        if found.sent < self.samples[-1].sent:  # a new connection, whose counters start from zero
             self.samples.clear()
             self.samples.append(PacketCounts(0, 0))
         self.samples.append(found)
@@ -58,13 +59,15 @@ class LinkStats:
                 self.bad_since_ns = None
 
     def within(self, seconds: int) -> tuple[int, int]:
-        """The packets that were sent, and sent again."""
+        """Return the numbers of packets that were sent and retransmitted in the last `seconds`."""
         first, last = self.samples[-min(len(self.samples), seconds + 1)], self.samples[-1]
         return last.sent - first.sent, last.resent - first.resent
 
     @property
     def loss_percent(self) -> int:
-        """Of the packets of the last seconds; 0 if there were too few to tell."""
+        """The percentage of packets lost in the last _LOSSY_S seconds, or 0 if the losses are too few to be
+        significant.
+        """
         sent, resent = self.within(_LOSSY_S)
         return 100 * resent // sent if resent >= _LOST_MIN else 0
 
@@ -75,15 +78,15 @@ class LinkStats:
 
 
 class LinkMonitor:
-    """Looks at all links once a second."""
+    """Samples the connections to all peers. Call `update` once a second."""
 
     def __init__(self, node: str, peers: Peers, slow_ms: float) -> None:
-        """`node`: the name of this node. `slow_ms`: a link with a longer round trip is bad."""
+        """`node` is the name of this node. A link with a round trip of `slow_ms` or more is bad."""
         self._node = node
         self._peers = peers
         self._slow_ms = slow_ms
         self._links: dict[NodeId, LinkStats] = {}
-        """Those that are connected, if the system tells of them."""
+        """The statistics of each connected peer for which the system provides counters."""
         self._loss_condition = LoggedCondition("links lose packets", "links lose no more packets")
 
     def update(self, now_ns: int) -> None:
@@ -104,12 +107,12 @@ class LinkMonitor:
 
     @property
     def description(self) -> str:
-        """The words in which every part of VaultDB names lossy links."""
+        """The message that describes this node's lossy links, wherever they are reported."""
         losses = [self._links[peer].loss_percent for peer in self.lossy]
         return f"the links of {self._node} lose {sum(losses) // max(1, len(losses))} % of their packets"
 
     def stats(self, peer: NodeId, now_ns: int) -> dict[str, Any]:
-        """For /status; null without a connection."""
+        """Return the statistics of the link to `peer` for /status. The values are None without a connection."""
         link = self._links.get(peer)
         if link is None:
             return {"round_trip_ms": None, "lost_percent": None, "bad_ms": None}

@@ -1,4 +1,4 @@
-"""Watches which members this node reaches, and where: for the log, the status and the roster."""
+"""Tracks which members this node can reach, and at which addresses, for logging, /status and the roster."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from vaultdb.runtime.clock import NS_PER_S
 
 _INTERVAL_NS = NS_PER_S
 UNREACHABLE_MS = 3_000
-"""A restart takes less."""
+"""A member is logged as unreachable after this long. A restart takes less."""
 
 
 class Reachability:
+    """Logs unreachable members and wrong addresses, and provides verified addresses for the roster."""
+
     def __init__(self, addresses: AddressBook, peers: Peers) -> None:
         self._addresses = addresses
         self._peers = peers
@@ -23,16 +25,16 @@ class Reachability:
         )
         self._wrong_address_condition = LoggedCondition("an address is wrong", "an address is not wrong any more")
         self.faults: list[str] = []
-        """Sentences about wrong addresses in configuration files."""
+        """Messages about wrong addresses in configuration files."""
 
     @property
     def _ambiguous(self) -> dict[NodeId, PeerAddresses]:
-        """The members with several addresses, and at which of these they are reached."""
+        """The verified addresses of each member that has several candidates."""
         return {node: self._peers.reached_at(node) for node in self._addresses.ambiguous}
 
     @property
     def published(self) -> dict[NodeId, PeerAddress | None]:
-        """The address that the roster should have of each of these members; None: that is not known."""
+        """The address for the roster of each member that has several candidates, or None if it is not verified yet."""
         return {node: self._addresses.published(node, reached) for node, reached in self._ambiguous.items()}
 
     def update(self, now_ns: int) -> None:
@@ -48,7 +50,7 @@ class Reachability:
         faults = self._addresses.faults(ambiguous)
         for node, message in faults.items():
             self._wrong_address_condition.report(True, now_ns, node, peer=node, sentence=message)
-        # While a member is away, or is being looked for, nobody knows better.
+        # Keep the condition while a member is disconnected or being probed, because there is no newer information.
         self._wrong_address_condition.retain(
             {*faults, *(node for node, reached in ambiguous.items() if not reached)}, now_ns
         )

@@ -1,4 +1,4 @@
-"""The numeric addresses of peers, for the loop: libzmq would look names up in the thread that all connections share."""
+"""Resolves the host names of peers in the background. libzmq would block the thread that all connections share."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vaultdb.runtime.clock import monotonic_ns
 
 
 class PeerResolver:
-    """Remembers the last good answer for each name: one that cannot be looked up now has not moved."""
+    """Caches the last successful result for each name, so that a DNS failure does not make a peer unreachable."""
 
     def __init__(self, resolve: Resolver = hosts.resolve) -> None:
         self._resolve = resolve
@@ -25,7 +25,7 @@ class PeerResolver:
 
     @property
     def fd(self) -> int:
-        """Readable when `collect_results` has something."""
+        """A descriptor that is readable when `collect_results` has results."""
         return self._answers.fd
 
     @property
@@ -33,22 +33,24 @@ class PeerResolver:
         return bool(self._in_flight)
 
     def addresses(self, host: str) -> tuple[str, ...]:
-        """The best first; none as long as there was no answer."""
+        """Return the cached numeric addresses of `host`, the best first. The result is empty until it has been
+        resolved.
+        """
         return (host,) if hosts.is_address(host) else self._cache.get(host, ())
 
     def prefer(self, host: str, address: str) -> None:
-        """It works: let it be the first from now on."""
+        """Move `address`, which has worked, to the front of the addresses of `host`."""
         if (cached := self._cache.get(host)) and address in cached:
             self._cache[host] = _first(address, cached)
 
     def look_up(self, host: str) -> None:
-        """`collect_results` will tell. One look-up for a name at a time, and a bounded number of them."""
+        """Start resolving `host`, unless that or LOOKUPS_MAX other lookups are in flight. See `collect_results`."""
         if not hosts.is_address(host) and host not in self._in_flight and len(self._in_flight) < limits.DNS_LOOKUPS_MAX:
             self._in_flight.add(host)
             resolve_in_thread(host, self._answers.put, self._resolve)
 
     def collect_results(self) -> set[str]:
-        """The names that were looked up since the last call, with or without success."""
+        """Cache the finished lookups, and return their names, including those that failed."""
         answers = self._answers.take()
         for answer in answers:
             self._in_flight.discard(answer.host)
@@ -63,11 +65,11 @@ class PeerResolver:
         return {answer.host for answer in answers}
 
     def set_needed(self, names: set[str]) -> None:
-        """The log is to tell when one of these cannot be looked up; nobody waits for others any more."""
+        """Set the names for which failed lookups are logged."""
         self._needed = names
         self._failure_condition.retain(names, monotonic_ns())
 
 
 def _first(address: str, addresses: tuple[str, ...]) -> tuple[str, ...]:
-    """`addresses`, with this one at their head if it is one of them."""
+    """Return `addresses` with `address` moved to the front, if it is among them."""
     return tuple(sorted(addresses, key=lambda other: other != address))

@@ -1,23 +1,24 @@
-"""The roster: the nodes' knowledge of each other, as the context string of every membership entry.
+"""The roster holds what the members know about each other. It is stored as the context string of each membership entry.
 
     {"cluster_id": "<32 hex>", "next_id": 5, "retired": ["<16 hex>", ...], "members":
         {"0": {"name", "host", "http_port", "peer_port", "native_port", "incarnation": "<16 hex>" or ""}, ...},
         "versions": {"peers": 4, ...}}
 
-A member may have "keys", from version 4 of `peers` on: the public keys by which it is known, in base64: the one that it
-uses, and the one that it will. The beginning of each that gave way, or whose node was removed, is `retired` as well.
+An empty string is the roster of a cluster that no leader has formed yet. The first leader chooses `cluster_id`.
+`next_id` is above every id that was ever assigned.
 
-An empty string is the roster of a cluster that no leader has formed yet. `cluster_id` is drawn by the first leader.
-`next_id` is above every id that was ever given. `incarnation` is the id of the node's log (`log_id` in the code). It is
-drawn when the log is created, so a node whose disk was wiped has another; "" until a leader has heard the member and
-*bound* the one that spoke. Log ids of former members are `retired`: their disks are never taken for members again.
+`incarnation` is the id of the node's log (`log_id` in the code). It is chosen when the log is created, so a wiped disk
+has a new one. It is "" until a leader has heard from the member and *bound* the id that it used. The log ids of former
+members are `retired`, so that their disks are never accepted as members again.
 
-`versions` are those in use of the formats that have gone on from their first one (vaultdb/versions.py). Without any the
-field is left out, and the first release can read the roster. A program that lacks one of them ends when it reads it: it
-would not understand what follows.
+From version 4 of `peers` on, a member may have "keys": its public keys in base64, the current one and the next. The
+prefix of a key that was replaced, or whose node was removed, is `retired` too.
 
-Being part of the log, the roster is the same everywhere and is never in two minds about who is who. Plain functions on
-plain values.
+`versions` lists the formats in use that are past their first version (vaultdb/versions.py). If there are none, the
+field is omitted, so that the first release can read the roster. A program that lacks one of these versions exits when
+it reads the roster, because it would not understand the following entries.
+
+Because the roster is part of the log, all nodes agree on it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ from vaultdb.raft.progress import Progress, ProgressState
 from vaultdb.versions import FIRST, PEERS_WITH_KEYS, Versions
 
 RETIRED_MAX = 256
-"""Older ones are forgotten: their ids are not members', so they are no members either way."""
+"""The most retired ids that are kept. Forgetting older ones is safe, because their node ids are not members either."""
 
 
 class RosterMember(NamedTuple):
-    """Where a node listens, and the log that it is known by."""
+    """A member's name and addresses, the log id that is bound to it, and its public keys."""
 
     name: str
     host: str
@@ -56,13 +57,15 @@ class RosterMember(NamedTuple):
 
 
 class Roster(NamedTuple):
+    """The cluster's id, its members and the format versions in use. The module docstring describes the fields."""
+
     cluster_id: str
     next_id: NodeId
     members: Mapping[NodeId, RosterMember]
     retired: tuple[str, ...]
-    """Ids of logs, and beginnings of public keys."""
+    """The log ids, and the prefixes of public keys, that are no longer accepted."""
     versions: Versions = FIRST
-    """In use, once the roster is committed."""
+    """The format versions that are in use once this roster is committed."""
 
 
 UNFORMED = Roster("", 0, {}, ())
@@ -83,7 +86,7 @@ def member_of(address: NodeAddress) -> RosterMember:
 
 
 def render(roster: Roster) -> str:
-    """Deterministic: equal rosters have equal strings."""
+    """Encode `roster` as a context string. Equal rosters give equal strings."""
     if roster == UNFORMED:
         return ""
     fields = roster._asdict() | {
@@ -96,14 +99,16 @@ def render(roster: Roster) -> str:
 
 
 def parse(context: str) -> Roster:
-    """Raises WrongRelease when the cluster uses what this program does not know, CorruptData when `context` is no
-    roster: it stood in the log, so the log cannot be trusted.
+    """Decode the roster in a membership's `context`.
+
+    Raises WrongRelease if the cluster uses formats that this program does not support. Raises CorruptData if `context`
+    is not a roster, because the log that contained it cannot be trusted.
     """
     if not context:
         return UNFORMED
     try:
         fields = json.loads(context)
-        in_use = versions.in_use(fields.pop("versions", {}))  # first: the rest may be of a release that came later
+        in_use = versions.in_use(fields.pop("versions", {}))  # first, because the rest may be in a newer format
         members = {int(node): _member(member) for node, member in fields.pop("members").items()}
         cluster_id, next_id, retired = fields.pop("cluster_id"), fields.pop("next_id"), tuple(fields.pop("retired"))
     except (ValueError, TypeError, AttributeError, KeyError) as error:
@@ -115,7 +120,7 @@ def parse(context: str) -> Roster:
 
 
 def versions_of(context: str) -> Versions:
-    """Those in use, as `context` names them; the rest of it is not looked at. Raises as `parse` does."""
+    """Return the format versions in `context`, without validating the rest. Raises the same errors as `parse`."""
     try:
         return versions.in_use(json.loads(context).get("versions", {})) if context else versions.FIRST
     except (ValueError, AttributeError) as error:
@@ -123,7 +128,7 @@ def versions_of(context: str) -> Versions:
 
 
 def _fields_of(member: RosterMember) -> dict[str, Any]:
-    """As the roster's string has them."""
+    """Return the JSON fields of `member`."""
     fields = member._asdict()
     fields["incarnation"] = fields.pop("log_id")
     if not member.keys:
@@ -140,17 +145,17 @@ def _member(fields: Any) -> RosterMember:
     return member
 
 
-# Changes. Each returns another roster.
+# Changes. Each returns a new roster.
 
 
 def with_member(roster: Roster, node: NodeId, member: RosterMember) -> Roster:
-    """`member` replaces the earlier details of `node`."""
+    """Return the roster with `member` added as `node`, replacing any earlier details."""
     members = {**roster.members, node: member}
     return roster._replace(members=_ordered(members), next_id=max(roster.next_id, node + 1))
 
 
 def without_member(roster: Roster, node: NodeId) -> Roster:
-    """`node` is forgotten, its log's id retired, and its keys are."""
+    """Return the roster without `node`, and with its log id and keys retired."""
     members = dict(roster.members)
     gone = members.pop(node, None)
     if gone is None:
@@ -160,9 +165,7 @@ def without_member(roster: Roster, node: NodeId) -> Roster:
 
 
 def with_keys(roster: Roster, node: NodeId, keys: Iterable[str]) -> Roster:
-    """The member `node` says that these are its keys. Those that it had before are retired; a retired one never comes
-    back in this way.
-    """
+    """Return the roster with `keys` as the keys of `node`, and its other keys retired. Retired keys are not added."""
     member, new = roster.members.get(node), tuple(key for key in keys if not is_retired(roster, key))
     if member is None or not new or new == member.keys:
         return roster
@@ -170,7 +173,7 @@ def with_keys(roster: Roster, node: NodeId, keys: Iterable[str]) -> Roster:
 
 
 def with_keys_unretired(roster: Roster, keys: Iterable[str]) -> Roster:
-    """Somebody who may has said that these count again."""
+    """Return the roster with `keys` no longer retired, for a node that an operator adds again."""
     names = {key[:_KEY_CHARACTERS] for key in keys}
     return roster._replace(retired=tuple(name for name in roster.retired if name not in names))
 
@@ -180,14 +183,14 @@ def is_retired(roster: Roster, key: str) -> bool:
 
 
 def _without_keys(roster: Roster, keys: Iterable[str]) -> Roster:
-    """Those of `keys` that no member has are retired."""
+    """Return the roster with those of `keys` retired that no member has."""
     in_use = {key for member in roster.members.values() for key in member.keys}
     gone = (key[:_KEY_CHARACTERS] for key in keys if key not in in_use)
     return roster._replace(retired=(*roster.retired, *gone)[-RETIRED_MAX:])
 
 
 def with_log_id(roster: Roster, node: NodeId, log_id: str) -> Roster:
-    """The member `node`, which had none, is known by `log_id` from now on; a retired one binds nothing."""
+    """Return the roster with `log_id` bound to `node`, unless the node already has one or `log_id` is retired."""
     member = roster.members.get(node)
     if member is None or member.log_id or log_id in roster.retired:
         return roster
@@ -211,11 +214,12 @@ def reconciled(
     ambiguous: Mapping[NodeId, tuple[str, int] | None] = MappingProxyType({}),
     keys: Mapping[NodeId, Iterable[str]] = MappingProxyType({}),
 ) -> Roster:
-    """The roster as a leader should have it: every member with the details of the leader's own configuration, and with
-    the id of its log once it was heard. `configured` may leave members out; they stay as they are. `new_cluster_id` and
-    `new_versions` are for a cluster that has none. `ambiguous`: members of which different hosts or ports are told,
-    with those at which the leader has found them; None: it has not yet, and they stay as they are. `keys`: the public
-    ones of each member, as it says itself.
+    """Return the roster as the leader should make it.
+
+    Members get their details from `configured`, the leader's configuration; those that it omits keep theirs. `log_ids`
+    holds the log ids to bind, and `keys` the public keys that each member has announced. `new_cluster_id` and
+    `new_versions` are used if the cluster is not formed yet. `ambiguous` maps each member with several candidate
+    addresses to the verified one, or to None, which leaves the member unchanged.
     """
     listed = {address.id: member_of(address) for address in configured}
     if not roster.cluster_id:
@@ -254,9 +258,10 @@ def members_document(
     connected: Iterable[NodeId],
     caught_up_from: int,
 ) -> dict[str, Any]:
-    """The members as one node sees them, for people and programs. `progress` and `my_match_index` are a leader's;
-    `caught_up_from`: the match index from which a learner may be promoted; "caught_up" says that it may be, which takes
-    a bound log too.
+    """Return the members as one node sees them, for /cluster/members.
+
+    Only a leader has `progress` and `my_match_index`. A member is "caught_up", and may be promoted, if its log id is
+    bound and its match index is at least `caught_up_from`.
     """
     reached = {*connected, me}
 
@@ -294,13 +299,15 @@ def members_document(
 
 
 def _is_caught_up(member: RosterMember, progress: Progress | None, match_index: int, caught_up_from: int) -> bool:
-    """`progress`: None for the leader itself."""
+    """Return whether `member` may be promoted. `progress` is None for the leader itself."""
     replicates = progress is None or progress.state is ProgressState.REPLICATE
     return replicates and match_index >= caught_up_from and member.log_id != ""
 
 
 def role_of(node: NodeId, membership: Membership) -> str:
-    """While the membership is joint, new voters are joining, and old ones that are no new ones leaving."""
+    """Return "voter" or "learner", or in a joint membership "joining" or "leaving" for a voter of only one of the
+    sets.
+    """
     if node not in membership.voters:
         return "leaving" if node in membership.outgoing else "learner"
     return "joining" if membership.is_joint and node not in membership.outgoing else "voter"

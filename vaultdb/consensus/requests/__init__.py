@@ -1,1 +1,9 @@
-"""Requests of the api process: writes on their way into the log, and reads that wait for a read index."""
+"""Writes and reads of the api process.
+
+router.py, proposals.py      proposing, forwarding and retrying writes
+group_commit.py              waiting for more proposals, so that they share an entry
+log_time.py, time_of_day.py  the timestamps in entries
+reads.py                     read indexes for linearizable and bounded reads
+replies.py                   replies to the api process
+write_latency.py             latency histograms
+"""

@@ -1,11 +1,11 @@
-"""Decides whether the leader waits for more proposals before it puts them into an entry. Pure.
+"""Decides whether the leader waits for more proposals before it puts them into an entry. This module does no I/O.
 
-Every node pays for every entry, however little it holds. While many clients write through several nodes at once, the
-leader therefore waits until all these nodes have sent new proposals. Their clients then get their answers together,
-and tend to send their next writes together too.
+Each entry has a fixed cost on every node, however little it holds. While many clients write through several nodes at
+once, the leader therefore waits until all these nodes have sent new proposals. Their clients then get their replies
+together, and tend to send their next writes together too.
 
-The wait is limited to a few times what an entry costs the leader. A few clients gain nothing from it: the quick ones
-would only wait for the slow ones.
+The wait is limited to a few times what an entry costs the leader. With few clients there is no wait, because the fast
+ones would only be held up by the slow ones.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ from vaultdb.wire.codec import array_length
 
 WAIT_NS_MAX = 12 * NS_PER_MS
 _WAIT_NS_MIN = NS_PER_MS
-"""The process cannot sleep for less."""
+"""Shorter waits are skipped, because the process cannot sleep for less."""
 _WAIT_FACTOR = 5
 _SMOOTHING = 8
 _ORIGINS_MIN = 3
 _COMMANDS_MIN = 10
-"""Waiting begins once so many commands of so many origins are under way together."""
+"""The leader waits only if at least this many commands, from at least _ORIGINS_MIN nodes, are in flight."""
 _ENOUGH_BYTES = 64 * limits.KIB
-"""A larger entry saves little."""
+"""Proposals of this total size do not wait, because a larger entry would save little."""
 
 
 class ProposalGroup(NamedTuple):
-    """Proposals that wait, or that are in one entry."""
+    """A summary of the proposals that are waiting, or that are in one entry."""
 
     origins: set[NodeId]
     commands: int
     is_urgent: bool
-    """They are large enough, or one is `queued`: its client is answered as soon as the entry is made."""
+    """Whether they must not wait: they are large enough, or one is `queued` and is answered when the entry is made."""
 
 
 def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> ProposalGroup:
-    """From the origin of each proposal, whether it is `queued`, and its payload."""
+    """Summarize proposals that are given as (origin, queued, payload)."""
     origins, commands, size_bytes, has_queued = set(), 0, 0, False
     for origin, queued, payload in proposals:
         origins.add(origin)
@@ -52,20 +52,22 @@ def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> ProposalGroup:
 
 
 class GroupCommit:
+    """Tracks which nodes are writing, and how long the leader waits for their next proposals."""
+
     def __init__(self) -> None:
         self._entry_ns = 0
-        """The usual duration of a turn in which the leader makes an entry."""
+        """The average duration of an iteration in which the leader appends an entry."""
         self._uncommitted: deque[tuple[int, ProposalGroup]] = deque(maxlen=16)
-        """The latest entries, with their indexes."""
+        """The latest uncommitted entries, with their indexes."""
         self._expected = 0
-        """The number of origins to wait for."""
+        """The number of nodes whose proposals the leader waits for."""
         self._expected_until_ns = 0
         self._waits_until_ns = 0
         self.wakes_at_ns: int | None = None
-        """When the present wait ends."""
+        """The time at which the current wait ends, or None if there is none."""
 
     def waits(self, proposals: Sequence[tuple[NodeId, bool, bytes]], commit_index: int, now_ns: int) -> bool:
-        """Whether these proposals, as for `group_of`, should wait. Call it in every turn."""
+        """Return whether the proposals, as (origin, queued, payload), should wait. Call this in every iteration."""
         if not proposals and not self._expected:
             self.wakes_at_ns = None
             return False
@@ -85,7 +87,7 @@ class GroupCommit:
         self._uncommitted.append((index, group_of(proposals)))
 
     def record_duration(self, turn_ns: int) -> None:
-        """The duration of a turn in which an entry was made, including its sync if that is not left to a thread."""
+        """Record the duration of an iteration that appended an entry, including the sync if that was done inline."""
         self._entry_ns += (min(max(turn_ns, 0), WAIT_NS_MAX) - self._entry_ns) // _SMOOTHING
 
     def leadership_changed(self) -> None:
@@ -93,7 +95,7 @@ class GroupCommit:
         self._expected, self.wakes_at_ns = 0, None
 
     def _active_origins(self, waiting: ProposalGroup, commit_index: int) -> int:
-        """Their number, or 0 if too little is under way."""
+        """Return the number of nodes with waiting or uncommitted proposals, or 0 if the load is too low to wait."""
         while self._uncommitted and self._uncommitted[0][0] <= commit_index:
             self._uncommitted.popleft()
         origins, commands = waiting.origins, waiting.commands

@@ -1,19 +1,19 @@
-"""Log time: the milliseconds that entries are stamped with, by which ttls, leases and sessions expire. Pure.
+"""Log time is the timestamp in entries, in milliseconds, by which TTLs, leases and sessions expire.
 
-Log time passes while a leader leads and stands still while nobody runs; between two entries it moves by no more than
-what really passed between them, so nothing that lasts for a ttl expires early. It has nothing to do with any node's
-wall clock, except that a new cluster begins at its first leader's.
+Log time advances while there is a leader, and stands still while no node runs. Between two entries it never advances by
+more than the real time between them, so nothing expires early. It is independent of all wall clocks, except that a new
+cluster starts at its first leader's.
 
-Why never early: call *lag* of a stamp how far it is behind the true time of its making, up to a constant. A node
-notes when the newest COMMAND entry came into its log, and counts on from that entry's stamp: what it would stamp now
-lags by at least as much as that entry does, since the entry was made before it arrived. So along the log the lag only
-grows, whoever leads. By how much, at a change of leader: what the newest entry took to reach the successor. A process
-that has just started does not know when the entries of its log were made, and counts from its start. So that this
-costs little, a leader makes an entry without commands when none was made for MARK_INTERVAL_MS and something is to
-expire one day.
+Why nothing expires early: let the *lag* of a timestamp be how far it is behind the real time at which it was made, up
+to a constant. A node records when the newest COMMAND entry arrived in its log, and counts on from that entry's
+timestamp. Since the entry was made before it arrived, the node's own timestamps lag at least as much as that entry's.
+So the lag only grows along the log, whichever node leads. At a change of leader, it grows by the time that the newest
+entry took to reach the successor. A process that has just started does not know when its entries were made, and counts
+from its start. To limit that loss, a leader appends an empty entry after MARK_INTERVAL_MS without one, if anything has
+an expiry time.
 
-`now_ns` is a clock that never stands still (clock.boot_ns), read after everything that was handed in had arrived: read
-before, an entry that came after a stall would seem to have been there for as long as the stall took.
+`now_ns` must come from a clock that also runs during suspend (clock.boot_ns), and be read after all input has arrived.
+Otherwise an entry that arrived after a stall would seem to have been there during the stall. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -26,19 +26,21 @@ from vaultdb.raft.state import LogReader
 from vaultdb.runtime.clock import NS_PER_MS
 
 MARK_INTERVAL_MS = 10_000
-"""The most that a change of leader adds to a ttl, beside the way of an entry, where the successor has just started and
-the log was idle."""
+"""The interval of empty entries in an idle log.
+
+It bounds how much a TTL is extended, apart from replication latency, when a node that has just started becomes leader.
+"""
 _LOOK_BACK_ENTRIES = 1_000
 _ARRAYS = (0x92, 0x93)
-"""With two elements, and with three."""
+"""The msgpack headers of arrays with two and three elements."""
 _INTEGER_BYTES = {0xCC: 1, 0xCD: 2, 0xCE: 4, 0xCF: 8}
 _SMALL_INTEGER_MAX = 0x7F
 
 
 class StampedEntry(NamedTuple):
-    """A COMMAND entry of the log."""
+    """The index and timestamp of a COMMAND entry."""
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     stamp_ms: int
 
 
@@ -46,36 +48,35 @@ NO_ENTRY = StampedEntry(0, 0)
 
 
 class LogTime:
-    """The log time of one log; a log that begins anew, with another state, gets a new one. Owns the base that this node
-    counts from, and knows when an entry without commands is due.
+    """Computes the current log time, and when an empty entry is due. It is replaced when a snapshot resets the log.
 
-    `newest` is the newest COMMAND entry of the log that might still be in it; entries of this leader count for it, but
-    they do not move the base: whole milliseconds are cut off from every stamp, and the clock would go slow.
+    `_newest` is the newest COMMAND entry that may still be in the log. A leader's own entries update it, but do not
+    move the base from which time is counted: timestamps are rounded down to milliseconds, so the clock would run slow.
     """
 
     def __init__(self, newest: StampedEntry = NO_ENTRY) -> None:
-        """`newest`: that of the log at the start of the process."""
+        """`newest` is the newest COMMAND entry in the log when the process starts."""
         self._newest = newest
         self._newest_ns = 0
         self._base: tuple[int, int] | None = None
-        """(log time, when it was that at the latest)."""
+        """The base from which time is counted: a log time, and a `now_ns` by which it had been reached."""
         self._pending_ms: int | None = newest.stamp_ms or None
-        """Heard of since the last `update`."""
+        """A log time that was learned since the last `update`, and is not yet tied to the local clock."""
         self._mark_index = 0
-        """The last entry that was made because it was due."""
+        """The index of the last empty entry that was appended because it was due."""
         self._applied_index = 0
         self._next_due_ms = 0
 
     # Input.
 
     def reported(self, applied_index: int, clock_ms: int, next_due_ms: int) -> None:
-        """Storage tells of the state at `applied_index`: its log time, and that of the next expiry (0: none)."""
+        """Record storage's log time at `applied_index`, and the log time of its next expiry (0 if there is none)."""
         self._applied_index = applied_index
         self._next_due_ms = next_due_ms
         self._pending_ms = max(self._pending_ms or 0, clock_ms)
 
     def update(self, now_ns: int, wall_ms: int) -> None:
-        """It is `now_ns`, later than whatever was reported. Where there never was a stamp, log time begins."""
+        """Tie the reported log time to `now_ns`, which was read after the report. A new cluster starts at `wall_ms`."""
         pending_ms, self._pending_ms = self._pending_ms, None
         if pending_ms is None:
             return
@@ -83,8 +84,9 @@ class LogTime:
             self._begin(pending_ms or wall_ms, now_ns)
 
     def appended(self, entries: Sequence[Entry], leader_term: int, now_ns: int) -> None:
-        """These are in the log now, in place of what was there from the first of them on. `leader_term`: the term that
-        this node leads, 0 if none: its own entries it has stamped itself.
+        """Record that `entries` were appended, replacing the log from their first index on.
+
+        `leader_term` is the term that this node leads, or 0. Entries of that term carry its own timestamps.
         """
         if not entries:
             return
@@ -99,28 +101,28 @@ class LogTime:
                 return
 
     def marked(self, index: int) -> None:
-        """The entry at `index` was made because it was due."""
+        """Record that an empty entry was appended at `index` because it was due."""
         self._mark_index = index
 
     # The time.
 
     @property
     def is_known(self) -> bool:
-        """Not until storage reported, or an entry came: until then nothing may be stamped."""
+        """Whether storage has reported or an entry has arrived. Until then, no timestamp may be issued."""
         return self._base is not None
 
     def now_ms(self, now_ns: int) -> int:
-        """The stamp of an entry that is made now, if it is known. Never below that of an earlier one."""
+        """Return the timestamp for a new entry, which is never below an earlier one. It requires `is_known`."""
         assert self._base is not None
         base_ms, base_ns = self._base
         return max(self._newest.stamp_ms, base_ms + (now_ns - base_ns) // NS_PER_MS)
 
     def due_ns(self) -> int | None:
-        """When a leader should make an entry without commands, if nothing else happens; possibly in the past.
+        """Return the time, possibly in the past, at which an idle leader should append an empty entry.
 
-        Because something expires then, or more than one entry may expire at once is due; or because the time should be
-        written down again. None while nothing is to expire, or while the last such entry, or one with a late enough
-        stamp, is not applied here.
+        One is due when something expires, when more has expired than one entry could remove, or after MARK_INTERVAL_MS.
+        Return None if nothing has an expiry time, or while the last empty entry, or one with a late enough timestamp,
+        is not applied here yet.
         """
         if self._base is None or not self._next_due_ms or self._mark_index > self._applied_index:
             return None
@@ -136,7 +138,7 @@ class LogTime:
 
 
 def newest_command(log: LogReader, base_index: int, last_index: int) -> StampedEntry:
-    """The newest COMMAND entry of a durable log (base_index, last_index], if it is not far from the end."""
+    """Return the newest COMMAND entry in (base_index, last_index], or NO_ENTRY if there is none near the end."""
     for index in range(last_index, max(base_index, last_index - _LOOK_BACK_ENTRIES), -1):
         entry = log.entries(index, index, 1)[0]
         if entry.kind == EntryKind.COMMAND:
@@ -145,7 +147,7 @@ def newest_command(log: LogReader, base_index: int, last_index: int) -> StampedE
 
 
 def stamp_of(payload: bytes) -> int:
-    """The stamp of an ENTRY (wire/ipc.py), without unpacking the rest of it; 0 for other bytes."""
+    """Return the timestamp of an ENTRY payload (wire/ipc.py) without unpacking the rest, or 0 for other bytes."""
     if len(payload) < 2 or payload[0] not in _ARRAYS:
         return 0
     if payload[1] <= _SMALL_INTEGER_MAX:

@@ -1,12 +1,12 @@
-"""The fate of every proposal that this node's api has asked for.
+"""Tracks each proposal of this node's api until its outcome is known.
 
-A proposal is *parked* (no leader has it), or *sent* to the leader of one term, our own core included. It leaves the
-table when it is seen in the committed log, when it is refused, or when its time is up.
+A proposal is either *parked* (no leader has it) or *sent* to the leader of one term, which may be this node. It leaves
+the table when it appears in the committed log, is refused, or times out.
 
-The rule that decides the rest: terms never decrease along the log. Once an entry of a later term is committed here, a
-proposal that was sent in an earlier term and has not been seen can never be committed any more. So it is parked and
-sent again, to the new leader, without any risk of happening twice. A client of a surviving node notices a leader's
-death as a delay only.
+Retries rely on the fact that terms never decrease along the log. Once an entry of a later term is committed here, a
+proposal that was sent in an earlier term and has not appeared can never be committed. So it is parked and sent to the
+new leader, with no risk of being executed twice. To a client of a surviving node, the death of a leader is only a
+delay.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from vaultdb.errors import Busy
 from vaultdb.runtime.clock import NS_PER_MS
 
 ProposalKey = tuple[int, int]
-"""(the api's instance_id, batch)."""
+"""Identifies a proposal by the api's instance id and its batch number."""
 
 PARKED = 0
 """The `term` of a proposal that was not sent; real terms start at 1."""
@@ -27,20 +27,24 @@ PARKED = 0
 
 @dataclass(slots=True)
 class PendingProposal:
+    """A batch of commands from this node's api that is not known to be committed yet."""
+
     key: ProposalKey
     payload: bytes
     queued: bool
     deadline_ns: int
-    """The client's. Past it nobody waits for the answer."""
+    """The deadline of the request, after which the api no longer waits for a reply."""
     parked_until_ns: int
-    """Refused if no leader has taken it by then."""
+    """The proposal is refused if no leader has it by this time."""
     term: int = PARKED
     is_counted: bool = False
-    """Its time in the queue is (write_latency.py)."""
+    """Whether its time in the queue has been recorded (write_latency.py)."""
 
 
 class ProposalTable:
-    """Owns the table. Its size is bounded by the api's own limits and, while parked, by `parked_bytes_max`."""
+    """The table of this node's proposals. The api's limits bound its size, and `parked_bytes_max` that of parked
+    ones.
+    """
 
     def __init__(self, wait_ms: int, parked_bytes_max: int = limits.PARKED_BYTES_MAX) -> None:
         self._wait_ns = wait_ms * NS_PER_MS
@@ -58,7 +62,7 @@ class ProposalTable:
         return self._parked_bytes
 
     def add(self, key: ProposalKey, payload: bytes, *, queued: bool, deadline_ns: int, now_ns: int) -> None:
-        """Park a new proposal. Raises Busy when the parking space is full."""
+        """Park a new proposal. Raises Busy if that would exceed `parked_bytes_max`."""
         if self._parked_bytes + len(payload) > self._parked_bytes_max:
             raise Busy(f"{self._parked_bytes} bytes wait for a leader; the limit is {self._parked_bytes_max}")
         proposal = PendingProposal(key, payload, queued, deadline_ns, min(deadline_ns, now_ns + self._wait_ns))
@@ -66,7 +70,9 @@ class ProposalTable:
         self._park(proposal)
 
     def parked(self, bytes_max: int) -> list[PendingProposal]:
-        """The oldest parked proposals, at least one if there is one, up to `bytes_max`. They stay parked."""
+        """Return the oldest parked proposals without removing them: at least one if there is any, then up to
+        `bytes_max`.
+        """
         batch: list[PendingProposal] = []
         size = 0
         for proposal in self._parked.values():
@@ -77,14 +83,16 @@ class ProposalTable:
         return batch
 
     def sent(self, proposals: Iterable[PendingProposal], term: int) -> None:
-        """The leader of `term` was given these: from now on only the log, or that leader's refusal, decides."""
+        """Mark proposals as sent to the leader of `term`. From now on, only the log or that leader's refusal
+        decides.
+        """
         for proposal in proposals:
             if self._parked.pop(proposal.key, None) is not None:
                 self._parked_bytes -= len(proposal.payload)
             proposal.term = term
 
     def refused(self, key: ProposalKey, term: int) -> bool:
-        """The leader of `term` did not take it: parked again. False: it is settled, or was sent in another term."""
+        """Park a proposal that the leader of `term` refused. Return False if it is gone or was sent in another term."""
         proposal = self._all.get(key)
         if proposal is None or proposal.term != term:
             return False
@@ -92,15 +100,16 @@ class ProposalTable:
         return True
 
     def remove(self, key: ProposalKey) -> PendingProposal | None:
-        """Take a proposal out: it is committed, or was refused for good."""
+        """Remove and return a proposal that is committed or finally refused."""
         proposal = self._all.pop(key, None)
         if proposal is not None and self._parked.pop(key, None) is not None:
             self._parked_bytes -= len(proposal.payload)
         return proposal
 
     def term_committed(self, term: int, now_ns: int) -> None:
-        """An entry of `term` is committed, and all before it were passed to `remove`: proposals that were sent earlier
-        and are still here are lost, and parked again.
+        """Park the proposals that were sent before `term`, which are lost now that an entry of `term` is committed.
+
+        The proposals in all earlier entries must already have been passed to `remove`.
         """
         for proposal in self._all.values():
             if PARKED < proposal.term < term:
@@ -109,13 +118,13 @@ class ProposalTable:
                 self._park(proposal)
 
     def forget_sent(self, term: int) -> None:
-        """Remove silently the proposals sent up to `term`: whether they were committed will not be seen here."""
+        """Remove the proposals sent up to `term` without a reply, because this node will not learn their outcome."""
         for proposal in [p for p in self._all.values() if PARKED < p.term <= term]:
             self.remove(proposal.key)
 
     def expire(self, now_ns: int) -> list[PendingProposal]:
-        """Take out and return those that no leader took in time: nothing happened. Sent ones past their deadline
-        leave silently.
+        """Remove the proposals that have timed out. Return the parked ones among them, which certainly had no
+        effect.
         """
         expired = [p for p in self._all.values() if now_ns >= (p.deadline_ns if p.term else p.parked_until_ns)]
         for proposal in expired:

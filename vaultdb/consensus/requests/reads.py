@@ -1,16 +1,18 @@
-"""Reads that wait for a read index, or make do with one that was confirmed a while ago.
+"""Obtains read indexes for linearizable and bounded reads.
 
-All questions that arrived in one turn share one context of the core. A context is used once: when it was dropped (a
-change of leader or term) or has had no answer for a while, its questions are asked again under a new one, so that no
-confirmation older than a question can answer it (etcd#20418).
+All requests that arrive in one iteration share one read context of the Raft core. A context is used only once. If it is
+dropped by a change of leader or term, or gets no reply for a while, its requests are retried under a new one. So a
+request is never answered by a confirmation that is older than the request itself (etcd#20418).
 
-A bounded read is promised every write that was acknowledged earlier than `max_staleness_ms` before it began. Having
-heard of a leader is no proof of that: the leader may have been deposed and not know it, or what it said may have been
-long on its way. A confirmed read index is one: a quorum agreed, after the question was asked, that whatever had been
-committed by then lies at or below it. So its age counts from the asking, on this node's own clock, and a node that is
-cut off, leader or not, ends by itself to answer. While it is fresh enough bounded reads are answered at once and alone;
-when it is half as old as they allow, it is asked for anew without anybody waiting; too old, they wait for the answer
-like a linearizable read, for as long as that can still help.
+A bounded read must see every write that was acknowledged more than `max_staleness_ms` before it began. A recent message
+from a leader does not prove that: the leader may have been deposed without knowing it, or the message may have been
+delayed. A confirmed read index does: after it was requested, a quorum agreed that everything committed by then is at or
+below it. Its age is therefore counted from the request, on this node's own clock, and a node that is cut off stops
+answering by itself, even if it is the leader.
+
+While the last read index is fresh enough, bounded reads are answered from it immediately. At half the allowed age, it
+is refreshed in the background. If it is too old, they wait for a new one like linearizable reads, but no longer than it
+could satisfy them.
 """
 
 from __future__ import annotations
@@ -31,13 +33,13 @@ from vaultdb.wire import ipc
 
 _CONTEXTS_MAX = 64
 _REFRESH_AGE_NS_MAX = 1_000 * NS_PER_MS
-"""While bounded reads come in, a read index that is older is asked for anew, however much they allow."""
+"""While bounded reads arrive, a read index older than this is refreshed, however much staleness they allow."""
 _LINEARIZABLE = -1
 
 
 @dataclass(slots=True)
 class ReadIndexRequest:
-    """One READ_INDEX of the api."""
+    """One READ_INDEX message of the api."""
 
     instance_id: int
     batch: int
@@ -53,24 +55,26 @@ class ReadIndexRequest:
 
 
 class ReadContext(NamedTuple):
-    """A context that is open."""
+    """The requests that wait for one read context of the core, and when it was opened."""
 
     now_ns: int
     boot_ns: int
-    """The same instant or an earlier one, on the clock that never stands still."""
+    """The time of the request on the clock that also runs during suspend. It may be slightly early, but never late."""
     requests: list[ReadIndexRequest]
 
 
 class ConfirmedIndex(NamedTuple):
-    """Everything that was committed before `requested_ns` lies at or below `index`."""
+    """A confirmed read index. Everything that was committed before `requested_ns` is at or below `index`."""
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     requested_ns: int
 
 
 class PendingReads:
+    """Holds the requests that wait for a read index, and groups them into read contexts."""
+
     def __init__(self, wait_ms: int, retry_ms: int, first_context: int) -> None:
-        """`first_context` should be random: answers to a predecessor's questions must not fit ours."""
+        """`first_context` should be random, so that replies meant for an earlier process match no context."""
         self._wait_ns = wait_ms * NS_PER_MS
         self._retry_ns = retry_ms * NS_PER_MS
         self._contexts = count(first_context)
@@ -84,8 +88,9 @@ class PendingReads:
     def add(
         self, instance_id: int, batch: int, deadline_ns: int, now_ns: int, max_staleness_ms: int = _LINEARIZABLE
     ) -> None:
-        """A bounded one waits no longer than an answer could serve it. Raises Busy when READS_WAITING_MAX questions
-        wait already.
+        """Queue a request. A bounded one waits no longer than its allowed staleness.
+
+        Raises Busy if READS_WAITING_MAX requests are already waiting.
         """
         if len(self) >= limits.READS_WAITING_MAX:
             raise Busy(f"{limits.READS_WAITING_MAX} reads wait for a read index already")
@@ -95,7 +100,7 @@ class PendingReads:
         self._waiting.append(ReadIndexRequest(instance_id, batch, min(deadline_ns, now_ns + wait_ns), max_staleness_ms))
 
     def refresh(self) -> None:
-        """Ask although nobody waits, unless an answer is on its way."""
+        """Ask for a new read index even if no request is waiting, unless one is in flight."""
         self._is_refresh_wanted = not self._in_flight
 
     @property
@@ -103,30 +108,30 @@ class PendingReads:
         return (bool(self._waiting) or self._is_refresh_wanted) and len(self._in_flight) < _CONTEXTS_MAX
 
     def open_context(self, now_ns: int, boot_ns: int = 0) -> int:
-        """All waiting questions go under a new context, which is returned."""
+        """Move all waiting requests into a new context, and return its number."""
         context = next(self._contexts)
         self._in_flight[context] = ReadContext(now_ns, boot_ns, self._waiting)
         self._waiting, self._is_refresh_wanted = [], False
         return context
 
     def confirmed(self, context: int) -> list[ReadIndexRequest]:
-        """The questions that this context answers; none if it was given up."""
+        """Close `context` and return its requests. The result is empty if the context was abandoned."""
         opened = self._in_flight.pop(context, None)
         return [] if opened is None else opened.requests
 
     def opened_at(self, context: int) -> int | None:
-        """The `boot_ns` of `open_context`; None: it was given up."""
+        """Return the `boot_ns` at which `context` was opened, or None if it was abandoned."""
         opened = self._in_flight.get(context)
         return None if opened is None else opened.boot_ns
 
     def requeue(self) -> None:
-        """Every context is void (the leader or the term changed)."""
+        """Abandon all contexts and queue their requests again, after a change of leader or term."""
         for opened in self._in_flight.values():
             self._waiting += opened.requests
         self._in_flight.clear()
 
     def expire(self, now_ns: int) -> list[ReadIndexRequest]:
-        """Void the contexts without an answer, then take out and return the questions whose time is up."""
+        """Abandon the contexts that got no reply in time, then remove and return the requests that have timed out."""
         for context in [c for c, opened in self._in_flight.items() if now_ns - opened.now_ns >= self._retry_ns]:
             self._waiting += self._in_flight.pop(context).requests
         expired = [request for request in self._waiting if now_ns >= request.refuse_at_ns]
@@ -140,18 +145,18 @@ class PendingReads:
 
 
 class ReadIndexService:
-    """The api's questions on their way to the core, and its answers back."""
+    """Passes the api's READ_INDEX requests to the Raft core, and replies with the confirmed read indexes."""
 
     def __init__(
         self, raft: RaftNode, replies: ApiReplies, pending: PendingReads, behind_reason: Callable[[], str | None]
     ) -> None:
-        """`behind_reason`: why this node will lack the newest entries for a while, if it does."""
+        """`behind_reason` returns why this node will lack the newest entries for a while, or None if it will not."""
         self._raft = raft
         self._behind_reason = behind_reason
         self._replies = replies
         self._pending = pending
         self._arrived: list[ReadIndexRequest] = []
-        """Bounded ones, to be looked at once it is known what time it is."""
+        """The bounded requests of this iteration. They are checked in `update`, which knows the current time."""
         self._confirmed: ConfirmedIndex | None = None
 
     def __len__(self) -> int:
@@ -166,7 +171,10 @@ class ReadIndexService:
             self._enqueue(ReadIndexRequest(instance_id, batch, deadline_ns, max_staleness_ms), now_ns)
 
     def update(self, now_ns: int, boot_ns: int, *, may_request: bool) -> None:
-        """`boot_ns` was read after all questions had come. `may_request`: a leader would listen."""
+        """Answer bounded requests, and request a read index for the others if `may_request`.
+
+        `boot_ns` must be read after all requests have arrived. `may_request` is False if the leader ignores this node.
+        """
         may_request = may_request and self._raft.leader != NOBODY
         if self._arrived:
             self._answer_bounded(now_ns, boot_ns, may_request=may_request)
@@ -177,7 +185,7 @@ class ReadIndexService:
         self._pending.requeue()
 
     def answer(self, confirmed: Iterable[ReadState], boot_ns: int) -> None:
-        """`boot_ns`: now, or earlier."""
+        """Reply to the requests of the confirmed contexts. `boot_ns` is the current time, or slightly earlier."""
         for context, index in confirmed:
             requested_ns = self._pending.opened_at(context)
             if requested_ns is None:
@@ -222,7 +230,9 @@ class ReadIndexService:
             self._pending.requeue()
 
     def _reply(self, request: ReadIndexRequest, confirmed: ConfirmedIndex | None, boot_ns: int) -> None:
-        """The index, if it is young enough, and storage can get there."""
+        """Reply with the read index if it is fresh enough and storage can reach it, and otherwise refuse the
+        request.
+        """
         instance_id, batch = request.instance_id, request.batch
         if confirmed is not None and confirmed.index > self._raft.last_index and (why := self._behind_reason()):
             self._replies.refuse(instance_id, batch, TooStale(why) if request.is_bounded else Unavailable(why))

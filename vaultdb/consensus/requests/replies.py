@@ -1,4 +1,4 @@
-"""Answers to the api process of this node."""
+"""Sends replies to the api process of this node."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from vaultdb.wire.codec import pack
 
 
 class ApiChannel(Protocol):
-    """The api process of this node."""
+    """The channel to the api process of this node."""
 
     def send(self, message: bytes) -> bool: ...
 
 
 class ApiReplies:
-    """Counts what it sends. Answers that the api process cannot take are dropped: it has its own deadlines."""
+    """Sends and counts replies. A reply that cannot be sent is dropped, because the api has its own deadlines."""
 
     def __init__(self, api: ApiChannel) -> None:
         self._api = api
@@ -24,11 +24,11 @@ class ApiReplies:
         self.unsent_total = 0
 
     def send(self, message: list[Any]) -> None:
-        """One message of wire/ipc.py."""
+        """Send one message of wire/ipc.py."""
         if not self._api.send(pack(message)):
             self.unsent_total += 1
 
     def refuse(self, instance_id: int, batch: int, error: Rejected) -> None:
-        """Nothing of that batch happened or will."""
+        """Reject a batch, which promises that none of it has been or will be executed."""
         self.refused_total += 1
         self.send([ipc.REJECTED, instance_id, batch, error.code, str(error), error.retry_after_s])

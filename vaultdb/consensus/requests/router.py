@@ -1,7 +1,7 @@
-"""Decides where proposals go: into an entry of this leader, to the leader, or back with a refusal.
+"""Routes proposals: a leader appends them to the log, a follower forwards them to the leader, or they are refused.
 
-All proposals that wait become one log entry. A forwarded proposal carries the term it was sent in: it is taken in that
-term only, and refused in its name, since its origin may have sent it again in another.
+All waiting proposals share one log entry. A forwarded proposal carries the term in which it was sent. It is accepted
+only in that term, and a refusal names that term, because its origin may have resent it in a later one.
 """
 
 from __future__ import annotations
@@ -35,8 +35,10 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
 
 _PAUSE_NS = 100 * NS_PER_MS
-"""After a leader said that it cannot take proposals now, nothing is forwarded to it for so long. The time between two
-calls of `expire` is shorter, so that it finds refused proposals here, and not on their way again.
+"""How long forwarding pauses after the leader has said that it cannot take proposals.
+
+This is longer than the interval between calls of `expire`, so that `expire` finds refused proposals parked and not
+resent.
 """
 _REFUSALS: dict[int, Callable[[], Rejected]] = {
     REFUSED_BUSY: lambda: Busy("the leader holds as many uncommitted bytes as it may"),
@@ -45,7 +47,7 @@ _REFUSALS: dict[int, Callable[[], Rejected]] = {
 
 
 class RoutedProposal(NamedTuple):
-    """A proposal on its way into an entry."""
+    """A local or forwarded proposal that is about to be put into an entry."""
 
     origin: NodeId
     instance_id: int
@@ -53,11 +55,13 @@ class RoutedProposal(NamedTuple):
     queued: bool
     payload: bytes
     term: int
-    """The term in which its origin sent it: it may be proposed in no other, and a refusal must name it."""
+    """The term in which its origin sent it. It may be proposed in no other term, and a refusal must name this one."""
 
 
 class ProposalRouter:
-    """Owns what followers have forwarded, and the fate of this node's own proposals."""
+    """Holds the proposals that followers have forwarded, and tracks this node's own until they are committed or
+    refused.
+    """
 
     def __init__(
         self,
@@ -76,12 +80,12 @@ class ProposalRouter:
         self._proposals = ProposalTable(wait_ms)
         self._forwarded: deque[RoutedProposal] = deque()
         self._observed_index = raft.commit_index
-        """Committed entries up to here were looked through for our own proposals."""
+        """The index up to which committed entries have been searched for this node's proposals."""
         self._observed_term = 0
         self._queued_bytes: dict[int, int] = {}
-        """Entry index → bytes answered early in it and not committed yet."""
+        """The bytes of `queued` proposals that are acknowledged but not committed yet, by the index of their entry."""
         self._pause = (0, 0)
-        """(term, until when): nothing is forwarded to the leader of that term."""
+        """(term, time): nothing is forwarded to the leader of that term before that time."""
         self.entries_total = 0
         self.group_commit = GroupCommit()
 
@@ -95,14 +99,16 @@ class ProposalRouter:
     # Input.
 
     def add(self, instance_id: int, batch: int, deadline_ns: int, queued: bool, payload: bytes, now_ns: int) -> None:
-        """A proposal of this node's api."""
+        """Park a proposal of this node's api, or refuse it if too many are parked."""
         try:
             self._proposals.add((instance_id, batch), payload, queued=queued, deadline_ns=deadline_ns, now_ns=now_ns)
         except Busy as error:
             self._replies.refuse(instance_id, batch, error)
 
     def on_forward(self, src: NodeId, forward: Forward) -> None:
-        """They are taken or refused in the turn: a message that arrives later may end the term."""
+        """Queue a follower's proposals. They are decided later in this iteration, as another message may end the
+        term.
+        """
         for instance_id, batch, queued, payload in forward.proposals:
             self._forwarded.append(RoutedProposal(src, instance_id, batch, queued, payload, forward.term))
 
@@ -119,23 +125,24 @@ class ProposalRouter:
                 self._replies.send([ipc.QUEUED, instance_id, batch, verdict == TAKEN_QUEUED])
 
     def not_sent(self, items: Iterable[PeerItem]) -> None:
-        """A forward that did not leave was not sent."""
+        """Park the proposals again whose FORWARD was dropped before it was sent."""
         for item in items:
             if isinstance(item, Forward):
                 for instance_id, batch, _, _ in item.proposals:
                     self._proposals.refused((instance_id, batch), item.term)
 
-    # Decisions: one of these in every turn.
+    # Routing. The driver chooses one of these actions in every iteration.
 
     def waits_for_more(self, boot_ns: int) -> bool:
-        """This node leads a quorum: whether the proposals should wait for others, to share an entry with them."""
+        """Return whether this leader should wait for more proposals, so that they share an entry."""
         proposals = [(self._id, one.queued, one.payload) for one in self._proposals.parked(limits.ENTRY_BATCH_BYTES)]
         proposals += [(one.origin, one.queued, one.payload) for one in self._forwarded]
         return self.group_commit.waits(proposals, self._raft.commit_index, boot_ns)
 
     def propose(self, stamp_ms: int, behind_ms: int | None = None) -> bool:
-        """This node leads a quorum: all waiting proposals go into the log. Returns whether there were any. `behind_ms`
-        is what the entries say about the time of day, if anything (time_of_day.py).
+        """Append all waiting proposals to the log, and return whether an entry was made. This node must lead a quorum.
+
+        `behind_ms` is the offset of log time from the wall clock, if the entries are to record it (time_of_day.py).
         """
         entries_before = self.entries_total
         self._refuse_outdated()
@@ -147,7 +154,7 @@ class ProposalRouter:
         return self.entries_total > entries_before
 
     def propose_empty(self, stamp_ms: int, behind_ms: int | None = None) -> int | None:
-        """An entry without commands, so that time passes for the state machine. Its index; None: the core is full."""
+        """Append an empty entry, to advance the state machine's time. Return its index, or None if the core is busy."""
         try:
             index = self._raft.propose([_entry(stamp_ms, [], behind_ms)])[1]
         except Busy:
@@ -156,23 +163,27 @@ class ProposalRouter:
         return index
 
     def hold(self) -> None:
-        """Leadership is being handed over: proposals go on waiting until that is over, within bounds."""
+        """Keep the proposals waiting, for example during a handover. Forwarded ones are refused above
+        PARKED_BYTES_MAX.
+        """
         self._refuse_outdated()
         if sum(len(routed.payload) for routed in self._forwarded) > limits.PARKED_BYTES_MAX:
             self._refuse_forwarded(REFUSED_BUSY)
 
     def refuse(self, error: Rejected) -> None:
-        """No waiting proposal can be written: this node's disk is full, or too many others' are."""
+        """Refuse all waiting proposals, because the disk of this node or those of too many others are full."""
         self._refuse_forwarded(REFUSED_FULL if self._raft.role is Role.LEADER else REFUSED_LEADER)
         self.refuse_local(error)
 
     def refuse_local(self, error: Rejected) -> None:
-        """This node's disk is full, and forwarded proposals may have a better leader soon."""
+        """Refuse this node's own proposals because its disk is full. Forwarded ones stay, as a successor may take
+        over.
+        """
         while local := self._proposals.parked(limits.ENTRY_BATCH_BYTES):
             self._refuse(local, error)
 
     def forward(self, now_ns: int) -> None:
-        """The leader is connected: it gets all waiting proposals, unless it just said that it cannot take any."""
+        """Forward all waiting proposals to the connected leader, unless it has just said that it cannot take any."""
         self._refuse_forwarded(REFUSED_LEADER)
         term, until_ns = self._pause
         if self._raft.term == term and now_ns < until_ns:
@@ -184,12 +195,14 @@ class ProposalRouter:
             self._write_latencies.sent(batch)
 
     def wait(self) -> None:
-        """There is no leader. The origins of forwarded proposals are to send them elsewhere."""
+        """Keep local proposals parked while there is no leader, and refuse forwarded ones, so that they are sent
+        elsewhere.
+        """
         self._refuse_forwarded(REFUSED_LEADER)
 
     def _propose_entry(self, stamp_ms: int, behind_ms: int | None) -> bool:
-        """Make one entry of the waiting proposals, up to ENTRY_BATCH_BYTES. False: the core is full, and they were
-        refused.
+        """Append one entry with up to ENTRY_BATCH_BYTES of proposals. If the core is busy, refuse them and return
+        False.
         """
         local = self._proposals.parked(limits.ENTRY_BATCH_BYTES)
         routed = [RoutedProposal(self._id, *p.key, p.queued, p.payload, self._raft.term) for p in local]
@@ -219,7 +232,7 @@ class ProposalRouter:
         return True
 
     def _acknowledge_queued(self, routed: list[RoutedProposal], index: int) -> None:
-        """Tell the origins of `queued` proposals whether the asynchronous queue had room for them."""
+        """Notify the origins of `queued` proposals whether the asynchronous queue had room for them."""
         held = sum(self._queued_bytes.values())
         for origin, instance_id, batch, queued, payload, term in routed:
             if not queued:
@@ -235,9 +248,9 @@ class ProposalRouter:
                 self._peers.send(origin, ForwardAnswer(term, [(instance_id, batch, verdict)]))
 
     def _refuse_outdated(self) -> None:
-        """Refuse the oldest forwarded proposals, up to the first that was sent in the present term.
+        """Refuse the oldest forwarded proposals, up to the first that was sent in the current term.
 
-        The origin of an older one may have sent it again in this term: taken here too, it would happen twice.
+        The origin of an older one may have resent it in this term, so accepting it could execute it twice.
         """
         while self._forwarded and self._is_outdated(self._forwarded[0]):
             self._send_verdict(self._forwarded.popleft(), REFUSED_LEADER)
@@ -265,8 +278,9 @@ class ProposalRouter:
         self.group_commit.leadership_changed()
 
     def committed(self, commit_index: int, entries: Callable[[int, int], list[Entry]], now_ns: int) -> bool:
-        """Look through newly committed entries for our own proposals, and for terms that decide the others' fate.
-        `entries(first, bytes_max)` reads them. Returns whether some were our own: their clients wait for the answer.
+        """Search newly committed entries for this node's proposals, and for new terms, which show that others are lost.
+
+        `entries(first, bytes_max)` reads the entries. Return whether any had a local proposal, whose client is waiting.
         """
         if not len(self._proposals) and not self._queued_bytes:
             self._observed_index = max(self._observed_index, commit_index)
@@ -287,13 +301,17 @@ class ProposalRouter:
         return has_local
 
     def already_applied(self, index: int) -> None:
-        """Storage holds everything up to `index`. Where that is more than this process has seen committed, it was
-        streamed by a former one, and so were the proposals in it.
+        """Skip the entries up to `index`, which storage has applied.
+
+        If this process has not seen them committed, an earlier process streamed them, and the proposals in them were
+        its own.
         """
         self._observed_index = max(self._observed_index, index)
 
     def replaced(self, index: int, term: int) -> None:
-        """A snapshot took the place of the log up to `index`, of `term`: proposals sent until then may be in it."""
+        """Handle a snapshot that replaced the log up to (`index`, `term`). Proposals sent up to that term may be
+        in it.
+        """
         self._observed_index = max(self._observed_index, index)
         self._observed_term = max(self._observed_term, term)
         self._proposals.forget_sent(term)

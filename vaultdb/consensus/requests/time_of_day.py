@@ -1,8 +1,8 @@
-"""Tells the state machine the time of day, which log time is not (log_time.py).
+"""Gives the state machine the wall-clock time, which differs from log time (log_time.py).
 
-A leader's first entry says how far log time is behind the leader's wall clock, and later ones say it again when that
-has changed by more than TOLERANCE_MS: clocks drift, and are set. Programs before version 3 of the commands cannot read
-such entries, so there are none until that version is in use. Pure.
+A leader's first entry records how far log time is behind the leader's wall clock. Later entries record it again when it
+has changed by more than TOLERANCE_MS, because clocks drift and are set. Programs before version 3 of the commands
+cannot read such entries, so none are written until that version is in use. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,12 +13,14 @@ TOLERANCE_MS = 10
 
 
 class TimeOfDay:
+    """Decides which of a leader's entries record the offset between log time and the wall clock."""
+
     def __init__(self) -> None:
         self._last_written: tuple[int, int] | None = None
-        """(term, behind_ms) of this node's last entry that said it."""
+        """(term, behind_ms) of the last entry in which this node recorded the offset."""
 
     def behind_ms(self, in_use: Versions, term: int, stamp_ms: int, wall_ms: int) -> int | None:
-        """The difference that the next entry of this leader must tell, or None if it need not."""
+        """Return the offset that this leader's next entry must record, or None if it need not record one."""
         if in_use.commands < COMMANDS_WITH_TIME:
             return None
         behind_ms = wall_ms - stamp_ms
@@ -31,6 +33,6 @@ class TimeOfDay:
         return behind_ms
 
     def record(self, term: int, behind_ms: int | None) -> None:
-        """An entry that says so is in the log."""
+        """Remember that an entry of `term` with the offset `behind_ms` was appended."""
         if behind_ms is not None:
             self._last_written = term, behind_ms

@@ -1,7 +1,7 @@
-"""How long writes take on their way through consensus, as figures: nothing is decided by them.
+"""Measures the latency of each stage of a write in consensus. The results are used for metrics only.
 
-The node that was asked counts how long a write was queued; the leader counts its sync and its replication. So over all
-nodes, each write is counted once in every stage.
+The node that received a write measures its time in the queue, and the leader measures its sync and its replication. So
+across the cluster, each write is counted once in every stage.
 """
 
 from __future__ import annotations
@@ -17,19 +17,22 @@ from vaultdb.wire.codec import array_length
 
 
 class _ProposedEntry(NamedTuple):
-    """An entry of this leader."""
+    """An entry that this leader has appended, with the time and the number of writes in it."""
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     at_ns: int
     writes: int
 
 
 class WriteLatencies:
-    """Owns the times of entries that are not yet durable here, or not yet committed."""
+    """Keeps a latency histogram for each stage, and the start times of entries that are not yet durable or
+    committed.
+    """
 
     def __init__(self, clock: Callable[[], int], request_timeout_ms: int) -> None:
-        """`clock`: monotonic nanoseconds, as deadlines have them. `request_timeout_ms`: so long before its deadline the
-        api sent a write.
+        """`clock` returns monotonic nanoseconds, the unit of deadlines.
+
+        The api sent each write `request_timeout_ms` before its deadline, from which its time in the queue follows.
         """
         self._clock = clock
         self._timeout_ns = request_timeout_ms * NS_PER_MS
@@ -40,7 +43,7 @@ class WriteLatencies:
         self._replicated = Histogram()
 
     def sent(self, proposals: Iterable[PendingProposal]) -> None:
-        """These of this node's own are in an entry, or on their way to the leader. Only the first time counts."""
+        """Record the queue time of local proposals that were appended or forwarded. Retries are not counted."""
         now_ns = self._clock()
         for proposal in proposals:
             if not proposal.is_counted:
@@ -49,20 +52,20 @@ class WriteLatencies:
                 self._queued.observe(waited_ns, array_length(proposal.payload))
 
     def proposed(self, index: int, payloads: Iterable[bytes]) -> None:
-        """This leader has made an entry of them."""
+        """Start timing the entry at `index`, which this leader has appended with `payloads`."""
         entry = _ProposedEntry(index, self._clock(), sum(map(array_length, payloads)))
         self._unsynced.append(entry)
         self._uncommitted.append(entry)
 
     def synced(self, index: int) -> None:
-        """The log is durable here up to `index`."""
+        """Record the sync latency of the entries up to `index`, which are now durable here."""
         self._observe(self._unsynced, index, self._synced)
 
     def committed(self, index: int) -> None:
         self._observe(self._uncommitted, index, self._replicated)
 
     def deposed(self) -> None:
-        """This node does not lead any more: what becomes of its entries is another's to see."""
+        """Discard the pending measurements, because this node no longer leads."""
         self._unsynced.clear()
         self._uncommitted.clear()
 

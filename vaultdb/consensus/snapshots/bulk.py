@@ -1,7 +1,7 @@
-"""The receiver's end of a bulk connection: pieces of one file after another, in order and checked.
+"""The receiver's end of a bulk connection, which fetches the pieces of a file in order and verifies their checksums.
 
-A window of pieces is asked for ahead. Whatever gets lost (the connection breaks, the sender's queue is full) is asked
-for again from the first byte that is missing.
+A window of pieces is requested ahead. If any are lost, because the connection breaks or the sender's queue is full,
+they are requested again from the first missing byte.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from vaultdb.wire.sockets import CurveKeys
 
 _POLL_MS = 500
 _RETRY_AFTER_NS = 10 * NS_PER_S
-"""Answers can get lost without the connection breaking."""
+"""Pieces are requested again after this long, because replies can get lost without the connection breaking."""
 SILENCE_NS = 60 * NS_PER_S
-"""After this long without a piece there is no sender any more."""
+"""The transfer fails after this long without a piece."""
 
 
 class FetchStopped(Exception):
-    """The loop has no use for the snapshot any more."""
+    """Raised in the fetching thread when the event loop has cancelled the transfer."""
 
 
 class BulkFailed(Exception):
-    """It cannot be fetched; the sentence says why."""
+    """Raised when a snapshot cannot be fetched. The message gives the reason."""
 
 
 class SnapshotSource(NamedTuple):
-    """The snapshot to fetch, the peer that has it, and how this node introduces itself there."""
+    """The snapshot to fetch, the peer that has it, and the identity with which this node requests it."""
 
     peer: NodeId
     address: PeerAddress
-    """A numeric one."""
+    """The peer's numeric address."""
     me: Sender
     snapshot: str
     manifest: Manifest
@@ -50,10 +50,10 @@ class SnapshotSource(NamedTuple):
 
 
 class BulkConnection:
-    """One thread makes, uses and closes it."""
+    """A connection for fetching one snapshot. It must be created, used and closed by the same thread."""
 
     def __init__(self, context: sockets.Context, source: SnapshotSource, stop_fd: int) -> None:
-        """Once `stop_fd` is readable, every call that waits raises Stopped."""
+        """Once `stop_fd` is readable, every call that waits raises FetchStopped."""
         self._source = source
         self._stop_fd = stop_fd
         self._was_connected = False
@@ -73,8 +73,10 @@ class BulkConnection:
         self._dealer.close(linger=0)
 
     def pieces(self, file: int, start: int, end: int) -> Iterator[Piece]:
-        """The bytes [start, end) of a file, in order. Raises Stopped, or BulkFailed when the sender is silent for too
-        long, has not got it any more, or sends what is no piece.
+        """Yield the bytes [start, end) of a file as pieces, in order.
+
+        Raises FetchStopped, or BulkFailed if the sender is silent for too long, no longer has the snapshot, or sends a
+        malformed or damaged piece.
         """
         position = requested = start
         received_ns = requested_ns = monotonic_ns()
@@ -85,7 +87,7 @@ class BulkConnection:
             for frames in sockets.drain(self._dealer, limits.SNAPSHOT_WINDOW_PIECES):
                 piece = self._decode(frames)
                 if piece is None or (piece.file, piece.offset) != (file, position):
-                    continue  # it was asked for twice
+                    continue  # a duplicate, after a retry
                 if not 0 < len(piece.data) <= end - position or crc32c(piece.data) != piece.crc:
                     raise BulkFailed(f"a piece of {self._source.manifest.files[file].name} came damaged")
                 position += len(piece.data)
@@ -98,17 +100,17 @@ class BulkConnection:
                 requested, requested_ns = position, now_ns
 
     def _request(self, file: int, requested: int, ahead: int, end: int) -> int:
-        """Ask from `requested` on, whole pieces while they begin below `ahead`; returns how far that went."""
+        """Request the pieces from offset `requested` on that begin below `ahead`. Return the offset reached."""
         while requested < ahead and self._was_connected:
             fetch = Fetch(self._source.snapshot, file, requested, min(limits.SNAPSHOT_PIECE_BYTES, end - requested))
             if not sockets.try_send(self._dealer, encode(self._source.me, self._source.peer, [fetch])):
-                break  # there is no connection now
+                break  # not connected at the moment
             requested += fetch.length
         return requested
 
     def _wait(self) -> bool:
-        """Wait until something comes, or for a while. Returns whether the connection is a new one: then all requests on
-        their way are lost.
+        """Wait briefly for input. Return whether the socket has reconnected, in which case all requests in flight are
+        lost.
         """
         ready = self._waiter.wait(_POLL_MS)
         if self._stop_fd in ready:
@@ -118,7 +120,7 @@ class BulkConnection:
         return is_new
 
     def _decode(self, frames: list[bytes]) -> Piece | None:
-        """None: of another snapshot."""
+        """Decode a piece, or return None if it belongs to another snapshot. Raises BulkFailed."""
         try:
             answer = decode_answer(frames)
         except BadRequest as error:

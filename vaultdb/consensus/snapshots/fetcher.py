@@ -1,8 +1,8 @@
-"""A thread that fetches one snapshot from a peer, over a connection of its own.
+"""A thread that fetches one snapshot from a peer, over a separate connection.
 
-It asks for pieces, `SNAPSHOT_WINDOW_PIECES` ahead of what has come: so the sender never sends more than is wanted, and
-going on after a broken connection, or after this process was killed, is asking from where the file on disk ends. File
-by file, in the manifest's order; each is checked against its SHA-256 once it is whole, earlier bytes included.
+It requests up to `SNAPSHOT_WINDOW_PIECES` pieces ahead, so the sender never sends more than the receiver can take.
+After a broken connection or a crash, it resumes where the file on disk ends. Files are fetched in the order of the
+manifest. Each complete file, including any part from an earlier attempt, is verified against its SHA-256.
 """
 
 from __future__ import annotations
@@ -24,26 +24,27 @@ from vaultdb.runtime.failpoints import reach
 from vaultdb.wire import sockets
 
 _TRIES = 2
-"""A file that was there before may be damaged, so it may be fetched again."""
+"""The attempts for each file. A second one is needed if the part from an earlier transfer was damaged."""
 _SYNC_BYTES = 8 * limits.MIB
-"""So much is made durable at a time: a sync of all at once would hold up the log's."""
+"""Files are synced after this many bytes, because one large sync would delay those of the log."""
 _JOIN_TIMEOUT_S = 2.0
 
 
 class FetchResult(NamedTuple):
-    """The end of a Fetcher, which has ended when this is there."""
+    """The result of a SnapshotFetcher, which is posted when its thread ends."""
 
     snapshot: str
     failure: str | None = None
     is_unusable: bool = False
-    """This node's disk has no space for it, or did not take it. After a failed sync the next one succeeds without
-    having written anything, so the files that have come cannot be trusted.
+    """Whether the received files must be discarded, because the disk is full or a write failed.
+
+    After a failed sync, the next one succeeds without writing anything, so the files cannot be trusted.
     """
     was_stopped: bool = False
 
 
 class SnapshotFetcher:
-    """Made, asked and stopped by the loop; `results` gets its Outcome."""
+    """Fetches one snapshot in a thread, and posts a FetchResult to `results`. The event loop calls its methods."""
 
     def __init__(
         self,
@@ -54,12 +55,13 @@ class SnapshotFetcher:
         reserve_bytes: int,
         results: Mailbox[FetchResult],
     ) -> None:
-        """Begins at once. `path`: where the partial state is, with what came before. `reserve_bytes` of the disk are
-        left alone.
+        """Start the thread. It writes to the directory `path`, which may hold files from an earlier attempt.
+
+        The transfer fails if it would leave less than `reserve_bytes` free.
         """
         self.source = source
         self.bytes_done = 0
-        """The bytes of the manifest's files that are here, checked or not."""
+        """The bytes of the snapshot that are on disk, verified or not."""
         self._context = context
         self._path = path
         self._states = states
@@ -71,12 +73,14 @@ class SnapshotFetcher:
         self._worker.start()
 
     def stop(self) -> None:
-        """An Outcome follows soon."""
+        """Ask the thread to stop. It posts its FetchResult shortly."""
         self._stopping.set()
         os.eventfd_write(self._stop_fd, 1)
 
     def close(self) -> None:
-        """After its Outcome, or after `stop`. It may be in the middle of a sync, which nothing ends sooner."""
+        """Wait briefly for the thread, after its result or after `stop`. It may be in a sync, which cannot be
+        interrupted.
+        """
         self._worker.join(_JOIN_TIMEOUT_S)
         if not self._worker.is_alive():
             os.close(self._stop_fd)
@@ -91,7 +95,7 @@ class SnapshotFetcher:
         except BulkFailed as error:
             result = FetchResult(snapshot, str(error))
         except OSError as error:
-            self._states.discard(snapshot)  # at once: neither another snapshot nor the next process may use what came
+            self._states.discard(snapshot)  # now, so that no later transfer or process reuses the files
             result = FetchResult(snapshot, f"it cannot be written: {error.strerror}", is_unusable=True)
         except Exception as error:  # noqa: BLE001 - the loop must hear of whatever ends this thread
             result = FetchResult(snapshot, repr(error))
@@ -121,7 +125,7 @@ class SnapshotFetcher:
             raise OSError(errno.ENOSPC, f"{missing_bytes >> 20} MiB are to come, {free >> 20} MiB are free")
 
     def _fetch_file(self, bulk: BulkConnection, number: int, file: ManifestFile, path: Path) -> None:
-        """Returns with the whole file on the disk, durably."""
+        """Fetch the missing part of `file` to `path`, and sync it."""
         before = self.bytes_done
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:

@@ -1,14 +1,14 @@
-"""Names, and what travels on the bulk connection of a snapshot's transfer.
+"""The names of snapshots, and the messages on the bulk connection over which one is transferred.
 
-The receiver connects a DEALER of its own to the sender's ROUTER and asks for pieces of files with FETCH items in
-ordinary peer frames (consensus/peers/format.py). Each answer is one message:
+The receiver connects a separate DEALER to the sender's ROUTER, and requests pieces of files with FETCH items in
+ordinary peer frames (consensus/peers/format.py). Each reply is one message:
 
     [VERSION, PIECE, snapshot, file, offset, crc32c] [bytes]
-        `file`: its position in the manifest; the frame that follows holds the bytes from `offset` on.
+        `file` is its position in the manifest. The second frame holds the bytes from `offset` on.
     [VERSION, GONE, snapshot]
-        The sender does not have that snapshot (any more).
+        The sender does not have that snapshot, or no longer has it.
 
-The routing id of the DEALER follows from the receiver's introduction, so no frame needs to name it.
+The DEALER's routing id is derived from the receiver's identity, so no frame needs to contain it.
 """
 
 from __future__ import annotations
@@ -25,11 +25,13 @@ PIECE = 1
 GONE = 2
 
 CHECKPOINT_PREFIX = "peer-"
-"""Checkpoints of these names are consensus's, and end with its process."""
+"""Checkpoints with this prefix belong to the consensus process, and are deleted when it restarts."""
 _SNAPSHOT = re.compile(r"[0-9a-f]{1,16}-[0-9]{1,12}")
 
 
 class Piece(NamedTuple):
+    """A range of bytes of a snapshot's file, as sent on a bulk connection."""
+
     snapshot: str
     file: int
     offset: int
@@ -38,21 +40,23 @@ class Piece(NamedTuple):
 
 
 class SnapshotGone(NamedTuple):
+    """The reply to a request for a snapshot that the sender does not have."""
+
     snapshot: str
 
 
 def snapshot_name(instance_id: int, ticket: int) -> str:
-    """Unique: `instance_id` is random per process."""
+    """Return a name for a snapshot. It is unique because `instance_id` is random for each process."""
     return f"{instance_id:x}-{ticket}"
 
 
 def is_snapshot_name(name: str) -> bool:
-    """Safe as the name of a directory."""
+    """Return whether `name` is a valid snapshot name, which is safe to use as a directory name."""
     return _SNAPSHOT.fullmatch(name) is not None
 
 
 def bulk_route(sender: Sender) -> bytes:
-    """Where the answers to `sender`'s FETCHes go."""
+    """Return the routing id of the connection on which the FETCH requests of `sender` are answered."""
     return b"bulk-%d-%x" % (sender.src, sender.instance_id)
 
 
@@ -65,7 +69,7 @@ def gone(snapshot: str) -> bytes:
 
 
 def decode_answer(frames: list[bytes]) -> Piece | SnapshotGone:
-    """Raises BadRequest when it fits no format."""
+    """Decode a reply on a bulk connection. Raises BadRequest if it is malformed."""
     header = unpack(frames[0]) if frames else None
     match header, frames[1:]:
         case [[version, kind, str(snapshot), int(file), int(offset), int(crc)], [bytes(data)]] if (

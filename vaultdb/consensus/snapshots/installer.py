@@ -1,8 +1,9 @@
-"""Brings a received state into storage: from when the core takes it until storage runs on it.
+"""Installs a received snapshot in storage, after the Raft core has accepted it.
 
-The log begins after the state first, durably; then storage is told to put it in place of its own (INSTALL), and
-subscribes from there. After a crash in between, storage subscribes below the log: the received state that fits the log
-is installed then. An order may be lost with a full queue, so it is repeated until storage subscribes.
+First the log is durably reset to begin after the snapshot. Then storage is asked to replace its state (INSTALL), and
+subscribes from the snapshot's index. After a crash in between, storage subscribes below the start of the log, and the
+received snapshot that fits the log is installed then. INSTALL can be lost if the queue is full, so it is repeated until
+storage subscribes.
 """
 
 from __future__ import annotations
@@ -18,22 +19,24 @@ _REPEAT_NS = 1_000 * NS_PER_MS
 
 
 class SnapshotInstaller:
+    """Sends INSTALL to storage once the log has been reset to a snapshot, until storage subscribes."""
+
     def __init__(self, raft: RaftNode, log: WriteAheadLog, receiver: SnapshotReceiving) -> None:
         self._raft = raft
         self._log = log
         self._receiver = receiver
         self._number = 0
-        """The Ready whose write begins the log anew; 0: none is under way."""
+        """The number of the Ready whose write resets the log, or 0 if none is in flight."""
         self._is_requested = False
-        """Storage was told, and has not subscribed since."""
+        """Whether INSTALL was sent, and storage has not subscribed since."""
         self._repeat_at_ns = 0
 
     def begin(self, number: int) -> None:
-        """The Ready `number` carries a snapshot. Of several, the newest counts."""
+        """Record that the Ready `number` carries a snapshot. It supersedes any earlier one."""
         self._number = number
 
     def durable(self, number: int) -> None:
-        """All Readys up to `number` are durable, and the log knows."""
+        """Send INSTALL if the Readys up to `number`, which are now durable and indexed, include the snapshot's."""
         if not 0 < self._number <= number:
             return
         self._number = 0
@@ -42,7 +45,7 @@ class SnapshotInstaller:
             raise BrokenInvariant(f"the log begins after {self._log.base_index}, of which no state was received")
 
     def retry(self, now_ns: int) -> None:
-        """Now and then."""
+        """Repeat an unanswered INSTALL once a second. Call this periodically."""
         if not self._is_requested:
             self._repeat_at_ns = now_ns + _REPEAT_NS
         elif now_ns >= self._repeat_at_ns:
@@ -50,13 +53,14 @@ class SnapshotInstaller:
             self._request_install()
 
     def subscribed(self, applied_index: int) -> bool:
-        """Storage holds `applied_index`. Returns whether it may be sent later entries; if not, it subscribes again.
+        """Handle storage's subscription at `applied_index`, and return whether it can be sent the following entries.
 
-        Raises CorruptData when storage and log do not meet.
+        If not, it will install a snapshot and subscribe again. Raises CorruptData if neither the log nor a received
+        snapshot connects to that index.
         """
         base, last = self._log.base_index, self._raft.last_index
         if self._number:
-            return False  # once the log begins anew, storage is told
+            return False  # INSTALL follows once the reset of the log is durable
         self._is_requested = False
         if base <= applied_index <= last:
             return True

@@ -1,6 +1,6 @@
-"""A thread that reads pieces of checkpoints for the peers that fetch them, no faster than the limit.
+"""A thread that reads pieces of checkpoints for the peers that fetch them, at a limited rate.
 
-Reading and summing up a piece, and waiting for the limit, are the thread's; the loop only sends what is ready.
+The thread does the reading, the checksums and the throttling. The event loop only sends the finished pieces.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from vaultdb.consensus.mailbox import Mailbox
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _BURST_NS = NS_PER_S // 20
-"""The reader may catch up on so much time in which it read less than the limit."""
+"""The most unused time that the rate limiter saves up for a burst."""
 _JOIN_TIMEOUT_S = 5.0
 
 
 class PieceRequest(NamedTuple):
-    """A piece of a file of a snapshot, for the bulk connection `route`."""
+    """A request for a piece of a snapshot's file, which is answered on the bulk connection `route`."""
 
     route: bytes
     snapshot: str
@@ -34,16 +34,19 @@ class PieceRequest(NamedTuple):
 
 
 class PieceResult(NamedTuple):
+    """The data and checksum of a requested piece, or the reason why it could not be read."""
+
     request: PieceRequest
     data: bytes
     crc: int
     failure: str = ""
-    """Why there is no data."""
+    """The reason why the piece could not be read, or "" on success."""
 
 
 class PieceReader:
-    """`submit` and `close` are for the loop; pieces come back by `done`. A piece is skipped if `is_wanted` denies it
-    when its turn comes.
+    """Reads requested pieces in a thread, and posts them to `done`. The event loop calls `submit` and `close`.
+
+    A piece is skipped if `is_wanted` returns False just before it would be read.
     """
 
     def __init__(self, bytes_per_s: int, is_wanted: Callable[[PieceRequest], bool], done: Mailbox[PieceResult]) -> None:
@@ -57,7 +60,7 @@ class PieceReader:
         self._worker.start()
 
     def submit(self, request: PieceRequest) -> None:
-        """The caller bounds how much is under way."""
+        """Queue a request. The caller limits how many are in flight."""
         self._requests.put(request)
 
     def close(self) -> None:

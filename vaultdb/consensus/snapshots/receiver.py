@@ -1,8 +1,8 @@
-"""The receiver's side of snapshots: fetches the state that a leader offers, checks it, and gives it to storage.
+"""Fetches the snapshot that a leader offers, verifies it, and hands it to storage.
 
-One at a time. The core hears of an InstallSnapshot only when its state is complete on this disk; storage gets the state
-only when the log begins after it, durably (`install`). A newer offer of another snapshot ends the fetching of the one
-before; the same one, offered again, goes on.
+One snapshot is fetched at a time. The Raft core gets the InstallSnapshot message only when the snapshot is complete on
+this disk, and storage gets the snapshot only when the log has been durably reset to it (`install`). An offer of a
+different snapshot cancels the current transfer; a repeated offer of the same one lets it continue.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from vaultdb.wire.sockets import Context
 
 
 class ReceiverListener(Protocol):
-    """The driver, which hears that a state is here."""
+    """The callback with which the driver is notified of a complete snapshot."""
 
     def snapshot_received(self, sender: Sender, message: InstallSnapshot) -> None: ...
 
 
 class _CurrentOffer(NamedTuple):
-    """The newest offer, and since when its snapshot is being fetched."""
+    """The newest offer, and the time at which fetching its snapshot began."""
 
     sender: Sender
     message: InstallSnapshot
@@ -47,7 +47,7 @@ class _CurrentOffer(NamedTuple):
 
 
 class SnapshotReceiver:
-    """Owns `received/` and the fetching thread."""
+    """Fetches offered snapshots into `received/`, one at a time, and has storage install them."""
 
     def __init__(
         self,
@@ -59,8 +59,10 @@ class SnapshotReceiver:
         resolver: PeerResolver,
         keys: PeerKeys | None = None,
     ) -> None:
-        """`send` passes a message to storage without blocking; False: it is not there. `keys`: None where nodes have
-        none. Raises IoFailed.
+        """Open the directory of received snapshots. Raises IoFailed.
+
+        `send` sends a message to storage without blocking, and returns False if it cannot. `keys` is None without
+        encryption.
         """
         self._keys = keys
         self._cluster = cluster
@@ -75,20 +77,20 @@ class SnapshotReceiver:
         self._results: Mailbox[FetchResult] = Mailbox()
         self._logger = logger("consensus")
         self.failure: str | None = None
-        """Why the last fetching did not succeed; None while one is under way, or if it did."""
+        """The reason why the last transfer failed, or None if it succeeded or another is in progress."""
         self.received_total = self.failures_total = 0
 
     @property
     def fd(self) -> int:
-        """Readable when `collect_results` has something to do."""
+        """A descriptor that is readable when `collect_results` has work to do."""
         return self._results.fd
 
     def set_listener(self, listener: ReceiverListener) -> None:
-        """To be called once, first."""
+        """Set the driver that is notified of snapshots. Call this once, before any other method."""
         self._listener = listener
 
     def close(self) -> None:
-        """End the thread; what has come stays, and the same snapshot goes on from there."""
+        """Stop the thread. The received part is kept, so that a transfer of the same snapshot can resume."""
         if self._fetcher is not None:
             self._fetcher.stop()
             self._fetcher.close()
@@ -97,7 +99,7 @@ class SnapshotReceiver:
     # Requests of the driver.
 
     def on_offer(self, offer: Offer, sender: Sender, address: PeerAddress, me: Sender) -> None:
-        """Fetch the offered state from `address`. Malformed offers are ignored."""
+        """Fetch the offered snapshot from `address`. Malformed offers are ignored."""
         try:
             manifest = checkpoint.parse(offer.manifest)
         except CorruptData as error:
@@ -119,11 +121,13 @@ class SnapshotReceiver:
         elif self._fetcher is None:
             self._begin()
         elif self._fetcher.source.snapshot != offer.snapshot:
-            self._fetcher.stop()  # `collect_results` begins the new one
+            self._fetcher.stop()  # `collect_results` starts the new transfer
 
     def install(self, first: int, last: int) -> bool:
-        """Give storage the newest complete state of an index in [first, last]. False: there is none. Storage that is
-        not there, or whose queue is full, subscribes again, and then is given it.
+        """Ask storage to install the newest complete snapshot with an index in [first, last]. Return False if there is
+        none.
+
+        If the message cannot be sent, it is sent again when storage next subscribes.
         """
         found = self._states.best(first, last)
         if found is None:
@@ -135,8 +139,9 @@ class SnapshotReceiver:
         return True
 
     def prune(self, above: int, last_index: int) -> None:
-        """Storage has applied `above`: older states are deleted, or not fetched any more. The log ends at `last_index`:
-        once another state is offered, newer ones are of no use either.
+        """Delete or stop fetching the snapshots up to `above`, the index that storage has applied.
+
+        Snapshots beyond `last_index`, the end of the log, are deleted when the next transfer starts.
         """
         self._last_index = last_index
         fetcher = self._fetcher
@@ -148,7 +153,9 @@ class SnapshotReceiver:
     # The end of a transfer.
 
     def collect_results(self) -> None:
-        """The thread has ended."""
+        """Handle the result of the fetching thread: report the snapshot, start the next transfer, or record the
+        failure.
+        """
         for result in self._results.take():
             assert self._fetcher is not None
             self._fetcher.close()
@@ -192,7 +199,9 @@ class SnapshotReceiver:
             )
 
     def _failed(self, result: FetchResult, failure: str) -> None:
-        """The sender hears nothing any more, and will offer one again."""
+        """Record a failed transfer. The sender will notice that the requests have stopped, and offer a snapshot
+        again.
+        """
         self._offered = None
         self.failures_total += 1
         self.failure = failure

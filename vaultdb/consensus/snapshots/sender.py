@@ -1,15 +1,15 @@
-"""The sender's side of snapshots: checkpoints of storage's state, offered to peers, which fetch them.
+"""Has storage make checkpoints, offers them to peers as snapshots, and serves their pieces.
 
-    make     CHECKPOINT to storage, unless there is a checkpoint already that reaches the log, or one is being made
-    carry    an OFFER with the manifest over the ordinary connection
-    serve    FETCH on a bulk connection: the reader thread reads, the loop sends
+    prepare  sends CHECKPOINT to storage, unless a checkpoint that connects to the log exists or is being made
+    send     sends an OFFER with the manifest over the ordinary connection
+    serve    answers a FETCH on a bulk connection: the reader thread reads the piece, and the loop sends it
 
-A checkpoint serves all peers that need one at the same time. It lasts until each of them has it, was offered another
-one, or has not asked for a piece for a while; then it is deleted. Fetching may go on when another node leads.
+One checkpoint serves all peers that need one at the same time. It is deleted once each of them has it, has been offered
+another, or has not requested a piece for a while. A transfer may continue after a change of leader.
 
-A peer that does not ask (its disk is full, or the offer got lost) is offered the same checkpoint again, later each
-time: making one costs a flush and reading the whole database. So a leader keeps it for a while, as long as the log
-reaches it, but does not keep the log for it.
+A peer that does not fetch, because its disk is full or the offer was lost, is offered the same checkpoint again with
+exponential backoff: a new one would cost a flush and a read of the whole database. So a leader keeps the checkpoint for
+a while, as long as it connects to the log, but does not retain the log for it.
 """
 
 from __future__ import annotations
@@ -43,19 +43,21 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
 IDLE_NS = 60 * NS_PER_S
-"""A peer that has not asked for a piece for so long is not fetching any more."""
+"""A transfer counts as abandoned when the peer has not requested a piece for this long."""
 _CLEANUP_INTERVAL_NS = NS_PER_S
 _BACKOFF_NS = 5 * NS_PER_S
-"""After storage could not make a checkpoint; and at first, doubled each time, after a peer did not fetch one."""
+"""The pause after storage failed to make a checkpoint, and the initial backoff after a peer did not fetch one."""
 _BACKOFF_MAX_NS = 300 * NS_PER_S
 KEEP_NS = 2 * _BACKOFF_MAX_NS
-"""How long a checkpoint waits for a peer that did not fetch it: until it is asked for again."""
+"""How long a checkpoint is kept for a peer that did not fetch it. This outlasts the longest backoff."""
 CHECKPOINT_TIMEOUT_NS = 600 * NS_PER_S
-"""Flushing and hashing 100 GiB at 200 MiB/s takes less. An answer that takes longer was lost on the way."""
+"""Storage's reply to CHECKPOINT counts as lost after this long. Flushing and hashing 100 GiB at 200 MiB/s takes
+less.
+"""
 
 
 class SenderListener(Protocol):
-    """The driver, which hears what becomes of `prepare` and `send`."""
+    """The callbacks with which the driver is notified of the results of `prepare` and `send`."""
 
     def snapshot_made(self, peer: NodeId, index: int) -> None: ...
 
@@ -64,20 +66,20 @@ class SenderListener(Protocol):
 
 class BulkPeers(Peers, Protocol):
     def reply(self, route: bytes, *frames: bytes) -> bool:
-        """Send on the bulk connection `route`. False: nothing was sent."""
+        """Send on the bulk connection `route`. Return whether that succeeded."""
         ...
 
 
 @dataclass(slots=True)
 class _Receiver:
-    """A peer that a checkpoint was made for."""
+    """The progress of a peer that is fetching a checkpoint, or has been offered it."""
 
     since_ms: int
     last_request_ns: int
     done_bytes: int = 0
     has_begun: bool = False
     has_whole_file: bool = False
-    """Its last request was for the end of a file."""
+    """Whether its last request was for the end of a file."""
 
 
 @dataclass(slots=True)
@@ -93,17 +95,19 @@ class _PendingCheckpoint:
 
 @dataclass(slots=True)
 class _Checkpoint:
+    """A checkpoint that is available as a snapshot, and the peers that are getting it."""
+
     name: str
     """The snapshot's name."""
     path: Path
     manifest: Manifest
     starts: list[int]
-    """Bytes of all files before each."""
+    """For each file, the total size of the files before it."""
     receivers: dict[NodeId, _Receiver] = field(default_factory=dict)
     kept_until_ns: int = 0
-    """A leader keeps it until then without receivers."""
+    """A leader keeps the checkpoint until this time, even if it has no receivers."""
     verifier: CheckpointVerifier | None = None
-    """A file was fetched to its end, and then nothing more: was it refused because this disk has damaged it?"""
+    """Set if a peer stopped right after the end of a file, which it may have rejected because this disk damaged it."""
 
 
 @dataclass(slots=True)
@@ -115,7 +119,7 @@ class _Backoff:
 
 
 class SnapshotSender:
-    """Owns `checkpoints/peer-*`, and the reader thread."""
+    """Manages the checkpoints in `checkpoints/peer-*`, and sends them to peers as snapshots."""
 
     def __init__(
         self,
@@ -130,7 +134,7 @@ class SnapshotSender:
         *,
         now: Callable[[], int] = monotonic_ns,
     ) -> None:
-        """`send` passes a message to storage without blocking; False: it is not there."""
+        """`send` sends a message to storage without blocking, and returns False if it cannot."""
         self._directory = directory
         self._raft = raft
         self._log = log
@@ -154,7 +158,7 @@ class SnapshotSender:
 
     @property
     def fd(self) -> int:
-        """Readable when `send_pieces` has something to do."""
+        """A descriptor that is readable when `send_pieces` has work to do."""
         return self._read.fd
 
     def close(self) -> None:
@@ -198,7 +202,9 @@ class SnapshotSender:
 
     @property
     def needed_index(self) -> int | None:
-        """Peers that are being brought a state will need the log above this."""
+        """The index above which the log must be kept for peers that are getting a snapshot, or None if there are
+        none.
+        """
         indexes = [found.manifest.index for found in self._checkpoints.values() if found.receivers]
         if self._pending is not None:
             indexes.append(self._pending.above)
@@ -207,7 +213,7 @@ class SnapshotSender:
     # Checkpoints.
 
     def _usable(self) -> _Checkpoint | None:
-        """The newest, if the log follows it."""
+        """Return the newest checkpoint, unless it is being verified or the log has been cut beyond it."""
         newest = max(self._checkpoints.values(), key=lambda found: found.manifest.index, default=None)
         if newest is None or newest.verifier is not None or newest.manifest.index < self._log.base_index:
             return None
@@ -223,7 +229,7 @@ class SnapshotSender:
         return True
 
     def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """CHECKPOINT_REPLY of wire/ipc.py; `name` is a sentence unless it was made."""
+        """Handle CHECKPOINT_IS (wire/ipc.py). If `made` is false, `name` is an error message."""
         pending = self._pending
         if instance_id != self._instance_id or pending is None or pending.batch != batch:
             if made and name.startswith(CHECKPOINT_PREFIX):
@@ -252,7 +258,7 @@ class SnapshotSender:
         return _Checkpoint(name, path, manifest, starts)
 
     def _checkpoint_failed(self, pending: _PendingCheckpoint, why: str) -> None:
-        """The answer may have been lost: then it is there, and nobody's. Or it comes yet."""
+        """Report a checkpoint as failed, and delete it, since it may exist if only storage's reply was lost."""
         dispose(self._directory / (CHECKPOINT_PREFIX + pending.name))
         self.failures_total += 1
         self._logger.error("no snapshot could be made", snapshot=pending.name, reason=why)
@@ -270,19 +276,20 @@ class SnapshotSender:
         self._listener.snapshot_made(peer, found.manifest.index)
 
     def _forget(self, peer: NodeId) -> None:
-        """It needs another one, or the same one again."""
+        """Remove `peer` from all checkpoints, because it is about to get a new offer."""
         if self._pending is not None:
             self._pending.peers.discard(peer)
         for found in self._checkpoints.values():
             found.receivers.pop(peer, None)
 
     def set_listener(self, listener: SenderListener) -> None:
-        """To be called once, first."""
+        """Set the driver that is notified of results. Call this once, before any other method."""
         self._listener = listener
 
     def clean_up(self, now_ns: int) -> None:
-        """Once a second: drop the peers that have their state, or do not ask any more, and the checkpoints that no peer
-        needs. Raises CorruptData when storage's files are damaged.
+        """Once a second, drop the peers that have finished or stopped fetching, and delete the unneeded checkpoints.
+
+        Raises CorruptData if storage's files are damaged.
         """
         if now_ns < self._next_cleanup_ns:
             return
@@ -301,7 +308,7 @@ class SnapshotSender:
                 self._drop(found)
 
     def _is_kept(self, found: _Checkpoint, now_ns: int) -> bool:
-        """Whether it is kept for a peer that will ask again."""
+        """Return whether a checkpoint without receivers is kept for a peer that will get another offer."""
         return bool(self._backoffs) and now_ns < found.kept_until_ns and self._usable() is found
 
     def _check_receiver(self, found: _Checkpoint, peer: NodeId, receiver: _Receiver, now_ns: int) -> None:
@@ -320,7 +327,7 @@ class SnapshotSender:
             self._give_up(peer)
 
     def _give_up(self, peer: NodeId) -> None:
-        """The peer gets no offer for a while."""
+        """Report the transfer to `peer` as failed, and double the pause before its next offer."""
         before = self._backoffs.get(peer)
         length_ns = _BACKOFF_NS if before is None else min(2 * before.length_ns, _BACKOFF_MAX_NS)
         self._backoffs[peer] = _Backoff(length_ns, self._now() + length_ns)
@@ -333,7 +340,9 @@ class SnapshotSender:
     # Pieces.
 
     def serve(self, sender: Sender, fetch: Fetch) -> None:
-        """A member asks for a piece. A request is ignored if it is under way, or one too many: the peer asks again."""
+        """Queue a member's request for a piece. Duplicates and requests over the limit are ignored; the peer
+        retries.
+        """
         route = bulk_route(sender)
         found = self._checkpoints.get(fetch.snapshot)
         if found is None or not 0 <= fetch.file < len(found.starts):
@@ -349,7 +358,7 @@ class SnapshotSender:
         receiver.has_whole_file = fetch.offset + fetch.length == file.bytes
         if not receiver.has_begun:
             receiver.has_begun = True
-            # It has given up what it was fetching: over a slow link the rest of that would hold this one up for long.
+            # Cancel the peer's requests for its previous snapshot, which would delay this one for long on a slow link.
             self._in_flight = {other for other in self._in_flight if other.route != route}
         request = PieceRequest(route, found.name, found.path / file.name, fetch.file, fetch.offset, fetch.length)
         if request not in self._in_flight and len(self._in_flight) < limits.SNAPSHOT_PIECES_MAX:
@@ -357,7 +366,7 @@ class SnapshotSender:
             self._reader.submit(request)
 
     def send_pieces(self) -> None:
-        """Send what the reader has read."""
+        """Send the pieces that the reader thread has finished."""
         for request, data, crc, failure in self._read.take():
             self._in_flight.discard(request)
             if failure:

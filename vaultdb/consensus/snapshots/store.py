@@ -1,11 +1,11 @@
-"""The states that peers brought: directories in `received/`.
+"""Stores the snapshots that this node has received, as directories in `received/`.
 
-    <snapshot>.partial   on its way; its manifest is there from the start, its files as far as they came
-    <snapshot>           complete: every byte was checked against the manifest and is durable
+    <snapshot>.partial   being fetched; it has the manifest from the start, and the files as far as they have come
+    <snapshot>           complete: every byte is verified against the manifest, and durable
     <anything>.gone      being deleted
 
-A partial one survives a crash, and the same snapshot goes on where it stopped. One that is complete lasts until
-storage runs on that state, or on a later one.
+A partial snapshot survives a crash, so that its transfer can resume. A complete one is kept until storage has reached
+its index.
 """
 
 from __future__ import annotations
@@ -27,12 +27,14 @@ _GONE = ".gone"
 
 
 def dispose(path: Path) -> None:
-    """Make it disappear; the deleting itself, which can take a while, is left to a thread, or to the next start."""
+    """Rename `path` out of the way, and delete it in a thread, which may take a while or be finished by the next
+    start.
+    """
     doomed = path.with_name(path.name + _GONE)
     try:
         path.rename(doomed)
     except OSError:
-        return  # it is not there any more, or the next start deletes it
+        return  # it is already gone, or will be deleted at the next start
     _delete(doomed)
 
 
@@ -41,7 +43,7 @@ def _delete(doomed: Path) -> None:
 
 
 def clean(directory: Path, prefix: str = "") -> None:
-    """Make everything in `directory` disappear whose name begins so."""
+    """Delete everything in `directory` whose name starts with `prefix`, and finish interrupted deletions."""
     if directory.is_dir():
         for path in directory.iterdir():
             if path.name.endswith(_GONE):
@@ -51,10 +53,10 @@ def clean(directory: Path, prefix: str = "") -> None:
 
 
 def free_disk_space(received: Path, checkpoints: Path) -> None:
-    """Before a process opens its log on a full disk: delete, now, what can be had again from peers or from storage.
+    """Synchronously delete partial snapshots and checkpoints for peers, which can both be recreated.
 
-    Otherwise nobody would: the log, which comes first, may need the space to be opened. Complete states stay, for the
-    log may begin after one.
+    This is called on a full disk before the log is opened, because opening it may need the space, and the usual cleanup
+    comes later. Complete snapshots are kept, because the log may begin after one.
     """
     doomed = [path for ending in (_PARTIAL, _GONE) for path in received.glob(f"*{ending}")]
     doomed += checkpoints.glob(f"{CHECKPOINT_PREFIX}*")
@@ -63,19 +65,22 @@ def free_disk_space(received: Path, checkpoints: Path) -> None:
 
 
 class ReceivedSnapshots:
-    """Owns the directory. `complete` and `discard` are for the fetching thread, all else is for the loop."""
+    """Manages the directory of received snapshots.
+
+    The fetching thread calls `complete` and `discard`. All other methods are for the event loop.
+    """
 
     def __init__(self, directory: Path) -> None:
-        """Raises IoFailed."""
+        """Create or scan `directory`. Raises IoFailed."""
         self._directory = directory
         self.sealed: dict[str, int] = {}
-        """The index of each complete state."""
+        """The log index of each complete snapshot, by name."""
         self._partial: dict[str, int] = {}
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             for path in directory.iterdir():
                 self._load(path)
-            # A predecessor may have been killed between making or renaming something here and the sync after it.
+            # An earlier process may have been killed after creating or renaming something here, but before the sync.
             sync_directory(directory)
             sync_directory(directory.parent)
         except OSError as error:
@@ -99,8 +104,10 @@ class ReceivedSnapshots:
         return self._directory / f"{name}{_PARTIAL}"
 
     def begin(self, name: str, manifest: Manifest, *, last_index: int) -> Path:
-        """The partial state `name`, with what is there already; all other partial ones give it what it can use, and
-        go. So do complete ones above `last_index`, where the log ends: the log did not take them. Raises OSError.
+        """Create or reopen the directory of the partial snapshot `name`, and return its path. Raises OSError.
+
+        Other partial snapshots are deleted, after their reusable files have been moved here. So are complete ones
+        beyond `last_index`, the end of the log, since the core did not accept them.
         """
         for other in [other for other, index in self.sealed.items() if index > last_index]:
             self._drop(other)
@@ -114,14 +121,16 @@ class ReceivedSnapshots:
         return path
 
     def _reuse_files(self, old: Path, new: Path, manifest: Manifest) -> None:
-        """The same sender's files are often the same: they get checked like any other."""
+        """Move files with a matching name and size from `old` to `new`. They are often identical, and are verified
+        later.
+        """
         for file in manifest.files:
             source, target = old / file.name, new / file.name
             if not target.exists() and source.is_file() and source.stat().st_size == file.bytes:
                 source.rename(target)
 
     def complete(self, name: str) -> None:
-        """The partial state's files are all there and durable: make it a complete one, durably. Raises OSError."""
+        """Durably mark a partial snapshot as complete, once all its files are synced. Raises OSError."""
         path = self.partial(name)
         fd = os.open(path / MANIFEST_NAME, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -135,13 +144,13 @@ class ReceivedSnapshots:
         reach("snapshot.received.renamed")
 
     def completed(self, name: str) -> None:
-        """`complete` is done."""
+        """Register a snapshot as complete, after the fetching thread has called `complete`."""
         self.sealed[name] = self._partial.pop(name)
 
     def discard(self, name: str) -> None:
-        """Delete its files: they cannot be trusted, or are in the way."""
+        """Delete the files of a snapshot that cannot be trusted or is no longer needed."""
         dispose(self.partial(name))
-        dispose(self._directory / name)  # where it is if `complete` failed at its end
+        dispose(self._directory / name)  # it has this name if `complete` failed after the rename
 
     def drop_partial(self, name: str) -> None:
         if self._partial.pop(name, None) is not None:
@@ -152,7 +161,7 @@ class ReceivedSnapshots:
         dispose(self._directory / name)
 
     def best(self, first: int, last: int) -> tuple[str, int] | None:
-        """The newest complete state of an index in [first, last]: (name, index)."""
+        """Return (name, index) of the newest complete snapshot with an index in [first, last], or None."""
         fitting = [(index, name) for name, index in self.sealed.items() if first <= index <= last]
         if not fitting:
             return None
@@ -160,7 +169,7 @@ class ReceivedSnapshots:
         return name, index
 
     def prune(self, above: int, *, fetching: str | None) -> None:
-        """Only states above this index can be needed. `fetching` is being fetched."""
+        """Delete the snapshots with an index up to `above`, except the partial one named `fetching`."""
         for name in [name for name, index in self.sealed.items() if index <= above]:
             self._drop(name)
         for name in [name for name, index in self._partial.items() if index <= above and name != fetching]:

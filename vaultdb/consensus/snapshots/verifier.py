@@ -15,7 +15,7 @@ from vaultdb.runtime.checkpoint import Manifest
 
 
 class CheckpointVerifier:
-    """Begins at once, in a thread that nobody waits for."""
+    """Verifies the checksums of a checkpoint in a daemon thread, which starts immediately."""
 
     def __init__(self, path: Path, manifest: Manifest) -> None:
         self._path, self._manifest = path, manifest
@@ -24,7 +24,7 @@ class CheckpointVerifier:
         self._worker.start()
 
     def is_done(self) -> bool:
-        """Raises CorruptData that names what is damaged, or IoFailed."""
+        """Return whether verification has finished. Raises CorruptData, naming the damaged file, or IoFailed."""
         if self._worker.is_alive():
             return False
         if self._failure is not None:
