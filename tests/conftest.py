@@ -1,12 +1,13 @@
 """Shared set-up of all tests, and what to observe when you write one.
 
-- Mark a test `long` if it takes more than about ten seconds and a quicker test checks the same promise.
+- Mark a test `long` if it needs root or a system package, or if it costs more than about five seconds of processor
+  time. `make test` has five minutes on two cores for all the others.
 - Tests run next to each other and on busy machines. Wait for a condition (`processes.wait_until`), not for a time, and
   do not judge how long something takes. If something must not end early, give it a time that no test reaches.
 - A busy machine may cause an election at any moment. A test that cannot bear one has to wait until the cluster is calm.
 - This project's programs are forked from a server that has imported them (fork_server.py). See `cold_start`.
 - `tracemalloc` counts all threads of a process, so measure memory in `fresh_process`.
-- Every process must collect the same tests in the same order (test_collection.py), so take cases from lists, not sets.
+- Every worker must collect the same tests in the same order, or the run fails. Take cases from lists, not sets.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import signal
 import subprocess
 from collections.abc import Generator, Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
+from operator import itemgetter
 from pathlib import Path
 
 import hypothesis
@@ -29,6 +31,11 @@ from tests import fork_server
 from vaultdb.config import LoggingSettings, load
 from vaultdb.runtime import logs
 from vaultdb.supervisor.ownership import make_private_dir
+
+_LONG_FIXTURES = {"browser", "valkey_port"}
+"""Fixtures that need a program which only `make test-long` installs."""
+_WAITING_SHARE = 0.8
+"""The files that wait for real processes are spread over this first part of the queue."""
 
 # A fork must not collect the garbage of earlier tests: closing a RocksDB waits for threads that a fork does not have.
 os.register_at_fork(after_in_child=gc.freeze)
@@ -73,12 +80,41 @@ def _compile_share(root: Path) -> None:
             importlib.import_module(".".join(path.relative_to(root).with_suffix("").parts))
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """The longest first: the short ones then keep all workers busy until the end."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    """Mark the tests that need a browser or Valkey as long, and order the tests that `-m` has selected."""
     root = str(config.rootpath)
-    if placed := [item.nodeid for item in items if root in item.nodeid]:
-        raise pytest.UsageError(f"{placed[0]}: a test's name must be the same in every checkout, so give `ids`")
-    items.sort(key=lambda item: [item.get_closest_marker(name) is None for name in ("long", "system")])
+    for item in items:
+        if root in item.nodeid:
+            raise pytest.UsageError(f"{item.nodeid}: a test's name must be the same in every checkout, so give `ids`")
+        if not _LONG_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+            item.add_marker("long")
+    yield
+    items[:] = _scheduled(items)
+
+
+def _scheduled(items: list[pytest.Item]) -> list[pytest.Item]:
+    """Return the tests in the order that keeps the processors busiest. Workers take one file at a time.
+
+    Files that mostly wait for real processes alternate with files that compute. Of each kind, those that probably take
+    longest come first, so that short ones fill the end.
+    """
+    files: dict[Path, list[pytest.Item]] = {}
+    for item in items:
+        files.setdefault(item.path, []).append(item)
+    waiting: list[list[pytest.Item]] = []
+    computing: list[list[pytest.Item]] = []
+    for tests in sorted(files.values(), key=_expected_length, reverse=True):
+        (waiting if any(test.get_closest_marker("system") for test in tests) else computing).append(tests)
+    placed = [(number / len(waiting) * _WAITING_SHARE, tests) for number, tests in enumerate(waiting)]
+    placed += [(number / len(computing), tests) for number, tests in enumerate(computing)]
+    return [test for _, tests in sorted(placed, key=itemgetter(0)) for test in tests]
+
+
+def _expected_length(tests: list[pytest.Item]) -> tuple[bool, int]:
+    """Rank a file by whether it asks for more than the usual timeout, and then by its number of tests."""
+    timeout = tests[0].get_closest_marker("timeout")
+    return timeout is not None and timeout.args[0] > float(tests[0].config.getini("timeout")), len(tests)
 
 
 @pytest.fixture(scope="session", autouse=True)

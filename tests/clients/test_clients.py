@@ -50,7 +50,9 @@ CLIENTS = {
 }
 
 
-@pytest.mark.parametrize("name", CLIENTS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.long if "apt" in CLIENTS[name].install else ()) for name in CLIENTS]
+)
 def test_a_client_puts_gets_compares_scans_deletes_and_watches(node: LocalCluster, name: str) -> None:
     """Promise: what people have at hand works as it is, with its own ways to offer HTTP/2, to send a body in chunks, to
     wait for `100 Continue`, and to encode a path.

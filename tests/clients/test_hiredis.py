@@ -17,6 +17,7 @@ SOURCE = Path(__file__).parent / "orders.c"
 HEADER = Path("/usr/include/hiredis/hiredis.h")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("cc") is None or not HEADER.exists(), reason="needs gcc and Debian's libhiredis-dev")
 def test_a_program_in_c(node: LocalCluster, tmp_path: Path) -> None:
     program = tmp_path / "orders"

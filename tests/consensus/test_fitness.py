@@ -87,6 +87,7 @@ def test_leadership_leaves_a_node_that_is_started_again_and_again(cluster: Clust
     assert led_by(cluster).recent_starts == 1
 
 
+@pytest.mark.long
 def test_leadership_does_not_go_to_and_fro_between_a_slow_disk_and_a_node_that_restarts(cluster: Cluster) -> None:
     """Planted bug: each rule looks for a node that lacks the one fault, and finds one that has the other."""
     leader = cluster.elect()

@@ -84,9 +84,10 @@ class Observer:
     def watch(self, state: State, seconds: int = 20) -> tuple[list[str], list[str]]:
         """Return the codes of the findings that begin and of those that end."""
         begun, ended = [], []
+        unchanged = cluster(*state)
         for _ in range(seconds):
             self._now_ms += 1_000
-            now = replace(cluster(*state), now_ms=self._now_ms)
+            now = replace(unchanged, now_ms=self._now_ms)
             self._lasting.update(evaluate(now), self._now_ms, now.unresponsive)
             begun += [finding.code for finding in self._lasting.started]
             ended += [one.finding.code for one in self._lasting.resolved]

@@ -688,6 +688,7 @@ def test_the_cluster_id_follows_from_what_is_restored_and_how(original: Path, co
     assert restore.new_cluster_id(config, verify.load(original), 10) == ids[0]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_restores_belongs_to_the_owner_of_the_data(original: Path, config: Config) -> None:
     """Promise: the service's user can start on it. Planted bug: leaving all of it to root, mode 0700."""

@@ -54,12 +54,14 @@ def made(_made: Checkout, tmp_path: Path) -> Checkout:
     return checkout
 
 
+@pytest.mark.long
 def test_an_environment_that_is_there_is_used_and_not_talked_about(made: Checkout) -> None:
     """Promise: the same process goes on in it, with the same arguments, and its exit status is the program's."""
     told, said = made.start("logs", "node 0", "-f")
     assert (told["prefix"], told["needle"], said) == (str(made.environment), "1.0", "")
 
 
+@pytest.mark.long
 def test_the_environment_knows_the_project(made: Checkout, tmp_path: Path) -> None:
     """Promise: with `.venv/bin` on the PATH, `vaultdb` is the launcher, and `import vaultdb` works, in any directory.
 
@@ -83,6 +85,7 @@ def test_the_environment_knows_the_project(made: Checkout, tmp_path: Path) -> No
     assert run("python", "first.py").stdout.strip() == str(made.directory / "vaultdb" / "cli.py")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("make") is None, reason="make is missing")
 def test_make_and_the_launcher_do_not_do_each_others_work_again(made: Checkout) -> None:
     """Planted bug that this catches: a stamp that make takes for old."""
@@ -98,6 +101,7 @@ def test_make_and_the_launcher_do_not_do_each_others_work_again(made: Checkout) 
     assert (told["needle"], said) == ("2.0", "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
 def test_changed_requirements_are_installed(made: Checkout, python: str) -> None:
     """Once, also where the clock was ahead when the file was written."""
@@ -142,6 +146,7 @@ def is_made_anew(checkout: Checkout) -> bool:
     return said == f"Making the virtual environment {checkout.environment}.\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", ["the system's Python was replaced", "its configuration is lost", "no Python"])
 def test_an_environment_that_does_not_work_is_made_anew(made: Checkout, damage: str) -> None:
     if damage == "no Python":
@@ -154,6 +159,7 @@ def test_an_environment_that_does_not_work_is_made_anew(made: Checkout, damage: 
     assert is_made_anew(made)
 
 
+@pytest.mark.long
 def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(made: Checkout, tmp_path: Path) -> None:
     """Promise: it is used as it is, also when it is older than this checkout, and is never emptied."""
     elsewhere = tmp_path / "elsewhere"
@@ -180,6 +186,7 @@ def break_off(checkout: Checkout) -> None:
     assert "Traceback" not in errors
 
 
+@pytest.mark.long
 def test_what_ctrl_c_leaves_is_repaired(made: Checkout) -> None:
     """Promise: packages of which one is half removed, as pip begins, are trusted no more."""
     made.lock("2.0")
@@ -198,6 +205,7 @@ def no_network() -> Iterator[dict[str, str]]:
         yield {"PIP_NO_INDEX": "0", "PIP_FIND_LINKS": "", "PIP_INDEX_URL": url, "PIP_RETRIES": "1"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
 def test_without_network_packages_that_fit_will_do(made: Checkout, no_network: dict[str, str], python: str) -> None:
     """Promise: a changed requirements.lock stops nobody whose packages can run the program. It is said once, and they
@@ -217,6 +225,7 @@ def test_without_network_packages_that_fit_will_do(made: Checkout, no_network: d
     assert (told["needle"], said.count("\n")) == ("2.0", 1)
 
 
+@pytest.mark.long
 def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_network: dict[str, str]) -> None:
     """Promise: what worked before still does, without a network too. Planted bug: all of it is made anew."""
     made.lock("2.0")
@@ -229,6 +238,7 @@ def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_ne
     assert not (made.directory / ".venv.unfinished").exists()
 
 
+@pytest.mark.long
 def test_without_network_it_is_told_which_packages_are_missing(made: Checkout, no_network: dict[str, str]) -> None:
     """Promise: one sentence, and nothing is harmed."""
     made.lock("2.0")
@@ -239,6 +249,7 @@ def test_without_network_it_is_told_which_packages_are_missing(made: Checkout, n
     assert made.start()[1].startswith("Installing")
 
 
+@pytest.mark.long
 def test_what_pip_refuses_is_told(made: Checkout) -> None:
     """Such as a package that is not the one that was locked."""
     made.lock("2.0")
@@ -274,6 +285,7 @@ def test_an_old_python_is_named(fresh: Checkout, version: tuple[int, ...]) -> No
     assert f"is {'.'.join(map(str, version))}" in said
 
 
+@pytest.mark.long
 def test_an_old_python_goes_on_in_an_environment_that_is_there(made: Checkout) -> None:
     """Promise: who made it with `make run PYTHON=python3.12` may use the system's Python from then on."""
     assert start_changed(made, old((3, 6, 15))) == (EXIT_STATUS, "")

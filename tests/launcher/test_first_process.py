@@ -23,6 +23,7 @@ CONTAINER = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
 START_S = 120.0
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="NOT TESTED: only root makes namespaces")
 def test_a_node_reaps_orphans_and_stops_when_its_container_does(tmp_path: Path) -> None:
     """Planted: only its own processes are reaped. Then every health check of a container may leave a zombie."""

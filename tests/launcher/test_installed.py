@@ -16,7 +16,7 @@ from tests.launcher.conftest import PROJECT, free_ports
 from tests.packaging.environments import Environment, copy_of_source, repository_of, run
 from tests.processes import PATIENCE_S
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 def with_free_ports(packages: Path) -> list[int]:
@@ -32,7 +32,7 @@ def with_free_ports(packages: Path) -> list[int]:
     return [*http, monitor]
 
 
-@pytest.fixture(params=["wheel", pytest.param("git", marks=pytest.mark.long)])
+@pytest.fixture(params=["wheel", "git"])
 def installed(request: pytest.FixtureRequest, tmp_path: Path) -> Environment:
     """From a wheel file, or from the URL of a repository."""
     environment = Environment(tmp_path / "fresh")

@@ -138,6 +138,7 @@ def test_a_rebuilt_node_waits_to_be_told_its_members(config: Config, cluster: Me
     assert first_membership(config.node(2)) == NOBODY_YET
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_rebuilds_belongs_to_the_owner_of_the_data(config: Config, cluster: Members) -> None:
     """Promise: the service's user can open what a new disk is given, and delete what was moved aside."""

@@ -23,7 +23,7 @@ _HOST_FILES = (
     "usr/local/share/ca-certificates",
 )
 """By which programs of this machine reach packages."""
-_HOST_VARIABLES = ("PIP_", "SSL_", "REQUESTS_", "http", "https", "HTTP", "HTTPS")
+_HOST_VARIABLES = ("PIP_", "DPKG_DEB_", "SSL_", "REQUESTS_", "http", "https", "HTTP", "HTTPS")
 _ENTER = """
 mount --bind "$0" "$0"
 cd "$0"

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import sys
 import sysconfig
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -20,16 +22,27 @@ pytestmark = [
 ]
 
 PROJECT = Path(__file__).parents[2]
-COMPILED = ["tests/raft", "tests/kv", "tests/wire", "tests/consensus", "tests/storage"]
-"""The tests of what is compiled; those of a whole cluster follow."""
-CLUSTER = ["tests/system/test_five_nodes.py", "tests/system/test_ttl.py"]
+SUITES = [
+    ["tests/wire", "tests/consensus", "tests/system/test_five_nodes.py", "tests/system/test_ttl.py"],
+    ["tests/raft", "tests/kv", "tests/storage"],
+]
+"""The tests of what is compiled, and of a whole cluster. Both lists run at once, so only the first may use ports."""
 
 
 def test_the_suite_passes_with_compiled_modules(tmp_path: Path) -> None:
-    copy = tmp_path / "compiled"
-    subprocess.run([sys.executable, PROJECT / "packaging" / "compiled.py", copy], check=True)
+    """The C code is not optimized here, which would take most of the time and tests only the C compiler."""
+    copy, compiler = tmp_path / "compiled", tmp_path / "cc"
+    compiler.write_text('#!/bin/sh\nexec cc "$@" -O0\n')
+    compiler.chmod(0o755)
+    build = [sys.executable, str(PROJECT / "packaging" / "compiled.py"), str(copy)]
+    subprocess.run(build, env={**os.environ, "CC": str(compiler)}, check=True)
     version = subprocess.check_output([sys.executable, "launcher.py", "--version"], cwd=copy, text=True)
     assert re.search(r" \(([0-9a-f]{7,}(-dirty)?, )?compiled\)$", version)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not long and not sources"]
-    done = subprocess.run([*command, *COMPILED, *CLUSTER], cwd=copy, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout[-8_000:]
+
+    def run_tests(paths: list[str]) -> None:
+        command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not long and not sources"]
+        done = subprocess.run([*command, *paths], cwd=copy, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout[-8_000:]
+
+    with ThreadPoolExecutor(len(SUITES)) as pool:
+        list(pool.map(run_tests, SUITES))

@@ -19,6 +19,7 @@ sh "$0" purge && find /etc /var/lib -mindepth 1
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="NOT TESTED: only root makes namespaces")
 def test_a_purge_leaves_no_keys_behind() -> None:
     """Planted: it deletes the configuration alone."""
@@ -27,6 +28,7 @@ def test_a_purge_leaves_no_keys_behind() -> None:
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("dpkg") or not shutil.which("git"), reason="NOT TESTED: dpkg or git not found")
 def test_each_build_has_a_higher_version(tmp_path: Path) -> None:
     """Planted: that of the release. apt takes a package with the version that it knows for installed."""

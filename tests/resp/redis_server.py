@@ -22,7 +22,7 @@ service.
 
 
 def find_valkey() -> str | None:
-    """Return the path of a valkey-server of version 9: the one that `make valkey` installs, or the one on the PATH."""
+    """Return the path of a valkey-server of version 9: the one that `make tools` installs, or the one on the PATH."""
     for program in (shutil.which("valkey-server", path=f"{sys.prefix}/valkey/bin"), shutil.which("valkey-server")):
         if program and b" v=9." in subprocess.run([program, "--version"], capture_output=True, check=False).stdout:
             return program

@@ -18,7 +18,11 @@ from vaultdb.errors import BadRequest, ConfigInvalid
 from vaultdb.files import redis_import
 from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.long,
+    pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools"),
+]
 
 KEYS = 2_000
 

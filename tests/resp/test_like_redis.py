@@ -19,7 +19,11 @@ from tests.resp.redis_server import PROGRAM, redis_server
 from tests.resp.wire import Request, Wire, encoded
 from vaultdb.runtime.clock import wall_ms
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools")]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.long,
+    pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools"),
+]
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"\xff\x00"])
 VALUES = st.sampled_from(

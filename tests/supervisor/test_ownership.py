@@ -174,6 +174,7 @@ def test_a_private_directory_is_not_followed_through_a_link(tmp_path: Path) -> N
     assert not list((tmp_path / "elsewhere").iterdir())
 
 
+@pytest.mark.long
 def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
     if os.getuid() != 0:
         pytest.skip("only root can give a directory away")

@@ -20,7 +20,7 @@ from vaultdb import limits
 from vaultdb.errors import ExitCode
 from vaultdb.runtime.clock import sleep_ms
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 DISK_BYTES = 96 * limits.MIB
 BALLAST_BYTES = 48 * limits.MIB
@@ -112,7 +112,6 @@ def without_storage(pids: list[dict[str, int]]) -> list[dict[str, int]]:
     return [{name: pid for name, pid in node.items() if name != "storage"} for node in pids]
 
 
-@pytest.mark.long
 def test_a_full_disk_is_survived(disk: SmallDisk) -> None:
     """Three nodes on one disk that their own writes, and then somebody else's, fill to the last block. Writes are
     refused with 507, linearizable and stale reads go on, no process ends; with room again writes succeed without
@@ -147,7 +146,6 @@ def test_a_full_disk_is_survived(disk: SmallDisk) -> None:
         assert cluster.digests()["keys"] >= len(acknowledged)
 
 
-@pytest.mark.long
 def test_leadership_leaves_a_full_disk() -> None:
     """Three nodes on disks of their own; the leader's fills up. Another one leads, and writes through the others
     succeed all the time; with room again the node catches up and takes writes by itself.

@@ -13,7 +13,7 @@ from bench.harness.encrypted import SecureHostCluster
 from tests.processes import wait_until
 from vaultdb.net import tokens
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NEW = 3
 

@@ -21,7 +21,7 @@ from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.errors import VaultError
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 5
 KEY, VALUE = "portfolio-3f9c1d", "position-b81e77"
@@ -113,7 +113,6 @@ def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
     return any(key in line and cluster.network.address(4) in line for line in told)
 
 
-@pytest.mark.long
 def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHostCluster) -> None:
     """One node after the other, as docs/security.md has it; nothing is copied to the others."""
     nodes = [f"{shared.network.address(node)}:11000" for node in range(NODES)]

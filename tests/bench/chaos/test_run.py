@@ -11,7 +11,7 @@ from bench.chaos.record import DONE
 from bench.chaos.run import run
 from bench.chaos.site import missing_requirement
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 SECONDS = 8.0
 

@@ -10,6 +10,7 @@ from bench.harness.etcd import EtcdCluster, missing_requirement
 
 pytestmark = [
     pytest.mark.system,
+    pytest.mark.long,
     pytest.mark.skipif(missing_requirement() is not None, reason=str(missing_requirement())),
 ]
 

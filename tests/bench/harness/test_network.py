@@ -49,6 +49,7 @@ def arrived(hosts: Network, src: int, dst: int) -> int:
     return found
 
 
+@pytest.mark.long
 def test_a_cut_link_loses_all_packets_of_one_direction(hosts: Network) -> None:
     assert arrived(hosts, 0, 1) == PACKETS
     hosts.cut((0, 1))
@@ -57,11 +58,13 @@ def test_a_cut_link_loses_all_packets_of_one_direction(hosts: Network) -> None:
     assert arrived(hosts, 2, 1) == PACKETS
 
 
+@pytest.mark.long
 def test_a_share_of_the_packets_is_lost(hosts: Network) -> None:
     hosts.cut((0, 1), percent=20)
     assert 0.7 * PACKETS < arrived(hosts, 0, 1) < 0.9 * PACKETS
 
 
+@pytest.mark.long
 def test_cuts_overlap_and_each_is_healed_by_itself(hosts: Network) -> None:
     hosts.cut((0, 1), (2, 1))
     hosts.cut((0, 1), (1, 0))
@@ -71,6 +74,7 @@ def test_cuts_overlap_and_each_is_healed_by_itself(hosts: Network) -> None:
     assert [arrived(hosts, *link) for link in ((0, 1), (1, 0), (2, 1))] == [PACKETS] * 3
 
 
+@pytest.mark.long
 def test_without_links_everything_is_cut_and_healed(hosts: Network) -> None:
     hosts.cut((0, 1), percent=50)
     hosts.cut()

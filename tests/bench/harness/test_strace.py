@@ -21,6 +21,7 @@ with open(sys.argv[1], "w") as file:
 """
 
 
+@pytest.mark.long
 def test_a_process_that_ends_of_its_fault_at_once_was_attached_to(tmp_path: Path) -> None:
     """Caught: `strace does not attach`, for the process was gone before anybody had seen it traced."""
     if reason := missing_requirement():
@@ -43,6 +44,7 @@ with open(sys.argv[1], "w") as file:
 """
 
 
+@pytest.mark.long
 def test_a_call_is_late_while_it_is_injected(tmp_path: Path) -> None:
     if reason := missing_requirement():
         pytest.skip(reason)

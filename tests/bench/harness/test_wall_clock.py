@@ -26,6 +26,7 @@ for _ in sys.stdin:
 """
 
 
+@pytest.mark.long
 def test_it_jumps_while_the_process_runs(tmp_path: Path) -> None:
     if shutil.which("cc") is None:
         pytest.skip("NOT TESTED: cc not found")

@@ -14,7 +14,7 @@ import pytest
 from bench.harness.cluster import ROOT
 from bench.load.player import RequestTape, TapeRequest, compile_player
 
-pytestmark = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")]
 
 
 class Server(socketserver.ThreadingTCPServer):

@@ -39,6 +39,7 @@ def test_cold_reads_are_of_different_records() -> None:
     assert len({key for _, key, _ in main.operations(COLD, KEYS, new=KEYS)}) == KEYS
 
 
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 def test_every_row_is_answered_rightly(tmp_path: Path) -> None:
