@@ -88,7 +88,7 @@ def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: in
             requests: list[object] = []
             for one in range(number, min(number + batch_size, end)):
                 at = one * 127 % limits.MIB
-                requests.append([one, commands.put([(key_of(one), noise[at : at + value_bytes])])])
+                requests.append([one, [commands.PUT, [key_of(one), noise[at : at + value_bytes]]]])
             machine.begin(machine.applied_index + 1, stamp_ms=1)
             machine.apply(requests)
             machine.write()

@@ -31,6 +31,7 @@ from vaultdb.config import LoggingSettings, StorageSettings
 from vaultdb.kv import commands, retention
 from vaultdb.kv.machine import StateMachine
 from vaultdb.kv.retention import PrefixRule
+from vaultdb.kv.validation import RawArray
 from vaultdb.runtime import logs
 from vaultdb.runtime.supervisor_link import tune_garbage_collector
 from vaultdb.storage.db.cache import ValueCache
@@ -66,7 +67,7 @@ class EmbeddedStorage:
         while self.upkeep.statistics()["rules_incomplete"]:
             self.upkeep.advance(time.monotonic_ns())
 
-    def apply(self, batch: list[commands.Command], stamp_ms: int) -> None:
+    def apply(self, batch: list[RawArray], stamp_ms: int) -> None:
         self.machine.begin(self.machine.applied_index + 1, stamp_ms)
         self.machine.apply([[number, command] for number, command in enumerate(batch)])
         self.machine.write()

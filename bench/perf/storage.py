@@ -116,7 +116,7 @@ def measure_checkpoints(directory: Path, engine: Engine, flusher: Flusher, machi
             machine.begin(machine.applied_index + 1, stamp_ms=1)
             machine.apply(
                 [
-                    [at, commands.put([(b"checkpoint/%06d" % (at % 500_000), value)])]
+                    [at, [commands.PUT, [b"checkpoint/%06d" % (at % 500_000), value]]]
                     for at in range(number, number + 100)
                 ]
             )

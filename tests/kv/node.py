@@ -11,6 +11,11 @@ from vaultdb.versions import FIRST, Versions
 FINGERPRINT = b"f" * 16
 
 
+def as_decoded(value: Any) -> Any:
+    """Return `value` with lists in place of tuples, as the state machine gets it from msgpack."""
+    return [as_decoded(item) for item in value] if isinstance(value, list | tuple) else value
+
+
 def by_key(key: bytes, fingerprint: bytes = FINGERPRINT) -> list[Any]:
     return [0, key, fingerprint]
 
@@ -43,7 +48,7 @@ class Node:
 
     def entry(self, *requests: Any, at: int = 0) -> list[list[Any]]:
         self.machine.begin(self.machine.applied_index + 1, at)
-        results = self.machine.apply(list(requests))
+        results = self.machine.apply(as_decoded(requests))
         self.machine.write()
         return results
 

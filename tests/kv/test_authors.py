@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kv.node import Node, by_session
+from tests.kv.node import Node, as_decoded, by_session
 from vaultdb.kv import commands
 from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, FIRST, NEWEST
@@ -44,9 +44,9 @@ def test_it_ends_with_its_proposal(node: Node) -> None:
     """Planted bug: what the next client of the same entry writes has the name of the one before."""
     machine = node.machine
     machine.begin(1, 0)
-    machine.apply(["ada", [1, put(b"a")]])
-    machine.apply([[2, put(b"b")]], continues_proposal=True)
-    machine.apply([[1, put(b"c")]])
+    machine.apply(as_decoded(["ada", [1, put(b"a")]]))
+    machine.apply(as_decoded([[2, put(b"b")]]), continues_proposal=True)
+    machine.apply(as_decoded([[1, put(b"c")]]))
     machine.write()
     assert makers(node) == ["ada", "ada", None]
 

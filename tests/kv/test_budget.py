@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
 
 from tests.kv.memory_store import MemoryStore
-from tests.kv.node import Node, by_key, by_session
+from tests.kv.node import Node, as_decoded, by_key, by_session
 from vaultdb import limits
 from vaultdb.kv import commands
 from vaultdb.kv.machine import DONE, FAILED, StateMachine, Versioned
@@ -87,7 +87,7 @@ def test_whatever_is_bound_ranges_are_removed_and_keys_put_without_reading_value
     assert node.store.keys_read == 0
 
 
-READS = {
+READS: dict[str, Callable[[bytes], commands.Command]] = {
     "get": lambda key: commands.txn([], [commands.op_get(key)], []),
     "delete": lambda key: commands.txn([], [commands.op_delete(key)], []),
     "look": lambda key: commands.txn([], [commands.op_get_revision(key)], []),
@@ -165,12 +165,12 @@ def test_it_is_the_same_however_entries_are_grouped(node: Node, monkeypatch: pyt
     lazy = StateMachine(MemoryStore())
     fill(node, 9, b"v" * 100)
     lazy.begin(1, 0)
-    lazy.apply([[7, commands.put([(b"%03d" % number, b"v" * 100) for number in range(9)])]])
+    lazy.apply(as_decoded([[7, commands.put([(b"%03d" % number, b"v" * 100) for number in range(9)])]]))
     requests = [[number, READS["look"](b"%03d" % number)] for number in range(9)]
     lazy.begin(2, 0)
     results = node.entry(*requests)
     assert FAILED in [result[1] for result in results]
-    assert lazy.apply(requests) == results
+    assert lazy.apply(as_decoded(requests)) == results
 
 
 def test_values_of_a_large_delete_are_not_in_memory_at_once(node: Node) -> None:

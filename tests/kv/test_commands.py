@@ -1,4 +1,4 @@
-"""The door: what passes is within every limit, and what does not is told which one."""
+"""The builders accept commands up to every limit, and name the limit that a command exceeds."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from vaultdb import limits
 from vaultdb.errors import BadRequest, TooLarge
 from vaultdb.kv import commands
 from vaultdb.kv.validation import is_valid_command
+from vaultdb.wire.codec import pack, unpack
 
 BIG = 2**63 - 1
 
-AT_THE_LIMIT: list[Callable[[], list[Any]]] = [
+AT_THE_LIMIT: list[Callable[[], commands.Command]] = [
     lambda: commands.put([(b"k" * limits.KEY_BYTES_MAX, b"v" * limits.VALUE_BYTES_MAX)]),
     lambda: commands.put([(b"%d" % number, b"") for number in range(limits.COMMAND_OPERATIONS_MAX)]),
     lambda: commands.put([(b"k", b"v")], ttl_ms=limits.TTL_MS_MAX),
@@ -41,8 +42,8 @@ AT_THE_LIMIT: list[Callable[[], list[Any]]] = [
 
 
 @pytest.mark.parametrize("make", AT_THE_LIMIT)
-def test_what_passes_the_door_can_be_applied(make: Callable[[], list[Any]]) -> None:
-    assert is_valid_command(make())
+def test_commands_at_the_limits_are_valid(make: Callable[[], commands.Command]) -> None:
+    assert is_valid_command(unpack(pack(make())))
 
 
 @pytest.mark.parametrize(
@@ -78,7 +79,7 @@ def test_what_passes_the_door_can_be_applied(make: Callable[[], list[Any]]) -> N
         (lambda: commands.session_open(b"s", limits.SESSION_TTL_MS_MAX + 1), BadRequest, "to 86400000"),
     ],
 )
-def test_over_a_limit_is_refused_at_the_door(make: Callable[[], Any], error: type[Exception], names: str) -> None:
+def test_commands_over_a_limit_are_refused(make: Callable[[], Any], error: type[Exception], names: str) -> None:
     with pytest.raises(error, match=names):
         make()
 
@@ -94,3 +95,13 @@ def test_the_end_of_a_prefix(prefix: bytes, end: bytes) -> None:
 def test_a_prefix_and_its_end_hold_exactly_what_begins_with_it(prefix: bytes, key: bytes) -> None:
     end = commands.end_of_prefix(prefix)
     assert (prefix <= key and (not end or key < end)) == key.startswith(prefix)
+
+
+def test_a_transaction_keeps_its_types_through_msgpack() -> None:
+    ops: list[commands.Op] = [
+        commands.op_put(b"k", b"v", ttl_ms=5),
+        commands.op_increment(b"k", 1),
+        commands.op_expire(b"k", 5),
+    ]
+    sent = commands.txn([commands.compare_exists(b"k")], ops, [commands.op_get(b"k")])
+    assert repr(commands.decode_txn(unpack(pack(sent)))) == repr(sent)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kv.node import FINGERPRINT, Node, by_key
+from tests.kv.node import FINGERPRINT, Node, as_decoded, by_key
 from vaultdb import limits
 from vaultdb.kv import commands, rows
 from vaultdb.kv.failures import MESSAGES
@@ -30,7 +30,7 @@ def test_the_answer_is_in_the_write_of_its_effect() -> None:
     """A crash between the two would execute the retry. Planted bug: the rows of a write handed over in the next."""
     node = Node()
     node.machine.begin(1, 0)
-    node.machine.apply([[1, ADD, by_key(b"order-1")]])
+    node.machine.apply(as_decoded([[1, ADD, by_key(b"order-1")]]))
     assert node.store.bookkeeping == {}
     node.machine.write()
     assert node.value(b"n") == b"1"

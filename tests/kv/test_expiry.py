@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.kv.memory_store import MemoryStore
-from tests.kv.node import Node
+from tests.kv.node import Node, as_decoded
 from vaultdb import limits
 from vaultdb.kv import commands, rows
 from vaultdb.kv.machine import DONE
@@ -150,7 +150,7 @@ def test_the_deadlines_are_there_after_a_restart(node: Node) -> None:
 def test_what_was_not_written_and_taken_back_leaves_no_deadline(node: Node) -> None:
     node.do(put(b"k", 500), at=1_000)
     node.machine.begin(2, 1_000)
-    node.machine.apply([[1, put(b"x", 10)], [2, commands.delete([b"k"])]])
+    node.machine.apply(as_decoded([[1, put(b"x", 10)], [2, commands.delete([b"k"])]]))
     node.machine.revert()
     assert node.machine.next_due_ms == 1_500
     node.entry(at=1_500)

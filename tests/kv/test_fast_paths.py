@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.kv.node import Node, by_session
+from tests.kv.node import Node, as_decoded, by_session
 from vaultdb.kv import commands
 
 TTL_MS = 10_000
@@ -67,7 +67,7 @@ def test_what_is_remembered_of_sessions_changes_nothing(seed: int) -> None:
         entry = client.entry()
         if client.random.random() < 0.1:
             remembers.machine.begin(remembers.machine.applied_index + 1, time_ms)
-            remembers.machine.apply(entry)
+            remembers.machine.apply(as_decoded(entry))
             remembers.machine.revert()
         told = remembers.entry(*entry, at=time_ms)
         forgets.restart()

@@ -10,6 +10,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.kv.memory_store import MemoryStore
+from tests.kv.node import as_decoded
 from vaultdb import limits
 from vaultdb.errors import BrokenInvariant
 from vaultdb.kv import commands, machine
@@ -20,7 +21,7 @@ from vaultdb.wire import ipc
 def apply_one(replica: StateMachine, *pairs: Any, stamp_ms: int = 0) -> list[list[int]]:
     """One entry with one proposal, applied and written."""
     replica.begin(replica.applied_index + 1, stamp_ms)
-    results = replica.apply(list(pairs))
+    results = replica.apply(as_decoded(list(pairs)))
     replica.write()
     return results
 
@@ -106,7 +107,7 @@ def test_nothing_is_stored_before_write() -> None:
     store = MemoryStore()
     replica = StateMachine(store)
     replica.begin(1, 1)
-    replica.apply([[1, commands.put([(b"a", b"1")])]])
+    replica.apply(as_decoded([[1, commands.put([(b"a", b"1")])]]))
     assert (store.data, store.at) == ({}, AppliedPosition())
 
 
@@ -116,7 +117,7 @@ def test_what_was_not_written_can_be_taken_back() -> None:
     replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"a", b"1")])], stamp_ms=8)
     replica.begin(2, 9)
-    replica.apply([[2, commands.put([(b"b", b"1")])], [3, commands.delete([b"a"])]])
+    replica.apply(as_decoded([[2, commands.put([(b"b", b"1")])], [3, commands.delete([b"a"])]]))
     replica.revert()
     assert (
         AppliedPosition(replica.applied_index, replica.revision, replica.clock_ms)
@@ -180,7 +181,7 @@ def test_what_is_no_request_is_passed_over(requests: Any) -> None:
     store = MemoryStore()
     replica = StateMachine(store)
     replica.begin(1, 0)
-    assert replica.apply(requests) == []
+    assert replica.apply(as_decoded(requests)) == []
     replica.write()
     assert (store.data, store.at) == ({}, AppliedPosition(applied_index=1))
 
@@ -256,7 +257,7 @@ def test_two_replicas_and_the_model_agree(entries: list[tuple[int, list[Any]]], 
         expected = [[number, *model.apply(command)] for number, command in enumerate(entry_commands)]
         for replica in (eager, lazy):
             replica.begin(index, stamp_ms)
-            assert replica.apply(requests) == expected
+            assert replica.apply(as_decoded(requests)) == expected
         eager.write()
         if writes:
             lazy.write()

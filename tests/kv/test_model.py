@@ -22,6 +22,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.kv.memory_store import MemoryStore
 from tests.kv.model import Model
+from tests.kv.node import as_decoded
 from vaultdb import limits
 from vaultdb.kv import commands as c
 from vaultdb.kv import deduplication, sessions
@@ -107,7 +108,7 @@ class Replica:
         for index in range(self.machine.applied_index + 1, len(log) + 1):
             stamp, requests = log[index - 1]
             self.machine.begin(index, stamp)
-            assert self.machine.apply(requests) == results[index - 1], f"entry {index}"
+            assert self.machine.apply(as_decoded(requests)) == results[index - 1], f"entry {index}"
 
     def crash(self) -> None:
         self.machine = StateMachine(self.store)
@@ -157,7 +158,7 @@ class Replicas(RuleBasedStateMachine):
         self.log.append((stamp, requests))
         machine = self.eager.machine
         machine.begin(len(self.log), stamp)
-        results = machine.apply(requests)
+        results = machine.apply(as_decoded(requests))
         machine.write()
         self.results.append(results)
         if self.expires_at_once:

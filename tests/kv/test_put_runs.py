@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.kv.node import FINGERPRINT, Node, by_session
+from tests.kv.node import FINGERPRINT, Node, as_decoded, by_session
 from vaultdb import limits
 from vaultdb.kv import commands
 from vaultdb.kv.machine import DONE, FAILED, REFUSED
@@ -72,7 +72,7 @@ def check_together(requests: list[Any]) -> None:
     told = together.entry(*requests)
     alone.restart()  # a machine that does not know the session looks at each number
     alone.machine.begin(alone.machine.applied_index + 1, 0)
-    assert [result for request in requests for result in alone.machine.apply([request])] == told
+    assert [result for request in requests for result in alone.machine.apply(as_decoded([request]))] == told
     alone.machine.write()
     assert alone.store.__dict__ == together.store.__dict__
 

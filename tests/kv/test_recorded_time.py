@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.kv.memory_store import MemoryStore
+from tests.kv.node import as_decoded
 from vaultdb import limits
 from vaultdb.kv import commands, rows
 from vaultdb.kv.machine import StateMachine
@@ -20,7 +21,7 @@ class Node:
     def entry(self, stamp_ms: int, behind_ms: int | None = None, *, ttl_ms: int = 0, writes: bool = True) -> None:
         self.machine.begin(self.machine.applied_index + 1, stamp_ms, behind_ms)
         if writes:
-            self.machine.apply([[1, commands.put([(b"k%d" % self.machine.revision, b"")], ttl_ms=ttl_ms)]])
+            self.machine.apply(as_decoded([[1, commands.put([(b"k%d" % self.machine.revision, b"")], ttl_ms=ttl_ms)]]))
 
     def times(self) -> list[int]:
         """Of all revisions; 0: not recorded."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kv.node import Node, by_session
+from tests.kv.node import Node, as_decoded, by_session
 from vaultdb import limits
 from vaultdb.kv import commands, rows
 from vaultdb.kv.machine import DONE
@@ -106,7 +106,7 @@ def test_a_jump_costs_what_was_kept(node: Node, monkeypatch: pytest.MonkeyPatch,
         if restarts:  # then it does not know how much is kept
             node.restart()
         node.machine.begin(node.machine.applied_index + 1, 0)
-        node.machine.apply([[1, PUT, by_session(b"S", at, lowest=at)]])
+        node.machine.apply(as_decoded([[1, PUT, by_session(b"S", at, lowest=at)]]))
         assert node.machine.unwritten_count < 10
         assert looks[-1:] == ([rows.answer(b"S", max(1, at - 1_000_000))] if restarts else [])
         node.machine.write()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.kv.memory_store import MemoryStore
-from tests.kv.node import Node
+from tests.kv.node import Node, as_decoded
 from vaultdb import limits
 from vaultdb.kv import commands, machine
 from vaultdb.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL
@@ -293,7 +293,7 @@ def test_many_puts_have_a_short_way_that_does_the_same(monkeypatch: pytest.Monke
         results = []
         for index, request in enumerate(requests, 1):
             replica.begin(index, 10 * index)
-            results.append(replica.apply([request]))
+            results.append(replica.apply(as_decoded([request])))
             replica.write()
         return results, store.data, store.bookkeeping, store.events, store.at
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.kv.node import by_key
+from tests.kv.node import as_decoded, by_key
 from tests.launcher.conftest import NODE, PROJECT, free_ports
 from tests.launcher.survivors import CLUSTER_ID, FINGERPRINT, entry, leave, values_in
 from tests.launcher.test_backup import Answer
@@ -112,7 +112,9 @@ def test_a_retry_of_a_write_of_the_old_cluster_is_answered_and_not_executed(conf
     machine = StateMachine(CachedStore(engine, ValueCache(1 << 20)))
     for index in (7, 60):
         machine.begin(machine.applied_index + 1, 0)
-        [answer] = machine.apply([[1, put([(b"%d" % index, b"of term 2")]), by_key(b"once-%d" % index, FINGERPRINT)]])
+        [answer] = machine.apply(
+            as_decoded([[1, put([(b"%d" % index, b"of term 2")]), by_key(b"once-%d" % index, FINGERPRINT)]])
+        )
         assert answer[2] == index
         assert machine.revision == BUMP + 60, "it was executed again"
     engine.close()

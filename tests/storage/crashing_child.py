@@ -20,6 +20,7 @@ from vaultdb.kv.machine import AppliedPosition, Changes, StateMachine
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
+from vaultdb.wire.codec import pack, unpack
 
 
 def requests_of(index: int) -> list[list[Any]]:
@@ -32,7 +33,8 @@ def requests_of(index: int) -> list[list[Any]]:
             requests.append([number, commands.delete(keys)])
         else:
             requests.append([number, commands.put((key, source.randbytes(source.randint(0, 100))) for key in keys)])
-    return requests
+    decoded: list[list[Any]] = unpack(pack(requests))
+    return decoded
 
 
 class SplittingEngine(Engine):

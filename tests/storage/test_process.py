@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from typing import Any
 
 import psutil
 import pytest
@@ -37,7 +38,7 @@ def put(key: bytes, value: bytes) -> commands.Command:
     return commands.put([(key, value)])
 
 
-def own(*of: commands.Command, request: int = 1) -> bytes:
+def own(*of: commands.Command | list[Any], request: int = 1) -> bytes:
     """An entry whose commands came in through this node and this api."""
     return entry(*of, origin=0, instance_id=API_INSTANCE, request=request)
 

@@ -1,12 +1,13 @@
-"""Commands: one atomic unit of change each, as msgpack arrays. Format version 5 adds NUMBER to format version 4.
-Format version 3 differs from format version 2 in nothing but the entries around them (wire/ipc.py).
+"""Commands, each of which is one atomic change: their types, and the functions that check and build them.
 
-    [PUT, [k, v, k, v, ...]]                   every key is set, or none; a ttl or lease that one had is gone
-    [PUT, [k, v, k, v, ...], ttl_ms, lease]    the same, for a time or as long as the lease; one of the two is 0
-    [DELETE, [k, ...]]                         every key is removed; missing ones are passed over
-    [TXN, [compare...], [op...], [op...]]      the first ops if all comparisons hold, else the second
+A command is packed as a msgpack array. Keys and values are bytes, and the numbers of the kinds are never reused.
+
+    [PUT, [k, v, k, v, ...]]                   set all keys, and remove any TTL or lease that they had
+    [PUT, [k, v, k, v, ...], ttl_ms, lease]    set all keys with a TTL or a lease; one of the two is 0
+    [DELETE, [k, ...]]                         remove all keys; missing ones are ignored
+    [TXN, [compare...], [op...], [op...]]      execute the first ops if all comparisons hold, else the second
     [INCREMENT, k, delta, minimum, maximum]    a signed 64-bit number in decimal; nil is no bound; missing keys are 0
-    [DELETE_RANGE, start, end, limit]          the first `limit` keys from `start` to before `end`; b"" is no end
+    [DELETE_RANGE, start, end, limit]          remove the first `limit` keys in [start, end); b"" is no upper bound
     [LEASE_GRANT, lease, ttl_ms]   [LEASE_KEEP, lease]     [LEASE_REVOKE, lease]
     [SESSION_OPEN, session, ttl_ms]   [SESSION_KEEP, session]   [SESSION_CLOSE, session]
 
@@ -16,59 +17,153 @@ Format version 3 differs from format version 2 in nothing but the entries around
             | [k, EXISTS, EQUAL, bool]
             | [k, STATE, EQUAL, [revision] | [revision, deadline_ms, lease]]    since version 4
     op = [PUT, k, v] | [PUT, k, v, ttl_ms, lease] | [DELETE, k] | [GET, k] | [INCREMENT, k, delta, minimum, maximum]
-       | [LOOK, k]     its revision without its value; 0 without one
-       | [EXPIRE, k, ttl_ms]    since version 4: the key lives so long from now on; 0: until it is deleted. Value and
-                                revision stay, and there is no event. 1, or 0 without such a key
+       | [GET_REVISION, k]      returns the revision without the value, or 0 for a missing key
+       | [EXPIRE, k, ttl_ms]    since version 4: sets the TTL, or removes it if 0. The value and the revision stay, and
+                                there is no event. Returns 1, or 0 for a missing key
 
-Keys and values are bytes. The numbers are never reused. Commands are checked here, at the door, before they are
-proposed: every function raises BadRequest or TooLarge, naming the limit or the field. The state machine takes the
-limits for granted, but nothing about the shape.
+Format version 5 adds NUMBER to format version 4.
+Format version 3 differs from format version 2 only in the entries around the commands (wire/ipc.py).
+
+The builders check a command before it is proposed, and raise BadRequest or TooLarge with the name of the limit or the
+field. The state machine relies on these limits, but checks the structure of what it decodes again (validation.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, Final, Literal, NamedTuple
 
 from vaultdb import decimals, limits
 from vaultdb.errors import BadRequest, TooLarge, shown
 
-PUT = 1
-DELETE = 2
-TXN = 3
-INCREMENT = 4
-DELETE_RANGE = 5
-LEASE_GRANT = 6
-LEASE_KEEP = 7
-LEASE_REVOKE = 8
-SESSION_OPEN = 9
-SESSION_KEEP = 10
-SESSION_CLOSE = 11
-GET = 12
-GET_REVISION = 13
-EXPIRE = 14
+PUT: Final = 1
+DELETE: Final = 2
+TXN: Final = 3
+INCREMENT: Final = 4
+DELETE_RANGE: Final = 5
+LEASE_GRANT: Final = 6
+LEASE_KEEP: Final = 7
+LEASE_REVOKE: Final = 8
+SESSION_OPEN: Final = 9
+SESSION_KEEP: Final = 10
+SESSION_CLOSE: Final = 11
+GET: Final = 12
+GET_REVISION: Final = 13
+EXPIRE: Final = 14
 """GET, GET_REVISION and EXPIRE are valid only as operations of a transaction."""
 
-REVISION = 0
-VALUE = 1
-EXISTS = 2
-STATE = 3
-NUMBER = 4
+REVISION: Final = 0
+VALUE: Final = 1
+EXISTS: Final = 2
+STATE: Final = 3
+NUMBER: Final = 4
 
-EQUAL = 0
-NOT_EQUAL = 1
-LESS = 2
-GREATER = 3
+EQUAL: Final = 0
+NOT_EQUAL: Final = 1
+LESS: Final = 2
+GREATER: Final = 3
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
-Command = list[Any]
-Compare = list[Any]
-Op = list[Any]
+Key = bytes
+Value = bytes
+TtlMs = int
+LeaseId = int
+
+PutKind = Literal[1]
+DeleteKind = Literal[2]
+ReadKind = Literal[12, 13]
+
+# Puts, deletes and reads are built by the thousand. They are plain tuples, which cost a fraction of a NamedTuple.
+Put = tuple[PutKind, list[Key | Value]] | tuple[PutKind, list[Key | Value], TtlMs, LeaseId]
+"""Sets keys. The list alternates between keys and values."""
+Delete = tuple[DeleteKind, list[Key]]
+PutOp = tuple[PutKind, Key, Value] | tuple[PutKind, Key, Value, TtlMs, LeaseId]
+DeleteOp = tuple[DeleteKind, Key]
+ReadOp = tuple[ReadKind, Key]
+"""GET or GET_REVISION."""
 
 
-def put(pairs: Iterable[tuple[bytes, bytes]], *, ttl_ms: int = 0, lease: int = 0) -> Command:
+class ExpireOp(NamedTuple):
+    kind: Literal[14]
+    key: Key
+    ttl_ms: int
+
+
+class Increment(NamedTuple):
+    """An INCREMENT, which has the same form as a command and as an operation."""
+
+    kind: Literal[4]
+    key: Key
+    delta: int
+    minimum: int | None
+    maximum: int | None
+
+
+Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment
+"""An operation of a transaction. Every one starts with its kind and its key."""
+
+
+class Compare(NamedTuple):
+    """A condition of a transaction: the `target` of `key`, such as its REVISION, stands in `relation` to `operand`."""
+
+    key: Key
+    target: int
+    relation: int
+    operand: int | bool | bytes | list[int]
+
+
+class Txn(NamedTuple):
+    kind: Literal[3]
+    compares: list[Compare]
+    then: list[Op]
+    otherwise: list[Op]
+
+
+class DeleteRange(NamedTuple):
+    kind: Literal[5]
+    start: Key
+    end: Key
+    limit: int
+
+
+class LeaseGrant(NamedTuple):
+    kind: Literal[6]
+    lease: LeaseId
+    ttl_ms: int
+
+
+class LeaseCommand(NamedTuple):
+    """LEASE_KEEP or LEASE_REVOKE."""
+
+    kind: Literal[7, 8]
+    lease: LeaseId
+
+
+class SessionOpen(NamedTuple):
+    kind: Literal[9]
+    session: bytes
+    ttl_ms: int
+
+
+class SessionCommand(NamedTuple):
+    """SESSION_KEEP or SESSION_CLOSE."""
+
+    kind: Literal[10, 11]
+    session: bytes
+
+
+Command = Put | Delete | Txn | Increment | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionCommand
+"""A command as the api builds it. Every one starts with its kind."""
+
+KIND_FIELD: Final = 0
+"""The position of the kind in any Command or Op."""
+OP_KEY_FIELD: Final = 1
+"""The position of the key in any Op."""
+
+
+def put(pairs: Iterable[tuple[bytes, bytes]], *, ttl_ms: int = 0, lease: int = 0) -> Put:
     """Set all `pairs` atomically."""
     flat: list[bytes] = []
     for key, value in pairs:
@@ -78,24 +173,42 @@ def put(pairs: Iterable[tuple[bytes, bytes]], *, ttl_ms: int = 0, lease: int = 0
         flat.append(value)
     _check_size(len(flat) // 2, sum(map(len, flat)))
     if not ttl_ms and not lease:
-        return [PUT, flat]
+        return PUT, flat
     _check_ttl_or_lease(ttl_ms, lease)
-    return [PUT, flat, ttl_ms, lease]
+    return PUT, flat, ttl_ms, lease
 
 
-def delete(keys: Sequence[bytes]) -> Command:
+def delete(keys: Sequence[bytes]) -> Delete:
     """Remove all `keys` atomically."""
     for key in keys:
         check_key(key)
     _check_size(len(keys), sum(map(len, keys)))
-    return [DELETE, list(keys)]
+    return DELETE, list(keys)
 
 
-def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op] = ()) -> Command:
+def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op] = ()) -> Txn:
     """Execute `then` if all `compares` hold, else `otherwise`. This is atomic, and each op sees the ops before it."""
-    parts = [*compares, *then, *otherwise]
+    parts: list[Compare | Op] = [*compares, *then, *otherwise]
     _check_size(len(parts), sum([len(item) for part in parts for item in part if type(item) is bytes]))
-    return [TXN, list(compares), list(then), list(otherwise)]
+    return Txn(TXN, list(compares), list(then), list(otherwise))
+
+
+def unchecked_txn(compares: list[Compare], then: list[Op], otherwise: list[Op]) -> Txn:
+    """Like `txn`, for a caller that has checked the limits itself. The lists are not copied."""
+    return Txn(TXN, compares, then, otherwise)
+
+
+def decode_txn(unpacked: list[Any]) -> Txn:
+    """Restore the types of a transaction that another process of this node has built and sent as msgpack."""
+    _, compares, then, otherwise = unpacked
+    return Txn(TXN, [*map(Compare._make, compares)], [*map(_decode_op, then)], [*map(_decode_op, otherwise)])
+
+
+def _decode_op(unpacked: list[Any]) -> Op:
+    kind = unpacked[KIND_FIELD]
+    if kind == INCREMENT:
+        return Increment._make(unpacked)
+    return ExpireOp._make(unpacked) if kind == EXPIRE else tuple(unpacked)
 
 
 def compare_revision(key: bytes, revision: int, relation: int = EQUAL) -> Compare:
@@ -103,7 +216,7 @@ def compare_revision(key: bytes, revision: int, relation: int = EQUAL) -> Compar
     check_key(key)
     _check_relation(relation)
     _check_integer("revision", revision, 0)
-    return [key, REVISION, relation, revision]
+    return Compare(key, REVISION, relation, revision)
 
 
 def compare_value(key: bytes, value: bytes, relation: int = EQUAL) -> Compare:
@@ -111,7 +224,7 @@ def compare_value(key: bytes, value: bytes, relation: int = EQUAL) -> Compare:
     check_key(key)
     _check_relation(relation)
     _check_value(key, value)
-    return [key, VALUE, relation, value]
+    return Compare(key, VALUE, relation, value)
 
 
 def compare_number(key: bytes, number: bytes, relation: int = EQUAL) -> Compare:
@@ -120,52 +233,52 @@ def compare_number(key: bytes, number: bytes, relation: int = EQUAL) -> Compare:
     _check_relation(relation)
     if decimals.parse(number) is None:
         raise BadRequest(f"{shown(number)} is not a decimal number such as 12, -0.5 or 1e-07")
-    return [key, NUMBER, relation, number]
+    return Compare(key, NUMBER, relation, number)
 
 
 def compare_exists(key: bytes, exists: bool = True) -> Compare:
     check_key(key)
     if type(exists) is not bool:
         raise BadRequest(f"exists is {exists!r}; it is true or false")
-    return [key, EXISTS, EQUAL, exists]
+    return Compare(key, EXISTS, EQUAL, exists)
 
 
-def op_put(key: bytes, value: bytes, *, ttl_ms: int = 0, lease: int = 0) -> Op:
+def op_put(key: bytes, value: bytes, *, ttl_ms: int = 0, lease: int = 0) -> PutOp:
     check_key(key)
     _check_value(key, value)
     if not ttl_ms and not lease:
-        return [PUT, key, value]
+        return PUT, key, value
     _check_ttl_or_lease(ttl_ms, lease)
-    return [PUT, key, value, ttl_ms, lease]
+    return PUT, key, value, ttl_ms, lease
 
 
-def op_get(key: bytes) -> Op:
+def op_get(key: bytes) -> ReadOp:
     check_key(key)
-    return [GET, key]
+    return GET, key
 
 
-def op_get_revision(key: bytes) -> Op:
+def op_get_revision(key: bytes) -> ReadOp:
     check_key(key)
-    return [GET_REVISION, key]
+    return GET_REVISION, key
 
 
-def op_delete(key: bytes) -> Op:
+def op_delete(key: bytes) -> DeleteOp:
     check_key(key)
-    return [DELETE, key]
+    return DELETE, key
 
 
-def op_expire(key: bytes, ttl_ms: int) -> Op:
+def op_expire(key: bytes, ttl_ms: int) -> ExpireOp:
     """Set the TTL of `key`, or remove it if `ttl_ms` is 0. Requires command version 4."""
     check_key(key)
     _check_ttl(ttl_ms, 0, limits.TTL_MS_MAX)
-    return [EXPIRE, key, ttl_ms]
+    return ExpireOp(EXPIRE, key, ttl_ms)
 
 
-def op_increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Op:
+def op_increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Increment:
     return increment(key, delta, minimum, maximum)
 
 
-def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Command:
+def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Increment:
     """Add `delta` to the integer stored under `key`. The command fails if the sum is out of bounds."""
     check_key(key)
     _check_integer("delta", delta, INTEGER_MIN)
@@ -174,10 +287,10 @@ def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int |
             _check_integer(name, bound, INTEGER_MIN)
     if minimum is not None and maximum is not None and minimum > maximum:
         raise BadRequest(f"the minimum {minimum} is above the maximum {maximum}")
-    return [INCREMENT, key, delta, minimum, maximum]
+    return Increment(INCREMENT, key, delta, minimum, maximum)
 
 
-def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATIONS_MAX) -> Command:
+def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATIONS_MAX) -> DeleteRange:
     """Remove the first `limit` keys of a range atomically.
 
     An empty `start` is before every key, and an empty `end` is after every key that clients can name.
@@ -189,43 +302,43 @@ def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATION
     _check_integer("limit", limit, 1)
     if limit > limits.COMMAND_OPERATIONS_MAX:
         raise TooLarge(f"the limit is {limit}; at most {limits.COMMAND_OPERATIONS_MAX} keys are removed at once")
-    return [DELETE_RANGE, start, end or limits.KEYS_END, limit]
+    return DeleteRange(DELETE_RANGE, start, end or limits.KEYS_END, limit)
 
 
-def lease_grant(lease: int, ttl_ms: int) -> Command:
+def lease_grant(lease: int, ttl_ms: int) -> LeaseGrant:
     """Create a lease. The caller chooses its id, `lease`, at random."""
     _check_lease(lease)
     _check_ttl(ttl_ms, 1, limits.TTL_MS_MAX)
-    return [LEASE_GRANT, lease, ttl_ms]
+    return LeaseGrant(LEASE_GRANT, lease, ttl_ms)
 
 
-def lease_keep(lease: int) -> Command:
+def lease_keep(lease: int) -> LeaseCommand:
     """Renew the lease for its full TTL."""
     _check_lease(lease)
-    return [LEASE_KEEP, lease]
+    return LeaseCommand(LEASE_KEEP, lease)
 
 
-def lease_revoke(lease: int) -> Command:
+def lease_revoke(lease: int) -> LeaseCommand:
     """End the lease and remove all its keys, atomically."""
     _check_lease(lease)
-    return [LEASE_REVOKE, lease]
+    return LeaseCommand(LEASE_REVOKE, lease)
 
 
-def session_open(session: bytes, ttl_ms: int) -> Command:
+def session_open(session: bytes, ttl_ms: int) -> SessionOpen:
     """Open a session. The caller chooses its id, `session`, at random."""
     _check_session(session)
     _check_ttl(ttl_ms, limits.SESSION_TTL_MS_MIN, limits.SESSION_TTL_MS_MAX)
-    return [SESSION_OPEN, session, ttl_ms]
+    return SessionOpen(SESSION_OPEN, session, ttl_ms)
 
 
-def session_keep(session: bytes) -> Command:
+def session_keep(session: bytes) -> SessionCommand:
     _check_session(session)
-    return [SESSION_KEEP, session]
+    return SessionCommand(SESSION_KEEP, session)
 
 
-def session_close(session: bytes) -> Command:
+def session_close(session: bytes) -> SessionCommand:
     _check_session(session)
-    return [SESSION_CLOSE, session]
+    return SessionCommand(SESSION_CLOSE, session)
 
 
 def end_of_prefix(prefix: bytes) -> bytes:

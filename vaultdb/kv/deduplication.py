@@ -66,8 +66,9 @@ class Deduplicator:
         self._sessions = sessions
 
     def find(self, dedup_key: DedupKey) -> list[Any] | None:
-        """Return the stored result of the command, or None if the command is new. This counts as a use of its
-        session.
+        """Return the command's stored [outcome, revision, count, body], or None if the command is new.
+
+        This counts as a use of its session.
         """
         self._budget.charge_read()
         if not dedup_key.session:
@@ -94,14 +95,14 @@ class Deduplicator:
         prefix = self._sessions.reserve(run.session, run.sequence, end, run.lowest)
         return None if prefix is None else rows.numbered_keys(prefix, range(run.sequence, end))
 
-    def store(self, dedup_key: DedupKey, result: list[Any]) -> None:
+    def store(self, dedup_key: DedupKey, outcome: int, revision: int, count: int, body: Any) -> None:
         """Store a result for `find` to return. Nothing is stored if the command itself closed its session."""
-        outcome, revision, count, body = result
         if outcome == FAILED:
-            code = body[0]
+            code, _, _ = body
             if code in _NOT_STORED:
                 return
-            result = [outcome, revision, count, code]
+            body = code
+        result = [outcome, revision, count, body]
         if dedup_key.session:
             self._sessions.store_answer(
                 dedup_key.session, dedup_key.sequence, rows.pack_answer(dedup_key.fingerprint, result)
@@ -161,7 +162,7 @@ def _stored_result(row: bytes | None, dedup_key: DedupKey, *, has_deadline: bool
     fingerprint, _, result = rows.parse_answer(row, has_deadline=has_deadline)
     if fingerprint != dedup_key.fingerprint:
         raise CommandFailed(IDEMPOTENCY_MISMATCH)
-    if result[0] == FAILED:
-        code = result[3]
-        result[3] = [code, MESSAGES.get(code, code), {}]
+    outcome, revision, count, body = result
+    if outcome == FAILED:  # only the code was stored
+        return [outcome, revision, count, [body, MESSAGES.get(body, body), {}]]
     return result

@@ -9,7 +9,7 @@ from vaultdb.kv.deduplication import Deduplicator
 from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.sessions import SessionTable
 from vaultdb.kv.state import ReplicatedState, binding_of
-from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
+from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED, VALUE_FIELD
 from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 
@@ -47,7 +47,7 @@ class Expirer:
             versioned, answers, size, size_bytes = None, [], 1, 0
             if kind == rows.DATA:
                 versioned = next(versions)
-                size_bytes = 0 if versioned is None else len(versioned[0])
+                size_bytes = 0 if versioned is None else len(versioned[VALUE_FIELD])
             elif kind == rows.LEASES:
                 lease = self._leases.get(rows.parse_number(name))
                 size, size_bytes = max(1, lease.keys), lease.value_bytes

@@ -18,7 +18,7 @@ from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.failures import LEASE_EXISTS, LEASE_FULL, LEASE_NOT_FOUND, TOO_MANY, CommandFailed
 from vaultdb.kv.rows import LeaseRow
 from vaultdb.kv.state import UNBOUND, Binding, ReplicatedState, binding_of
-from vaultdb.kv.store import Versioned
+from vaultdb.kv.store import VALUE_FIELD, Versioned
 
 
 class _Rebinding(NamedTuple):
@@ -108,15 +108,16 @@ class LeaseTable:
         for key, versioned in changes.items():
             old, new = bound.get(key, UNBOUND), binding_of(versioned) or UNBOUND
             if old != UNBOUND or new != UNBOUND:
-                moves.append(_Rebinding(key, old, new, len(versioned[0]) if versioned else 0))
+                moves.append(_Rebinding(key, old, new, len(versioned[VALUE_FIELD]) if versioned else 0))
         self._move_members(moves)
         for key, old, new, _ in moves:
             if old == new:
                 continue
-            if old[0]:
-                self._deadlines.remove(rows.DATA, old[0], key)
-            if new[0]:
-                self._deadlines.add(rows.DATA, new[0], key)
+            (old_deadline_ms, _), (new_deadline_ms, _) = old, new
+            if old_deadline_ms:
+                self._deadlines.remove(rows.DATA, old_deadline_ms, key)
+            if new_deadline_ms:
+                self._deadlines.add(rows.DATA, new_deadline_ms, key)
             self._state.set_row(rows.binding(key), None if new == UNBOUND else rows.pack_binding(new))
 
     def remove_deadline(self, key: bytes, deadline_ms: int) -> None:
@@ -196,7 +197,8 @@ class LeaseTable:
     def _with_staleness(self, name: int, members: list[bytes]) -> Iterable[tuple[bytes, bool]]:
         """Yield each member key, and whether its value is no longer bound to the lease."""
         for key, binding in zip(members, self._state.bindings(members), strict=True):
-            yield key, (binding or UNBOUND)[1] != name
+            _, lease = binding or UNBOUND
+            yield key, lease != name
 
     def _members(self, name: int) -> list[bytes]:
         start = rows.member(name, b"")

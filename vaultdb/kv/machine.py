@@ -38,7 +38,7 @@ from vaultdb.kv.store import (
     Versioned,
 )
 from vaultdb.kv.transactions import PendingTransaction, execute_transaction
-from vaultdb.kv.validation import is_valid_command, match_plain_write, match_put_only_txn
+from vaultdb.kv.validation import RawArray, is_valid_command, match_plain_write, match_put_only_txn
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, Versions
 
 __all__ = [
@@ -224,8 +224,8 @@ class StateMachine:
         if stored is not None:
             return [request, *stored, True]
         result = self._execute(request, command, flat, limits.ANSWER_BYTES_MAX)
-        body = result[4] if len(result) > 4 else None
-        self._deduplicator.store(dedup_key, [*result[1:4], body])
+        _, outcome, revision, count, body, _ = result if len(result) > 4 else [*result, None, False]
+        self._deduplicator.store(dedup_key, outcome, revision, count, body)
         return result
 
     def _execute(self, request: int, command: Any, flat: list[bytes] | None, answer_bytes_max: int) -> Result:
@@ -241,7 +241,7 @@ class StateMachine:
         result: Result = [request, DONE, self._state.revision, count]
         return result if body is None else [*result, body, False]
 
-    def _dispatch(self, command: commands.Command, answer_bytes_max: int) -> tuple[int, Any]:
+    def _dispatch(self, command: RawArray, answer_bytes_max: int) -> tuple[int, Any]:
         """Execute a valid command, and return (count, body). Raise CommandFailed without changing anything."""
         match command:
             case [commands.PUT, flat]:
@@ -250,8 +250,8 @@ class StateMachine:
                 return self._put_with_expiry(flat, ttl_ms, lease), None
             case [commands.DELETE, keys]:
                 return self._delete(keys), None
-            case [commands.TXN, *_]:
-                return execute_transaction(self._new_transaction(answer_bytes_max), command)
+            case [commands.TXN, compares, then, otherwise]:
+                return execute_transaction(self._new_transaction(answer_bytes_max), compares, then, otherwise)
             case [commands.INCREMENT, key, delta, minimum, maximum]:
                 transaction = self._new_transaction()
                 total = transaction.increment(key, delta, minimum, maximum)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 
 from vaultdb.kv import rows
-from vaultdb.kv.store import AppliedPosition, Changes, Event, Store, Versioned
+from vaultdb.kv.store import VALUE_FIELD, AppliedPosition, Changes, Event, Store, Versioned
 from vaultdb.kv.write_buffer import WriteBuffer
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, Versions
 
@@ -106,7 +106,8 @@ class ReplicatedState:
         """
         revision = self.revision = self.revision + 1
         if len(flat) == 2:  # the usual case, which takes a third of the time this way
-            self.changes[flat[0]] = (flat[1], revision)
+            key, value = flat
+            self.changes[key] = (value, revision)
             self.events.append((revision, self.clock_ms, flat))
             self.keys_written += 1
             return 1
@@ -115,7 +116,7 @@ class ReplicatedState:
         count = len(written)
         event: list[bytes | None] = flat  # type: ignore[assignment]  # nobody writes to it
         if 2 * count != len(flat):
-            event = [part for key, versioned in written.items() for part in (key, versioned[0])]
+            event = [part for key, versioned in written.items() for part in (key, versioned[VALUE_FIELD])]
         self.events.append((revision, self.clock_ms, event))
         self.keys_written += count
         return count
@@ -141,7 +142,7 @@ class ReplicatedState:
         flat: list[bytes | None] = []
         for key, versioned in changes.items():
             flat.append(key)
-            flat.append(None if versioned is None else versioned[0])
+            flat.append(None if versioned is None else versioned[VALUE_FIELD])
         if cause and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
             self.events.append((self.revision, self.clock_ms, flat, cause))
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 DONE = 0
 REFUSED = 1
@@ -13,7 +13,13 @@ FAILED = 2
 """A condition of the command did not hold; nothing changed."""
 
 Versioned = tuple[bytes, int] | tuple[bytes, int, int, int]
-"""(value, revision), or (value, revision, deadline_ms, lease) for a key that expires. One of the last two is 0."""
+"""(value, revision), or (value, revision, deadline_ms, lease) for a key that expires. One of the last two is 0.
+
+It is a plain tuple, because one is made for every key that is read or written. It reaches the api as a list.
+"""
+VALUE_FIELD: Final = 0
+REVISION_FIELD: Final = 1
+"""The positions of the value and the revision in a Versioned."""
 
 Changes = dict[bytes, Versioned | None]
 """The new value of each key that a write changes; None removes it."""
@@ -25,14 +31,22 @@ LEASE_ENDED = 2
 LEASE_REVOKED = 3
 
 Event = tuple[Any, ...]
-"""(revision, clock_ms, flat) or (revision, clock_ms, flat, by): one revision, its log time, and [key, value, key, ...],
-each key once, with None where it was removed. `by` is there if it is known, and only since version 4 of the commands.
+"""The changes of one revision: (revision, clock_ms, changes) or (revision, clock_ms, changes, author).
+
+`changes` is [key, value, key, ...], with each key once, and None as the value of a removed key. The author is recorded
+only if it is known, and only since version 4 of the commands. Like Versioned, it is a plain tuple for speed.
 """
+EVENT_REVISION: Final = 0
+EVENT_CLOCK_MS: Final = 1
+EVENT_CHANGES: Final = 2
+EVENT_AUTHOR: Final = 3
+"""The positions of the fields in an Event."""
 
 Result = list[Any]
-"""[request, outcome, revision, count] or [request, outcome, revision, count, body, replayed], as it travels to the api.
+"""The result of a command in a RESULTS message: [request, outcome, revision, count], optionally with body and replayed.
 
-The revision is the command's own, or the current one if it changed nothing; the count is of keys written or removed.
+The revision is the command's, or the current one if it changed nothing. `count` is the number of keys written or
+removed. The api decodes it into a WriteResult.
 """
 
 NO_ROWS: Mapping[bytes, bytes | None] = MappingProxyType({})

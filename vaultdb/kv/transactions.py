@@ -8,7 +8,6 @@ from typing import Any
 
 from vaultdb import decimals, limits
 from vaultdb.errors import shown
-from vaultdb.kv import commands
 from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.commands import (
     DELETE,
@@ -19,6 +18,7 @@ from vaultdb.kv.commands import (
     GET_REVISION,
     INTEGER_MAX,
     INTEGER_MIN,
+    KIND_FIELD,
     LESS,
     NOT_EQUAL,
     NUMBER,
@@ -29,7 +29,8 @@ from vaultdb.kv.commands import (
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.leases import LeaseTable
 from vaultdb.kv.state import READ_KEYS, ReplicatedState
-from vaultdb.kv.store import Versioned
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Versioned
+from vaultdb.kv.validation import RawArray
 
 _DIGITS_MAX = 20
 
@@ -91,7 +92,7 @@ class PendingTransaction:
         versioned = self._get(key)
         if versioned is None:
             return 0
-        value, revision = versioned[0], versioned[1]
+        value, revision = versioned[VALUE_FIELD], versioned[REVISION_FIELD]
         renewed: Versioned = (value, revision, self._state.clock_ms + ttl_ms, 0) if ttl_ms else (value, revision)
         self._changes[key] = self._seen[key] = renewed
         self._has_renewals = True
@@ -102,21 +103,21 @@ class PendingTransaction:
         versioned = self._get(key)
         if versioned is None:
             return None
-        self._answer_bytes_left -= len(versioned[0])
+        self._answer_bytes_left -= len(versioned[VALUE_FIELD])
         if self._answer_bytes_left < 0:
             raise CommandFailed(ANSWER_TOO_LARGE)
-        self._charge(len(versioned[0]))
-        return [versioned[0], versioned[1]]
+        self._charge(len(versioned[VALUE_FIELD]))
+        return [versioned[VALUE_FIELD], versioned[REVISION_FIELD]]
 
     def get_revision(self, key: bytes) -> int:
         """Return the revision of the key, or 0 if it does not exist."""
         versioned = self._get(key)
-        return 0 if versioned is None else versioned[1]
+        return 0 if versioned is None else versioned[REVISION_FIELD]
 
     def increment(self, key: bytes, delta: int, minimum: int | None, maximum: int | None) -> int:
         """Add `delta` and return the sum. The key keeps its deadline or lease."""
         versioned = self._get(key)
-        current = 0 if versioned is None else _parse_integer(key, versioned[0])
+        current = 0 if versioned is None else _parse_integer(key, versioned[VALUE_FIELD])
         total = current + delta
         lower = INTEGER_MIN if minimum is None else minimum
         upper = INTEGER_MAX if maximum is None else maximum
@@ -124,20 +125,21 @@ class PendingTransaction:
             raise _out_of_range(key, current, delta, lower, upper)
         value, revision = b"%d" % total, self._state.revision + 1
         if versioned is not None and len(versioned) == 4:
-            self._changes[key] = self._seen[key] = (value, revision, versioned[2], versioned[3])
+            _, _, deadline_ms, lease = versioned
+            self._changes[key] = self._seen[key] = (value, revision, deadline_ms, lease)
         else:
             self._changes[key] = self._seen[key] = (value, revision)
         return total
 
-    def all_hold(self, compares: Sequence[commands.Compare]) -> bool:
+    def all_hold(self, compares: Sequence[RawArray]) -> bool:
         """Return whether all comparisons hold. Reading their keys in chunks saves a third of the time."""
         for first in range(0, len(compares), READ_KEYS):
             chunk = compares[first : first + READ_KEYS]
             if len(chunk) > 1 and self._budget.may_prefetch:
-                keys = [compare[0] for compare in chunk if compare[0] not in self._seen]
+                keys = [key for key, _, _, _ in chunk if key not in self._seen]
                 self._prefetched = self._state.read_all(keys)
                 self._budget.prefetched_bytes += sum(
-                    [len(found[0]) for found in self._prefetched.values() if found is not None]
+                    [len(found[VALUE_FIELD]) for found in self._prefetched.values() if found is not None]
                 )
             if not all(_run_each(self._holds, chunk, "compare", first)):
                 return False
@@ -148,14 +150,14 @@ class PendingTransaction:
         if target == EXISTS:
             return (versioned is not None) is operand
         if target == STATE:
-            return versioned is not None and [*versioned[1:]] == operand
+            return versioned is not None and [*versioned[REVISION_FIELD:]] == operand
         if target == REVISION:
-            return _compare(0 if versioned is None else versioned[1], relation, operand)
+            return _compare(0 if versioned is None else versioned[REVISION_FIELD], relation, operand)
         if versioned is None:
             return relation == NOT_EQUAL
         if target == NUMBER:
-            return _compare(_parse_decimal(key, versioned[0]), relation, decimals.parse(operand))
-        return _compare(versioned[0], relation, operand)
+            return _compare(_parse_decimal(key, versioned[VALUE_FIELD]), relation, decimals.parse(operand))
+        return _compare(versioned[VALUE_FIELD], relation, operand)
 
     def execute_op(self, kind: int, *operands: Any) -> Any:
         """Execute one operation of a transaction, and return its result."""
@@ -174,7 +176,7 @@ class PendingTransaction:
     def _without_renewals(self) -> dict[bytes, Versioned | None]:
         """Store the changes that only alter a deadline, and return the others."""
         current = self._state.revision
-        renewed = {key: new for key, new in self._changes.items() if new is not None and new[1] <= current}
+        renewed = {key: new for key, new in self._changes.items() if new is not None and new[REVISION_FIELD] <= current}
         self._state.update_bindings(renewed)
         return {key: new for key, new in self._changes.items() if key not in renewed}
 
@@ -184,7 +186,7 @@ class PendingTransaction:
         self._budget.charge_read()
         versioned = self._seen[key] = self._prefetched[key] if key in self._prefetched else self._state.read(key)
         if versioned is not None:
-            self._charge(len(versioned[0]))
+            self._charge(len(versioned[VALUE_FIELD]))
         return versioned
 
     def _charge(self, size_bytes: int) -> None:
@@ -195,20 +197,21 @@ class PendingTransaction:
         self._budget.charge_read(size_bytes)
 
 
-def execute_transaction(transaction: PendingTransaction, command: commands.Command) -> tuple[int, list[Any]]:
+def execute_transaction(
+    transaction: PendingTransaction, compares: list[RawArray], then: list[RawArray], otherwise: list[RawArray]
+) -> tuple[int, list[Any]]:
     """Execute a valid transaction, and return (count, body). Raise CommandFailed without changing anything."""
-    _, compares, then, otherwise = command
     succeeded = transaction.all_hold(compares)
     if succeeded:
         # A lone GET_REVISION marks a conditional write. Its client sent no list of operations for errors to refer to.
-        is_listed = [op[0] for op in otherwise[:2]] != [GET_REVISION]
+        is_listed = [op[KIND_FIELD] for op in otherwise[:2]] != [GET_REVISION]
         results = list(_run_each(transaction.execute_op, then, "then" if is_listed else ""))
     else:
         results = list(_run_each(transaction.execute_op, otherwise, "else"))
     return transaction.commit(), [succeeded, results]
 
 
-def _run_each(run: Callable[..., Any], items: Sequence[list[Any]], name: str, first: int = 0) -> Iterator[Any]:
+def _run_each(run: Callable[..., Any], items: Sequence[RawArray], name: str, first: int = 0) -> Iterator[Any]:
     """Yield the result of `run` for each item.
 
     A failure is labelled with the item's position in the list called `name`, where `items` start at position `first`.
@@ -219,7 +222,7 @@ def _run_each(run: Callable[..., Any], items: Sequence[list[Any]], name: str, fi
         except CommandFailed as failed:
             if not name or failed.code == TOO_MUCH_AT_ONCE:  # that failure concerns the whole entry
                 raise
-            # the key is the first bytes in ops and comparisons
+            # In both operations and comparisons, the key is the first field that is bytes.
             key = next(part for part in item if type(part) is bytes)
             raise failed.in_operation(f"{name}[{position}]", key) from failed
 

@@ -23,7 +23,9 @@ from vaultdb.kv.commands import (
     INCREMENT,
     INTEGER_MAX,
     INTEGER_MIN,
+    KIND_FIELD,
     NUMBER,
+    OP_KEY_FIELD,
     PUT,
     REVISION,
     STATE,
@@ -31,6 +33,12 @@ from vaultdb.kv.commands import (
 )
 from vaultdb.limits import SESSION_BYTES_MAX
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, FIRST, NEWEST
+
+RawArray = list[Any]
+"""A command, operation or comparison as msgpack decodes it: a list with the fields of its type in commands.py.
+
+The state machine unpacks these lists directly. Converting them to those types would cost an object for each.
+"""
 
 TTL_MS_CEILING = 2**62
 """The largest valid TTL. Added to any log time, it still fits into 64 bits."""
@@ -65,10 +73,10 @@ def match_put_only_txn(command: object) -> list[bytes] | None:
 
     Return None for any other command. `is_valid_command` accepts the same transactions, but is slower.
     """
-    if type(command) is not list or len(command) != 4 or type(command[2]) is not list:
+    if type(command) is not list or len(command) != 4:
         return None
     kind, compares, ops, otherwise = command
-    if type(kind) is not int or kind != commands.TXN or compares != [] or otherwise != []:
+    if type(kind) is not int or kind != commands.TXN or compares != [] or otherwise != [] or type(ops) is not list:
         return None
     if set(map(type, ops)) != {list} or set(map(len, ops)) != {3}:
         return None
@@ -79,25 +87,30 @@ def match_put_only_txn(command: object) -> list[bytes] | None:
     return flat if set(map(type, flat)) == {bytes} and all(keys) else None
 
 
-def is_valid_command(command: object, version: int = FIRST.commands) -> TypeGuard[commands.Command]:
+def is_valid_command(command: object, version: int = FIRST.commands) -> TypeGuard[RawArray]:
     """Return whether the command is well-formed, and exists in this `version` of the command format."""
-    if type(command) is not list or not command or type(command[0]) is not int:
+    if type(command) is not list or not command:
         return False
-    check = _VALIDATORS.get(command[0])
-    if check is None or _MIN_VERSIONS.get(command[0], version) > version or not check(command):
+    kind = command[KIND_FIELD]
+    if type(kind) is not int:
         return False
-    return version >= NEWEST.commands or command[0] != commands.TXN or version >= _version_needed(command)
+    check = _VALIDATORS.get(kind)
+    if check is None or _MIN_VERSIONS.get(kind, version) > version or not check(command):
+        return False
+    return version >= NEWEST.commands or kind != commands.TXN or version >= _version_needed(command)
 
 
-def _is_put(command: list[Any]) -> bool:
-    return match_plain_write(command[:2])[0] == PUT and (len(command) == 2 or _is_ttl_and_lease(command[2:]))
+def _is_put(command: RawArray) -> bool:
+    kind, _ = match_plain_write(command[:2])
+    return kind == PUT and (len(command) == 2 or _is_ttl_and_lease(command[2:]))
 
 
-def _is_delete(command: list[Any]) -> bool:
-    return match_plain_write(command)[0] == DELETE
+def _is_delete(command: RawArray) -> bool:
+    kind, _ = match_plain_write(command)
+    return kind == DELETE
 
 
-def _is_transaction(command: list[Any]) -> bool:
+def _is_transaction(command: RawArray) -> bool:
     if len(command) != 4:
         return False
     _, compares, then, otherwise = command
@@ -106,46 +119,59 @@ def _is_transaction(command: list[Any]) -> bool:
     return all(map(_is_compare, compares)) and all(map(_is_op, then)) and all(map(_is_op, otherwise))
 
 
-def _version_needed(transaction: list[Any]) -> int:
+def _version_needed(transaction: RawArray) -> int:
     _, compares, then, otherwise = transaction
-    targets = {compare[1] for compare in compares}
+    targets = {target for _, target, _, _ in compares}
     if NUMBER in targets:
         return COMMANDS_WITH_NUMBERS
-    if STATE in targets or any(op[0] == EXPIRE for op in chain(then, otherwise)):
+    if STATE in targets or any(op[KIND_FIELD] == EXPIRE for op in chain(then, otherwise)):
         return COMMANDS_WITH_AUTHORS
     return FIRST.commands
 
 
-def _is_increment(command: list[Any]) -> bool:
-    return (
-        len(command) == 5
-        and _is_key(command[1])
-        and _is_integer(command[2], INTEGER_MIN)
-        and all(bound is None or _is_integer(bound, INTEGER_MIN) for bound in command[3:])
-    )
+def _is_increment(command: RawArray) -> bool:
+    if len(command) != 5:
+        return False
+    _, key, delta, minimum, maximum = command
+    return _is_key(key) and _is_integer(delta, INTEGER_MIN) and _is_bound(minimum) and _is_bound(maximum)
 
 
-def _is_delete_range(command: list[Any]) -> bool:
-    return len(command) == 4 and type(command[1]) is bytes and type(command[2]) is bytes and _is_integer(command[3], 1)
+def _is_delete_range(command: RawArray) -> bool:
+    if len(command) != 4:
+        return False
+    _, start, end, limit = command
+    return type(start) is bytes and type(end) is bytes and _is_integer(limit, 1)
 
 
-def _is_lease_grant(command: list[Any]) -> bool:
-    return len(command) == 3 and _is_integer(command[1], 1) and _is_integer(command[2], 1, TTL_MS_CEILING)
+def _is_lease_grant(command: RawArray) -> bool:
+    if len(command) != 3:
+        return False
+    _, lease, ttl_ms = command
+    return _is_integer(lease, 1) and _is_integer(ttl_ms, 1, TTL_MS_CEILING)
 
 
-def _is_lease(command: list[Any]) -> bool:
-    return len(command) == 2 and _is_integer(command[1], 1)
+def _is_lease(command: RawArray) -> bool:
+    if len(command) != 2:
+        return False
+    _, lease = command
+    return _is_integer(lease, 1)
 
 
-def _is_session_open(command: list[Any]) -> bool:
-    return len(command) == 3 and _is_session_name(command[1]) and _is_integer(command[2], 1, TTL_MS_CEILING)
+def _is_session_open(command: RawArray) -> bool:
+    if len(command) != 3:
+        return False
+    _, session, ttl_ms = command
+    return _is_session_name(session) and _is_integer(ttl_ms, 1, TTL_MS_CEILING)
 
 
-def _is_session(command: list[Any]) -> bool:
-    return len(command) == 2 and _is_session_name(command[1])
+def _is_session(command: RawArray) -> bool:
+    if len(command) != 2:
+        return False
+    _, session = command
+    return _is_session_name(session)
 
 
-_VALIDATORS: dict[int, Callable[[list[Any]], bool]] = {
+_VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.PUT: _is_put,
     commands.DELETE: _is_delete,
     commands.TXN: _is_transaction,
@@ -168,15 +194,16 @@ Replicas that run an older program refuse such a command, so newer ones must ref
 def _is_op(op: object) -> bool:
     if type(op) is not list or len(op) < 2:
         return False
-    kind, key = op[0], op[1]
+    kind, key = op[KIND_FIELD], op[OP_KEY_FIELD]
     if type(kind) is not int or type(key) is not bytes or not key:
         return False
     if len(op) == 2:
         return kind in _KEY_ONLY_OPS
+    operand = op[2]
     if kind == PUT:
-        return type(op[2]) is bytes and (len(op) == 3 or _is_ttl_and_lease(op[3:]))
+        return type(operand) is bytes and (len(op) == 3 or _is_ttl_and_lease(op[3:]))
     if kind == EXPIRE:
-        return len(op) == 3 and _is_integer(op[2], 0, TTL_MS_CEILING)
+        return len(op) == 3 and _is_integer(operand, 0, TTL_MS_CEILING)
     return kind == INCREMENT and _is_increment(op)
 
 
@@ -192,7 +219,10 @@ def _is_compare(compare: object) -> bool:
     if target == STATE:
         if relation != EQUAL or type(operand) is not list:
             return False
-        return _is_integer(operand[0], 0) if len(operand) == 1 else all(_is_integer(number, 0) for number in operand)
+        if len(operand) == 1:  # the usual case: a key that does not expire
+            (revision,) = operand
+            return _is_integer(revision, 0)
+        return all(_is_integer(number, 0) for number in operand)
     if target == EXISTS:
         return relation == EQUAL and type(operand) is bool
     if not EQUAL <= relation <= GREATER:
@@ -202,14 +232,17 @@ def _is_compare(compare: object) -> bool:
     return _is_integer(operand, INTEGER_MIN) if target == REVISION else target == VALUE and type(operand) is bytes
 
 
-def _is_ttl_and_lease(bound: list[Any]) -> bool:
+def _is_ttl_and_lease(fields: RawArray) -> bool:
     """Return whether this is a valid [ttl_ms, lease], of which at least one is 0."""
-    return (
-        len(bound) == 2
-        and _is_integer(bound[0], 0, TTL_MS_CEILING)
-        and _is_integer(bound[1], 0)
-        and not (bound[0] and bound[1])
-    )
+    if len(fields) != 2:
+        return False
+    ttl_ms, lease = fields
+    return _is_integer(ttl_ms, 0, TTL_MS_CEILING) and _is_integer(lease, 0) and not (ttl_ms and lease)
+
+
+def _is_bound(bound: object) -> bool:
+    """Return whether this is a valid minimum or maximum of an increment."""
+    return bound is None or _is_integer(bound, INTEGER_MIN)
 
 
 def _is_key(key: object) -> bool:

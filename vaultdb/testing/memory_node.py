@@ -30,7 +30,7 @@ from vaultdb.client._transport import in_memory
 from vaultdb.config import ApiSettings, StorageSettings
 from vaultdb.errors import NotFound, Unavailable, Undecided
 from vaultdb.kv import commands
-from vaultdb.kv.commands import Command
+from vaultdb.kv.commands import KIND_FIELD, Command
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.testing.backends import InMemoryConsensus, InMemoryStorage
 from vaultdb.versions import NEWEST
@@ -199,7 +199,7 @@ class _FaultInjectingGateway(Gateway):
         queued: bool = False,
         by: str = "",
     ) -> None:
-        if not self.lost_writes or all(command[0] not in _KEY_WRITE_KINDS for command in commands):
+        if not self.lost_writes or all(command[KIND_FIELD] not in _KEY_WRITE_KINDS for command in commands):
             super().propose(commands, callback, idempotency_keys, queued=queued, by=by)
             return
 

@@ -1,6 +1,7 @@
 """Everything that crosses a process boundary.
 
 ipc              the messages between the processes of a node
+history          the reply to a history query, with named fields
 codec            msgpack
 sockets          ZeroMQ sockets and their options
 applied_table    shared memory by which the api validates its read cache

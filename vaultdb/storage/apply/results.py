@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.store import Result
@@ -23,6 +23,12 @@ _FRAMING_BYTES = 9
 _PLAIN_BYTES = 1 + 4 * _FRAMING_BYTES
 
 
+class _UnsentMessage(NamedTuple):
+    created_ns: int
+    result_count: int
+    message: bytes
+
+
 class ResultSender:
     """Sends results, and buffers them while the api is not connected.
 
@@ -34,8 +40,7 @@ class ResultSender:
         """`send` returns False if the api is not connected, or its queue is full."""
         self._send = send
         self._counters = counters
-        self._buffer: deque[tuple[int, int, bytes]] = deque()
-        """The unsent messages, as (creation time in ns, number of results, message)."""
+        self._buffer: deque[_UnsentMessage] = deque()
         self._buffer_bytes = 0
 
     @property
@@ -47,15 +52,15 @@ class ResultSender:
         for part in split_into_messages(results):
             message = pack([ipc.RESULTS, instance_id, part, arrived_ns])
             if self._buffer or not self._send(message):
-                self._buffer.append((now_ns, len(part), message))
+                self._buffer.append(_UnsentMessage(now_ns, len(part), message))
                 self._buffer_bytes += len(message)
 
     def advance(self, now_ns: int) -> None:
         """Send the buffered messages. Drop the oldest if they are too old, or the buffer is too large."""
-        while self._buffer and self._send(self._buffer[0][2]):
+        while self._buffer and self._send(self._buffer[0].message):
             self._pop_oldest()
         while self._buffer and (
-            now_ns - self._buffer[0][0] >= BUFFER_MS * NS_PER_MS or self._buffer_bytes > BUFFER_BYTES_MAX
+            now_ns - self._buffer[0].created_ns >= BUFFER_MS * NS_PER_MS or self._buffer_bytes > BUFFER_BYTES_MAX
         ):
             self._counters.results_dropped_total += self._pop_oldest()
 

@@ -7,6 +7,7 @@ from collections.abc import KeysView, Sequence
 from typing import TypeGuard
 
 from vaultdb.kv.machine import Changes, Versioned
+from vaultdb.kv.store import VALUE_FIELD
 
 ENTRY_OVERHEAD_BYTES = 256
 """The memory of an entry's object headers, tuple, revision and table slot. CPython 3.11 takes 230 to 270 bytes."""
@@ -65,14 +66,14 @@ class ValueCache:
                 self._drop(key)
             if self._fits(versioned):
                 entries[key] = versioned
-                self.size_bytes += len(key) + len(versioned[0]) + ENTRY_OVERHEAD_BYTES
+                self.size_bytes += len(key) + len(versioned[VALUE_FIELD]) + ENTRY_OVERHEAD_BYTES
         self._evict()
 
     def _fits(self, versioned: Versioned | None) -> TypeGuard[Versioned]:
-        return versioned is not None and len(versioned[0]) <= self._value_bytes_max
+        return versioned is not None and len(versioned[VALUE_FIELD]) <= self._value_bytes_max
 
     def _drop(self, key: bytes) -> None:
-        self.size_bytes -= len(key) + len(self._entries.pop(key)[0]) + ENTRY_OVERHEAD_BYTES
+        self.size_bytes -= len(key) + len(self._entries.pop(key)[VALUE_FIELD]) + ENTRY_OVERHEAD_BYTES
 
     def _evict(self) -> None:
         while self.size_bytes > self.capacity_bytes:

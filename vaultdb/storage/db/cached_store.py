@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
-from vaultdb.kv.store import NO_ROWS
+from vaultdb.kv.store import NO_ROWS, VALUE_FIELD
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.engine import Engine
 from vaultdb.wire.applied_table import AppliedTable
@@ -74,7 +74,7 @@ class CachedStore:
         count = _FIRST_KEYS
         while len(found) < len(keys):
             for versioned in self.read(keys[len(found) : len(found) + count], not self._api_caches):
-                bytes_max -= _FRAMING_BYTES if versioned is None else _FRAMING_BYTES + len(versioned[0])
+                bytes_max -= _FRAMING_BYTES if versioned is None else _FRAMING_BYTES + len(versioned[VALUE_FIELD])
                 if bytes_max < 0 and found:
                     return found
                 found.append(versioned)

@@ -23,7 +23,7 @@ from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, CorruptData, Fatal, IoFailed
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
 from vaultdb.kv.rows import parse_formats
-from vaultdb.kv.store import NO_ROWS
+from vaultdb.kv.store import NO_ROWS, REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.checkpoint import sync_directory, write_durably
 from vaultdb.storage.db import statistics, tuning
 from vaultdb.storage.db.event_history import EventHistory
@@ -114,7 +114,7 @@ class Engine:
             self._position = self._load_position(path)
             self._history = self._load_history(path, settings)
             (rules,) = self.read((limits.RETENTION_KEY,))
-            self._retention = RetentionStore(self, None if rules is None else rules[0])
+            self._retention = RetentionStore(self, None if rules is None else rules[VALUE_FIELD])
             (purges,) = self.rows((PURGES_KEY,))
             self.purges = tuple(PurgeRequest(*one) for one in unpack(purges)) if purges else ()
             """The purges that have been requested but not finished."""
@@ -178,10 +178,10 @@ class Engine:
             if versioned is None:
                 delete(DATA + key)
             elif len(versioned) == 2:
-                if versioned[1] != revision:
-                    revision = versioned[1]
+                if versioned[REVISION_FIELD] != revision:
+                    revision = versioned[REVISION_FIELD]
                     header = revision.to_bytes(HEADER_BYTES, "big")
-                put(DATA + key, header + versioned[0])
+                put(DATA + key, header + versioned[VALUE_FIELD])
             else:
                 put(DATA + key, encode(versioned))
         history_update = self._history.prepare(events, self._position.revision, position.revision)
@@ -390,7 +390,7 @@ class Engine:
     def _revision_of(self, key: bytes) -> int:
         """Return the revision of the key's stored value, or 0 if it does not exist."""
         (found,) = self.read((key,))
-        return 0 if found is None else found[1]
+        return 0 if found is None else found[REVISION_FIELD]
 
     def _property(self, name: str) -> int:
         return self._db.property_int_value(f"rocksdb.{name}") or 0

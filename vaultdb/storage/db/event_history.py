@@ -15,6 +15,7 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.machine import Event
+from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_REVISION
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import HISTORY, HISTORY_END, HISTORY_EXTENT, HISTORY_KEY, history_key
 from vaultdb.storage.db.purge import PurgeRequest
@@ -82,7 +83,11 @@ class EventHistory:
         """
         if revision == before and not events:
             return None
-        if not events or (events[0][0], events[-1][0], len(events)) != (before + 1, revision, revision - before):
+        if not events or (events[0][EVENT_REVISION], events[-1][EVENT_REVISION], len(events)) != (
+            before + 1,
+            revision,
+            revision - before,
+        ):
             return self._clear(revision)
         rows: dict[bytes, bytes | None] = {}
         added_bytes = 0
@@ -112,18 +117,18 @@ class EventHistory:
         size_bytes = 0
         for key, packed in self._iter_rows(start if start is not None and start > HISTORY else history_key(first)):
             for event in unpack(packed):
-                if event[0] < first:
+                if event[EVENT_REVISION] < first:
                     continue
-                if event[0] != first + len(found):
+                if event[EVENT_REVISION] != first + len(found):
                     raise CorruptData(f"revision {first + len(found)} is missing in the history row {key.hex()}")
                 size_bytes += _size_bytes(event)
                 if size_bytes > bytes_max and found:
                     return found
                 for purge in purges:
                     if purge.affects(event):
-                        event[2] = _erase_value(event[2], purge.key)
-                if ERASED in event[2]:
-                    event[2] = _drop_erased(event[2])
+                        event[EVENT_CHANGES] = _erase_value(event[EVENT_CHANGES], purge.key)
+                if ERASED in event[EVENT_CHANGES]:
+                    event[EVENT_CHANGES] = _drop_erased(event[EVENT_CHANGES])
                 found.append(event)
         if not found:
             raise CorruptData(f"revision {first} is missing in the history")
@@ -139,7 +144,7 @@ class EventHistory:
             events = unpack(packed)
             for event in events:
                 if purge.affects(event):
-                    event[2] = _erase_value(event[2], purge.key)
+                    event[EVENT_CHANGES] = _erase_value(event[EVENT_CHANGES], purge.key)
             changed[row] = erased = pack(events)
             grown_bytes += len(erased) - len(packed)
         if changed:
@@ -199,7 +204,7 @@ def _pack_rows(events: Sequence[Event]) -> Iterator[tuple[int, bytes]]:
     """Pack events into rows, and yield each row with its first revision."""
     packed = pack(events)
     if len(packed) <= ROW_BYTES_MAX or len(events) == 1:
-        yield events[0][0], packed
+        yield events[0][EVENT_REVISION], packed
         return
     middle = len(events) // 2
     yield from _pack_rows(events[:middle])
@@ -214,13 +219,14 @@ def _erase_value(flat: Sequence[Any], key: bytes) -> list[Any]:
 
 def _drop_erased(flat: Sequence[Any]) -> list[Any]:
     """Return [key, value, ...] without erased values. Watchers do not need them, because a later change follows."""
-    return [part for pair in zip(flat[::2], flat[1::2], strict=True) if pair[1] is not ERASED for part in pair]
+    pairs = zip(flat[::2], flat[1::2], strict=True)
+    return [part for key, value in pairs if value is not ERASED for part in (key, value)]
 
 
 def _size_bytes(event: list[Any]) -> int:
     """Return an upper estimate of the event's size in a message."""
-    items = event[2]
-    author_bytes = _AUTHOR_BYTES if len(event) > 3 else 0
+    items = event[EVENT_CHANGES]
+    author_bytes = _AUTHOR_BYTES if len(event) > EVENT_AUTHOR else 0
     return (
         _EVENT_FRAMING_BYTES
         + author_bytes

@@ -44,6 +44,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from typing import Final
 
 from vaultdb.kv import rows
 from vaultdb.kv.machine import Versioned
@@ -74,6 +75,10 @@ FORMAT = struct.Struct(">I")
 POSITION = struct.Struct(">QQQ")
 HISTORY_EXTENT = struct.Struct(">QQQ")
 RETAINED_EXTENT = struct.Struct(">QQ")
+
+RETAINED_CLOCK_MS: Final = 0
+RETAINED_VALUE: Final = 1
+"""The positions of the fields in an unpacked retained change."""
 
 HEADER_BYTES = 8
 _DEADLINE = 1
@@ -116,6 +121,11 @@ def parse_retained_key(row: bytes) -> tuple[bytes, int]:
     """Return the data key and the revision that a retained row's key contains."""
     key = row[len(RETAINED) : -_RETAINED_SUFFIX.size].replace(b"\x00\x01", b"\x00")
     return key, _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
+
+
+def retained_revision(row: bytes) -> int:
+    """Return the revision that a retained row's key contains."""
+    return _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
 
 def time_sample_key(revision: int) -> bytes:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.machine import Event
+from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION
 from vaultdb.storage.db.iterators import DatabaseView, RawRow
 from vaultdb.storage.db.layout import REVISION_MAX, purge_record_key, purge_record_revision
 from vaultdb.wire.codec import pack, unpack
@@ -30,7 +31,7 @@ class PurgeRequest(NamedTuple):
 
     def affects(self, event: Sequence[Any]) -> bool:
         """Return whether the event has a value that this purge erases, or a deletion of the key."""
-        return self.kept_revision != event[0] <= self.until and self.key in event[2][::2]
+        return self.kept_revision != event[EVENT_REVISION] <= self.until and self.key in event[EVENT_CHANGES][::2]
 
 
 def find_purges(events: Sequence[Event], stored_revision: Callable[[bytes], int]) -> list[PurgeRequest]:
@@ -40,11 +41,11 @@ def find_purges(events: Sequence[Event], stored_revision: Callable[[bytes], int]
         key = _values(event).get(limits.PURGE_KEY)
         if key is None:
             continue
-        last = stored_revision(key)
+        kept_revision = stored_revision(key)
         for earlier in events[:position]:
-            if key in earlier[2][::2]:
-                last = 0 if _values(earlier)[key] is None else earlier[0]
-        found.append(PurgeRequest(key, event[0], last))
+            if key in earlier[EVENT_CHANGES][::2]:
+                kept_revision = 0 if _values(earlier)[key] is None else earlier[EVENT_REVISION]
+        found.append(PurgeRequest(key, event[EVENT_REVISION], kept_revision))
     return found
 
 
@@ -52,7 +53,10 @@ def record_rows(events: Sequence[Event]) -> Iterator[RawRow]:
     """Yield the rows that record the purges in `events`."""
     for event in events:
         if (key := _values(event).get(limits.PURGE_KEY)) is not None:
-            yield purge_record_key(key, event[0]), pack((event[1], event[3] if len(event) > 3 else None))
+            yield (
+                purge_record_key(key, event[EVENT_REVISION]),
+                pack((event[EVENT_CLOCK_MS], event[EVENT_AUTHOR] if len(event) > EVENT_AUTHOR else None)),
+            )
 
 
 def read_records(view: DatabaseView, key: bytes) -> list[tuple[int, int, str | None]]:
@@ -63,4 +67,4 @@ def read_records(view: DatabaseView, key: bytes) -> list[tuple[int, int, str | N
 
 
 def _values(event: Event) -> dict[bytes, Any]:
-    return dict(zip(event[2][::2], event[2][1::2], strict=True))
+    return dict(zip(event[EVENT_CHANGES][::2], event[EVENT_CHANGES][1::2], strict=True))

@@ -16,12 +16,14 @@ from vaultdb.kv import retention
 from vaultdb.kv.machine import Changes, Event
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.kv.rows import parse_formats
+from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION, VALUE_FIELD
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import (
     COMPLETE_KEY,
     FORMAT_KEY,
     RETAINED_EXTENT,
     RETAINED_EXTENT_KEY,
+    RETAINED_VALUE,
     REVISION_MAX,
     TIME_SAMPLES,
     retained_key,
@@ -113,15 +115,15 @@ class RetentionStore:
         rules, prefixes = RetentionState(self.rules, self.complete), self.prefixes
         if limits.RETENTION_KEY in changes:
             versioned = changes[limits.RETENTION_KEY]
-            rules = self._with_rules(retention.decode_rules(None if versioned is None else versioned[0]))
+            rules = self._with_rules(retention.decode_rules(None if versioned is None else versioned[VALUE_FIELD]))
             prefixes = _prefixes(rules)
         elif self._heads.isdisjoint([key[: self._head_bytes] for key in changes]):  # ten times as fast
             prefixes = ()
         next_sample_ms = self._next_sample_ms
-        if rules.rules and events and events[-1][1] >= next_sample_ms:
+        if rules.rules and events and events[-1][EVENT_CLOCK_MS] >= next_sample_ms:
             next_sample_ms = self._add_time_samples(rows, events)
         if rules.rules and rules.rules is not self.rules and events:  # gives the start of a rule an exact time
-            rows[time_sample_key(events[-1][0])] = events[-1][1].to_bytes(8, "big")
+            rows[time_sample_key(events[-1][EVENT_REVISION])] = events[-1][EVENT_CLOCK_MS].to_bytes(8, "big")
         if prefixes:
             self._add_changes(rows, events, prefixes)
         if not rows and rules.rules is self.rules:
@@ -147,10 +149,12 @@ class RetentionStore:
     ) -> None:
         pack_change = self._pack
         for event in events:
-            flat = event[2]
+            flat = event[EVENT_CHANGES]
             for key, value in (flat,) if len(flat) == 2 else zip(flat[::2], flat[1::2], strict=True):
                 if key.startswith(prefixes) and key < limits.KEYS_END and not key.startswith(limits.MESSAGE_PREFIX):
-                    rows[retained_key(key, event[0])] = pack_change((event[1], value, *event[3:]))
+                    rows[retained_key(key, event[EVENT_REVISION])] = pack_change(
+                        (event[EVENT_CLOCK_MS], value, *event[EVENT_AUTHOR:])
+                    )
 
     def commit(self, update: RetentionUpdate) -> None:
         """Record that `update` has been written."""
@@ -266,4 +270,4 @@ def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) 
 
 def is_deletion(packed: bytes) -> bool:
     """Return whether a retained row records the deletion of its key."""
-    return packed != UNKNOWN and unpack(packed)[1] is None
+    return packed != UNKNOWN and unpack(packed)[RETAINED_VALUE] is None

@@ -17,25 +17,24 @@ from vaultdb.storage.db.layout import (
     COMPLETE_KEY,
     GAPS_KEY,
     KEYSPACE_END,
+    RETAINED_CLOCK_MS,
+    RETAINED_VALUE,
     TIME_SAMPLES,
     parse_retained_key,
     retained_key,
     retained_range,
+    retained_revision,
     retained_start,
     time_sample_key,
 )
 from vaultdb.storage.db.retention import UNKNOWN
 from vaultdb.wire.codec import pack, unpack
+from vaultdb.wire.history import KeyState
 
 _REVISION_BYTES = 8
 """The size of the revision at the end of a retained row's key. Comparing those bytes is faster than parsing the key."""
 _TAKE_ROWS_MAX = 500
 _TAKE_BYTES = 64 * limits.KIB
-
-State = list[Any] | int | None
-"""Of a key at some revision: [value, revision], or None if there was no such key. An int: it is not known, but it is
-from that revision on.
-"""
 
 
 class RetainedChange(NamedTuple):
@@ -63,10 +62,8 @@ class KeyHistory:
 
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
-        rows, _ = view.take(COMPLETE_KEY, COMPLETE_KEY + b"\x00", 1, limits.MIB)
-        self._complete: dict[bytes, int | None] = unpack(rows[0][1]) if rows else {}
-        gaps, _ = view.take(GAPS_KEY, GAPS_KEY + b"\x00", 1, limits.MIB)
-        self._gaps = [RestoreGap(*gap) for gap in unpack(gaps[0][1])] if gaps else []
+        self._complete: dict[bytes, int | None] = _read_meta(view, COMPLETE_KEY) or {}
+        self._gaps = [RestoreGap(*gap) for gap in _read_meta(view, GAPS_KEY) or ()]
 
     def complete_since(self, start: bytes, end: bytes) -> int | None:
         """Return the revision from which all changes of the keys in [start, end) are retained.
@@ -89,13 +86,13 @@ class KeyHistory:
         """Return the restore gap that contains `revision` or ends at it, or None."""
         return next((gap for gap in self._gaps if gap.backup_revision < revision <= gap.restored_revision), None)
 
-    def state_at(self, key: bytes, revision: int) -> State:
+    def state_at(self, key: bytes, revision: int) -> KeyState:
         """Return the state at `revision` of a key that a rule covers."""
         since = self._key_complete_since(key)
         state = self._find(key, max(revision, since))
         return since if revision < since and type(state) is not int else state
 
-    def state_if_retained(self, key: bytes, revision: int, unknown: int) -> State:
+    def state_if_retained(self, key: bytes, revision: int, unknown: int) -> KeyState:
         """Return the state of any key at `revision`, or `unknown` if no rule covered the key then."""
         since = self.complete_since(key, key + b"\x00")
         return unknown if since is None or revision < since else self._find(key, revision)
@@ -113,19 +110,19 @@ class KeyHistory:
             change = unpack(packed)
             if change is None:
                 return found, True
-            found.append(RetainedChange(parse_retained_key(row)[1], *change))
+            found.append(RetainedChange(retained_revision(row), *change))
             if found[-1].revision <= since:  # this is the key's state when the rule began
                 return found, True
         return found, ended
 
     def keys(
         self, start: bytes, end: bytes, revision: int, keys_max: int
-    ) -> tuple[list[tuple[bytes, State]], bytes | None]:
+    ) -> tuple[list[tuple[bytes, KeyState]], bytes | None]:
         """Return the states at `revision` of the retained keys in [start, end), without keys that did not exist then.
 
         At most `keys_max` keys are examined. The second result is the key at which to continue, or None at the end.
         """
-        found: list[tuple[bytes, State]] = []
+        found: list[tuple[bytes, KeyState]] = []
         low, high = retained_range(start, end)
         following = start
         for _ in range(keys_max):
@@ -154,9 +151,11 @@ class KeyHistory:
             # Short histories are read through, and long ones are skipped with a seek.
             rows, ended = self._view.take(low, high, min(4 * keys, _TAKE_ROWS_MAX), _TAKE_BYTES)
             yield [
-                (parse_retained_key(row)[1], clock_ms)
+                (retained_revision(row), clock_ms)
                 for row, packed in rows
-                if newest <= row[-_REVISION_BYTES:] < too_old and packed != UNKNOWN and (clock_ms := unpack(packed)[0])
+                if newest <= row[-_REVISION_BYTES:] < too_old
+                and packed != UNKNOWN
+                and (clock_ms := unpack(packed)[RETAINED_CLOCK_MS])
             ]
             if ended:
                 return
@@ -167,9 +166,10 @@ class KeyHistory:
     def time_sample(self, revision: int) -> tuple[int, int]:
         """Return (revision, log time) of the last time sample at or before `revision`, or (0, 0) if there is none."""
         found = self._view.last(time_sample_key(0), time_sample_key(revision + 1))
-        return (
-            (int.from_bytes(found[0][len(TIME_SAMPLES) :], "big"), int.from_bytes(found[1], "big")) if found else (0, 0)
-        )
+        if found is None:
+            return 0, 0
+        key, clock_ms = found
+        return int.from_bytes(key[len(TIME_SAMPLES) :], "big"), int.from_bytes(clock_ms, "big")
 
     @property
     def first_sampled_revision(self) -> int | None:
@@ -182,18 +182,18 @@ class KeyHistory:
         assert since is not None, "a rule keeps the key"
         return since
 
-    def _find(self, key: bytes, revision: int) -> State:
+    def _find(self, key: bytes, revision: int) -> KeyState:
         rows, _ = self._view.take(retained_key(key, revision), retained_key(key, 0) + b"\x00", 1, limits.MIB)
         if not rows:
             return None
         row, packed = rows[0]
         if packed != UNKNOWN:
-            value = unpack(packed)[1]
-            return None if value is None else [value, parse_retained_key(row)[1]]
+            value = unpack(packed)[RETAINED_VALUE]
+            return None if value is None else [value, retained_revision(row)]
         while (later := self._view.last(retained_start(key), row)) is not None:
             row, packed = later
             if packed != UNKNOWN:
-                return parse_retained_key(row)[1]
+                return retained_revision(row)
         return None  # the newest value is never erased, so the key did not exist
 
 
@@ -201,6 +201,12 @@ def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
     """Return the row that adds `gap` to the stored restore gaps."""
     (stored,) = engine.rows((GAPS_KEY,))
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
+
+
+def _read_meta(view: DatabaseView, key: bytes) -> Any:
+    """Return the unpacked row under a meta key, or None if there is none."""
+    rows, _ = view.take(key, key + b"\x00", 1, limits.MIB)
+    return next((unpack(packed) for _, packed in rows), None)
 
 
 def _is_within(start: bytes, end: bytes, prefix: bytes) -> bool:

@@ -134,7 +134,8 @@ class PruneJob:
 
     def _should_remove(self, row: RawRow, rule: PrefixRule) -> bool:
         """Return whether to remove this row. The rows of a key must be passed newest first."""
-        key, revision = parse_retained_key(row[0])
+        row_key, packed = row
+        key, revision = parse_retained_key(row_key)
         if key != self._key:
             self._key, self._changes, self._remove_from, self._reached_cutoff = key, 0, None, False
         if revision == 0:
@@ -142,15 +143,15 @@ class PruneJob:
         if self._remove_from is not None:
             return True
         if self._changes == rule.count > 0:
-            self._remove_from = row[0]
+            self._remove_from = row_key
             self._retention.mark_truncated(key)
             return True
         self._changes += 1
         if revision > self._cutoff:
             return False
         # This row is the key's state at the cutoff. A deletion can go, because no row also means no key.
-        should_remove = is_deletion(row[1])
-        self._remove_from, self._reached_cutoff = row[0] if should_remove else row[0] + b"\x00", True
+        should_remove = is_deletion(packed)
+        self._remove_from, self._reached_cutoff = row_key if should_remove else row_key + b"\x00", True
         return should_remove
 
     def _remove_oldest(self, low: bytes, high: bytes) -> None:

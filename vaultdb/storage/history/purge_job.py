@@ -13,7 +13,13 @@ from itertools import zip_longest
 from vaultdb import limits
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import RawRow
-from vaultdb.storage.db.layout import history_key, parse_retained_key, retained_key, retained_start
+from vaultdb.storage.db.layout import (
+    RETAINED_CLOCK_MS,
+    history_key,
+    retained_key,
+    retained_revision,
+    retained_start,
+)
 from vaultdb.storage.db.retention import UNKNOWN, is_deletion
 from vaultdb.wire.codec import unpack
 
@@ -57,11 +63,11 @@ class PurgeJob:
         erased: list[RawRow] = []
         new: dict[bytes, bytes] = {}
         for (row, packed), older in zip_longest(rows, [*rows, *following][1:]):
-            revision = parse_retained_key(row)[1]
+            revision = retained_revision(row)
             if packed == UNKNOWN or is_deletion(packed) or revision == self._purge.kept_revision:
                 continue
             erased.append((row, packed))
             if older is None or is_deletion(older[1]):
                 new[row] = UNKNOWN
-                new |= self._engine.retention.time_sample_row(revision, unpack(packed)[0])
+                new |= self._engine.retention.time_sample_row(revision, unpack(packed)[RETAINED_CLOCK_MS])
         self._engine.retention.replace(erased, new)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from vaultdb import limits
+from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import DATA, data_range, decode
-from vaultdb.storage.history.search import ANSWER_BYTES_MAX, DiffSearch, HistoryQuery, ReadCurrent, ReadRetained, State
+from vaultdb.storage.history.search import ANSWER_BYTES_MAX, DiffSearch, HistoryQuery, ReadCurrent, ReadRetained
+from vaultdb.wire.history import KeyState, SearchResult
 
 _EXAMINED_MAX = 10_000
 """The most current keys, and the most changed keys, that one page examines. The page may then have few rows or none."""
@@ -29,12 +29,11 @@ class RangeSearch:
         read_current: ReadCurrent,
         read_retained: ReadRetained | None,
     ) -> None:
-        self.rows: list[Any] = []
-        self.next: Any = None
+        self.result = SearchResult()
         self._view = view
         self._query = query
         self._low, self._high = data_range(query.start, query.end or limits.KEYS_END)
-        self._states: dict[bytes, State] = {}
+        self._states: dict[bytes, KeyState] = {}
         """The states of the keys at the requested revision, as far as they are known."""
         self._examined = self._bytes = 0
         self._until, self._oldest, self._read_current, self._read_retained = until, oldest, read_current, read_retained
@@ -43,7 +42,7 @@ class RangeSearch:
     def advance(self) -> bool:
         if self._changes is None:
             if self._take():
-                end = self._query.end if self.next is None else self.next
+                end = self._query.end if self.result.next_key is None else self.result.next_key
                 query = self._query._replace(end=end, rows_max=_EXAMINED_MAX)
                 self._changes = DiffSearch(
                     self._view,
@@ -61,9 +60,7 @@ class RangeSearch:
         return True
 
     def _take(self) -> bool:
-        """Collect a slice of the current keys that are unchanged since the revision. Return whether the page has
-        enough.
-        """
+        """Collect a slice of the keys that are unchanged since the revision. Return whether the page has enough."""
         rows, ended = self._view.take(self._low, self._high, _SLICE_KEYS, _SLICE_BYTES)
         self._examined += len(rows)
         for row, stored in rows:
@@ -80,26 +77,26 @@ class RangeSearch:
             and self._bytes < ANSWER_BYTES_MAX
         ):
             return False
-        self.next = self._low[len(DATA) :]
+        self.result.next_key = self._low[len(DATA) :]
         return True
 
     def _undo_changes(self, changes: DiffSearch) -> None:
-        if changes.next is not None:
-            self.next = changes.next
+        if changes.result.next_key is not None:
+            self.result.next_key = changes.result.next_key
         earlier = changes.earlier_states()
         self._states |= earlier
         size_bytes = 0
         for key in sorted(self._states):
             state = self._states[key]
-            if self.next is not None and key >= self.next:
+            if self.result.next_key is not None and key >= self.result.next_key:
                 return
             if state is None:
                 continue
             if type(state) is not list:
-                self.rows, self.next = [], max(one for one in earlier.values() if type(one) is int)
+                self.result = SearchResult(known_from=max(since for since in earlier.values() if type(since) is int))
                 return
-            size_bytes += _ROW_FRAMING_BYTES + len(key) + len(state[0])
-            if len(self.rows) == self._query.rows_max or (self.rows and size_bytes > ANSWER_BYTES_MAX):
-                self.next = key
+            size_bytes += _ROW_FRAMING_BYTES + len(key) + len(state[VALUE_FIELD])
+            if len(self.result.rows) == self._query.rows_max or (self.result.rows and size_bytes > ANSWER_BYTES_MAX):
+                self.result.next_key = key
                 return
-            self.rows.append([key, *state])
+            self.result.rows.append([key, *state])

@@ -27,6 +27,7 @@ from vaultdb.storage.history.search import (
 )
 from vaultdb.storage.history.time_search import TimeSearch
 from vaultdb.wire import ipc
+from vaultdb.wire.history import HistoryReply, PurgeRecord, SearchResult, encode_reply
 
 QUERIES_MAX = 16
 """The most queries that may run at once. Each holds a view."""
@@ -75,7 +76,7 @@ class HistoryReader:
         current, oldest = self._engine.position().revision, self._engine.history.extent.oldest
         until = current if query.until < 0 else query.until
         if len(self._running) + len(self._waiting) >= QUERIES_MAX:
-            self._answer(query, ipc.BUSY_VIEWS)
+            self._refuse(query, is_busy=True)
             return
         if self._engine.purges:
             self._waiting.append(query)
@@ -93,7 +94,7 @@ class HistoryReader:
                 first = max(first, gap.restored_revision + 1)
         if 0 <= query.revision < first - 1 or max(query.revision, until) > current:
             view.close()
-            self._answer(query, first)
+            self._refuse(query, oldest=first)
             return
         search = (
             None if retained is None or since is None else self._retained_search(retained, since, query, until, view)
@@ -162,11 +163,15 @@ class HistoryReader:
 
     def _finish(self, query: HistoryQuery, search: HistorySearch, view: DatabaseView, oldest: int) -> None:
         if isinstance(search, VersionsSearch | RetainedVersionsSearch):
-            oldest = max(oldest, search.known_from + 1)
+            oldest = max(oldest, search.complete_from + 1)
         records = purge.read_records(view, query.start) if query.kind in (ipc.VALUE, ipc.VERSIONS) else []
         times = RecordedTimes(view)
-        purges = [[revision, times.recorded_ms(revision, clock_ms), author] for revision, clock_ms, author in records]
-        self._answer(query, oldest, view.position, search.rows, search.next, purges)
+        purges = [
+            PurgeRecord(revision, times.recorded_ms(revision, clock_ms), author)
+            for revision, clock_ms, author in records
+        ]
+        applied_index, revision, _ = view.position
+        self._send(query, HistoryReply(applied_index, revision, oldest, search.result, purges))
 
     def _postpone(self, now_ns: int) -> None:
         """Restart all queries after the purge, because their views contain the values that are being erased."""
@@ -182,15 +187,10 @@ class HistoryReader:
     def _read_current(self, key: bytes) -> Versioned | None:
         return self._engine.read([key])[0]
 
-    def _answer(
-        self,
-        query: HistoryQuery,
-        oldest: int,
-        position: tuple[int, int, int] | None = None,
-        rows: list[Any] | None = None,
-        rest: Any = None,
-        purges: list[Any] | None = None,
-    ) -> None:
-        applied_index, revision, _ = position or self._engine.position()
-        answer = [applied_index, revision, oldest, rows or [], rest, purges or []]
-        self._reply(query.sender, [ipc.HISTORY_REPLY, query.instance_id, query.batch, *answer])
+    def _refuse(self, query: HistoryQuery, *, oldest: int = 0, is_busy: bool = False) -> None:
+        """Reply without rows, because too many queries are running, or the revision is too old or too new."""
+        applied_index, revision, _ = self._engine.position()
+        self._send(query, HistoryReply(applied_index, revision, oldest, SearchResult(), [], is_busy))
+
+    def _send(self, query: HistoryQuery, reply: HistoryReply) -> None:
+        self._reply(query.sender, [ipc.HISTORY_REPLY, query.instance_id, query.batch, *encode_reply(reply)])

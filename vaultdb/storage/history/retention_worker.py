@@ -22,7 +22,14 @@ from vaultdb.kv.retention import prefix_ranges
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import RawRow
-from vaultdb.storage.db.layout import DATA, data_range, decode, parse_retained_key, retained_key, retained_range
+from vaultdb.storage.db.layout import (
+    DATA,
+    data_range,
+    decode,
+    retained_key,
+    retained_range,
+    retained_revision,
+)
 from vaultdb.storage.history.prune_job import PruneJob
 from vaultdb.storage.history.purge_job import PurgeJob
 from vaultdb.wire.codec import pack
@@ -187,7 +194,7 @@ class _BackfillJob:
     def _clear(self) -> tuple[list[RawRow], bool]:
         rows, ended = self._engine.take(self._low, self._high, _SLICE_ROWS, _SLICE_BYTES)
         revision = self._view.position.revision
-        self._engine.retention.replace([row for row in rows if parse_retained_key(row[0])[1] <= revision])
+        self._engine.retention.replace([(key, stored) for key, stored in rows if retained_revision(key) <= revision])
         return rows, ended
 
     def _copy(self) -> tuple[list[RawRow], bool]:

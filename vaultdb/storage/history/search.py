@@ -7,17 +7,19 @@ row until it has found everything. A reply has at most about ANSWER_BYTES_MAX, o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
 from vaultdb import limits
 from vaultdb.kv import rows
 from vaultdb.kv.machine import Versioned
-from vaultdb.kv.store import Author
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Author
 from vaultdb.storage.db.event_history import ERASED
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.wire.codec import unpack
+from vaultdb.wire.history import KeyState, SearchResult
 
 ANSWER_BYTES_MAX = 1 * limits.MIB
 _SLICE_ROWS_MAX = 500
@@ -30,12 +32,10 @@ ReadCurrent = Callable[[bytes], Versioned | None]
 
 The view is not used for this, because seeking to a deleted key would skip over all tombstones that follow it.
 """
-State = list[Any] | int | None
-"""Of a key at some revision: [value, revision], or None if there was no such key. The present state goes on with
-deadline and lease if the key is bound to one. An int: it is not kept, and the first change that is, has that revision.
-"""
-ReadRetained = Callable[[bytes, int, int], State]
+ReadRetained = Callable[[bytes, int, int], KeyState]
 """Reads the state of a key at a revision from the retained changes. Returns its last argument if no rule covers it."""
+_Change = tuple[int, int, bytes, Any, Author | None]
+"""(revision, clock_ms, key, value, author). The value is bytes, None for a deletion, or ERASED."""
 
 
 class HistoryQuery(NamedTuple):
@@ -69,11 +69,8 @@ class _ChangeCursor:
         self.reached = until + 1
         """All changes from this revision on have been returned."""
 
-    def take(self) -> tuple[list[tuple[int, int, bytes, Any, Author | None]], bool]:
-        """Return the next slice of changes, and whether the history is exhausted.
-
-        A change is (revision, clock_ms, key, value, author), where the value may be None or ERASED.
-        """
+    def take(self) -> tuple[list[_Change], bool]:
+        """Return the next slice of changes, and whether the history is exhausted."""
         rows, ended = self._view.take(self._low, self._high, _SLICE_ROWS_MAX, _SLICE_BYTES, reverse=True)
         if rows:
             self._high = rows[-1][0]
@@ -91,8 +88,21 @@ class _ChangeCursor:
 
 
 def _common_prefix(start: bytes, end: bytes) -> bytes:
-    differs = (place for place, (one, other) in enumerate(zip(start, end, strict=False)) if one != other)
+    differs = (position for position, (one, other) in enumerate(zip(start, end, strict=False)) if one != other)
     return start[: next(differs, min(len(start), len(end)))]
+
+
+def value_bytes(state: KeyState) -> int:
+    """Return the size of the value in a state, or 0 if it has none."""
+    return len(state[VALUE_FIELD]) if type(state) is list else 0
+
+
+def with_expiry(key: bytes, state: KeyState, read_current: ReadCurrent) -> KeyState:
+    """Return `state`, with the key's deadline and lease if it is still the current state."""
+    if type(state) is not list:
+        return state
+    current = read_current(key)
+    return [*current] if current is not None and current[REVISION_FIELD] == state[REVISION_FIELD] else state
 
 
 class RecordedTimes:
@@ -108,18 +118,29 @@ class RecordedTimes:
         """Return the recorded time of `revision`, whose log time is `clock_ms`, or 0 if none was recorded."""
         if revision < self._first:
             found = self._view.last(rows.time_from(0), rows.time_from(revision + 1))
-            self._first = int.from_bytes(found[0][rows.TIME_REVISION_AT :], "big") if found else 0
-            self._row = rows.parse_time(found[1]) if found else None
+            self._first, self._row = 0, None
+            if found is not None:
+                key, packed = found
+                self._first, self._row = int.from_bytes(key[rows.TIME_REVISION_AT :], "big"), rows.parse_time(packed)
         return self._row.recorded_ms(clock_ms) if self._row else 0
 
 
 class HistorySearch(Protocol):
-    rows: list[Any]
-    next: Any
-    """The key or revision where the rest begins, if there is any."""
+    """A search that runs in slices. Its `result` is complete once `advance` has returned True."""
+
+    result: SearchResult
 
     def advance(self) -> bool:
         """Process one slice, and return whether the search is finished."""
+
+
+@dataclass(slots=True)
+class _StatePair:
+    """The states of a changed key at the two revisions of a DiffSearch."""
+
+    before: KeyState
+    """Until it has been found, this is the revision of the oldest change seen so far."""
+    after: KeyState
 
 
 class DiffSearch:
@@ -131,7 +152,7 @@ class DiffSearch:
         query: HistoryQuery,
         until: int,
         oldest: int,
-        present: ReadCurrent,
+        read_current: ReadCurrent,
         read_retained: ReadRetained | None = None,
         *,
         include_later: bool = True,
@@ -140,9 +161,8 @@ class DiffSearch:
 
         Without `include_later`, only the states at the earlier revision are collected.
         """
-        self.rows: list[Any] = []
-        self.next: Any = None
-        self._read_current = present
+        self.result = SearchResult()
+        self._read_current = read_current
         self._changes = _ChangeCursor(view, query, until, oldest)
         self._revision = query.revision
         self._keys_max = query.rows_max
@@ -152,8 +172,7 @@ class DiffSearch:
         self._current = view.position.revision
         self._erased: set[bytes] = set()
         """The keys whose earlier state was purged."""
-        self._states: dict[bytes, list[State]] = {}
-        """For each changed key, its state at the earlier revision as far as it is known, and at the later one."""
+        self._states: dict[bytes, _StatePair] = {}
         self._unresolved = 0
         """The number of keys whose earlier state has not been found yet."""
         self._bytes = 0
@@ -166,7 +185,7 @@ class DiffSearch:
                 self._keys_to_emit = iter(sorted(self._states))
             return False
         keys = [*islice(self._keys_to_emit, _SLICE_KEYS)]
-        self.rows += map(self._row, keys)
+        self.result.rows += map(self._row, keys)
         return not keys
 
     def read_slice(self) -> bool:
@@ -174,26 +193,26 @@ class DiffSearch:
         changes, ended = self._changes.take()
         for revision, _, key, value, _ in changes:
             states = self._states.get(key)
-            state: State = None if value is None else [value, revision]
+            state: KeyState = None if value is None else [value, revision]
             if value is ERASED:
                 state = self._current
             if revision <= self._revision:
-                if states is None or type(states[0]) is not int or key in self._erased:
+                if states is None or type(states.before) is not int or key in self._erased:
                     continue
                 self._unresolved -= 1
                 if value is ERASED:
                     self._erased.add(key)
                     continue
-                states[0] = state
+                states.before = state
             elif states is not None:
                 if value is not ERASED:
-                    states[0] = revision
+                    states.before = revision
                 continue
-            elif self.next is None or key < self.next:
-                self._states[key] = [
-                    self._current if value is ERASED else revision,
-                    state if self._include_later else None,
-                ]
+            elif self.result.next_key is None or key < self.result.next_key:
+                self._states[key] = _StatePair(
+                    before=self._current if value is ERASED else revision,
+                    after=state if self._include_later else None,
+                )
                 self._unresolved += 1
                 self._bytes += _ROW_FRAMING_BYTES + len(key)
                 if not self._include_later:
@@ -205,12 +224,12 @@ class DiffSearch:
             self._truncate()
         return ended or not (self._unresolved or self._changes.reached > self._revision + 1)
 
-    def earlier_states(self) -> dict[bytes, State]:
+    def earlier_states(self) -> dict[bytes, KeyState]:
         """Return the state of each changed key at the earlier revision."""
         return {key: self._before(key) for key in self._states}
 
-    def _before(self, key: bytes) -> State:
-        state = self._states[key][0]
+    def _before(self, key: bytes) -> KeyState:
+        state = self._states[key].before
         if type(state) is not int or key in self._erased:
             return state
         if self._history_is_complete:
@@ -218,45 +237,44 @@ class DiffSearch:
         return state if self._read_retained is None else self._read_retained(key, self._revision, state)
 
     def _row(self, key: bytes) -> list[Any]:
-        before, after = self._before(key), self._states[key][1]
-        if type(after) is list and (present := self._read_current(key)) is not None and present[1] == after[1]:
-            after = [*present]
-        return [key, before, after]
+        before, after = self._before(key), self._states[key].after
+        return [key, before, with_expiry(key, after, self._read_current)]
 
     def _truncate(self) -> None:
         """Drop the greatest keys until the reply fits its limits. The next query continues with them."""
         self._bytes = 0
-        kept: dict[bytes, list[State]] = {}
+        kept: dict[bytes, _StatePair] = {}
         for key in sorted(self._states):
             states = self._states[key]
-            size_bytes = _ROW_FRAMING_BYTES + len(key) + sum(len(one[0]) for one in states if type(one) is list)
+            size_bytes = _ROW_FRAMING_BYTES + len(key) + value_bytes(states.before) + value_bytes(states.after)
             if len(kept) == self._keys_max or (kept and self._bytes + size_bytes > ANSWER_BYTES_MAX):
-                self.next = key
+                self.result.next_key = key
                 break
             kept[key] = states
             self._bytes += size_bytes
         self._states = kept
-        self._unresolved = sum(type(before) is int and key not in self._erased for key, (before, _) in kept.items())
+        self._unresolved = sum(type(pair.before) is int and key not in self._erased for key, pair in kept.items())
 
 
 class ValueSearch:
     """Finds the state of one key at a revision, as a difference from its current state."""
 
-    def __init__(self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, present: ReadCurrent) -> None:
-        self.rows: list[Any] = []
-        self.next: Any = None
+    def __init__(
+        self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, read_current: ReadCurrent
+    ) -> None:
+        self.result = SearchResult()
         self._differences: DiffSearch | None = None
-        found = present(query.start)
-        if found is None or found[1] > query.revision:
-            self._differences = DiffSearch(view, query, until, oldest, present)
+        found = read_current(query.start)
+        if found is None or found[REVISION_FIELD] > query.revision:
+            self._differences = DiffSearch(view, query, until, oldest, read_current)
         else:
-            self.rows = [[query.start, [*found], [*found]]]
+            self.result.rows = [[query.start, [*found], [*found]]]
 
     def advance(self) -> bool:
         if self._differences is None:
             return True
         is_done = self._differences.advance()
-        self.rows = self._differences.rows
+        self.result.rows = self._differences.result.rows
         return is_done
 
 
@@ -269,25 +287,28 @@ class VersionsSearch:
         query: HistoryQuery,
         until: int,
         oldest: int,
-        present: ReadCurrent,
-        first: State = None,
+        read_current: ReadCurrent,
+        first: KeyState = None,
     ) -> None:
         """`first` is the state of the key when its retention rule began."""
-        self._older = [(first[1], 0, query.start, first[0], None)] if type(first) is list and first[1] < oldest else []
-        self.rows: list[Any] = []
-        self.next: Any = None
-        self.known_from = 0
+        self._older: list[_Change] = []
+        """The change that wrote `first`, if it is older than the history."""
+        if type(first) is list and first[REVISION_FIELD] < oldest:
+            self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None))
+        self.result = SearchResult()
+        self.complete_from = 0
         """The revision of the last row if the change before it was erased, or else 0."""
+        self._last_revision = 0
         self._changes: _ChangeCursor | None = None
         self._rows_max, self._oldest = query.rows_max, oldest
         self._bytes = 0
         self._times = RecordedTimes(view)
-        found = present(query.start)
-        if found is None or found[1] >= oldest:
+        found = read_current(query.start)
+        if found is None or found[REVISION_FIELD] >= oldest:
             last = query.revision if query.revision >= 0 else until
             self._changes = _ChangeCursor(view, query, last, oldest)
         else:
-            self.rows = [[found[1], 0, found[0], 0, None]]
+            self.result.rows = [[found[REVISION_FIELD], 0, found[VALUE_FIELD], 0, None]]
 
     def advance(self) -> bool:
         if self._changes is None:
@@ -295,13 +316,14 @@ class VersionsSearch:
         changes, ended = self._changes.take()
         for revision, clock_ms, _, value, author in [*changes, *self._older] if ended else changes:
             if value is ERASED:
-                self.known_from = self.rows[-1][0] if self.rows else 0
+                self.complete_from = self._last_revision
                 return True  # all earlier values were erased too
             self._bytes += _ROW_FRAMING_BYTES + len(value or b"")
-            if len(self.rows) == self._rows_max or (self.rows and self._bytes > ANSWER_BYTES_MAX):
-                self.next = max(revision, self._oldest - 1)
+            if len(self.result.rows) == self._rows_max or (self.result.rows and self._bytes > ANSWER_BYTES_MAX):
+                self.result.next_revision = max(revision, self._oldest - 1)
                 return True
-            self.rows.append(
+            self._last_revision = revision
+            self.result.rows.append(
                 [revision, clock_ms, value, clock_ms and self._times.recorded_ms(revision, clock_ms), author]
             )
         return ended

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from vaultdb import limits
 from vaultdb.kv import rows
+from vaultdb.kv.store import EVENT_CLOCK_MS
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.storage.db.retention import TIME_SAMPLE_INTERVAL_MS
 from vaultdb.storage.history.key_history import KeyHistory, RestoreGap
 from vaultdb.storage.history.search import HistoryQuery, RecordedTimes
-from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
+from vaultdb.wire.history import SearchResult, TimedRevision
 
 _CLOCK_SKEW_MS = 5_000
 """The difference between the clocks of two machines that is still considered normal."""
@@ -36,8 +36,7 @@ class TimeSearch:
         self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, retained: KeyHistory | None
     ) -> None:
         """`oldest` is the first revision in the event history. `retained` may have older changes, with their times."""
-        self.rows: list[Any] = []
-        self.next: Any = None
+        self.result = SearchResult()
         self._view = view
         self._query = query
         self._time_ms = query.revision
@@ -62,18 +61,18 @@ class TimeSearch:
                 self._high = middle - 1
             yield False
         if self._is_ambiguous():
-            self.next = [ipc.AMBIGUOUS_TIME, 0]
+            self.result.is_time_ambiguous = True
             return
         if (gap := self._gap()) is not None:
-            self.next = [gap.restored_revision, gap.restored_ms]
+            self.result.first_timed = TimedRevision(gap.restored_revision, gap.restored_ms)
             return
         if self._time_of(self._low) and self._latest_time_of(self._low) > self._time_ms:
             yield from self._search_last_second()
         if self._time_of(self._low):
             now_ms = RecordedTimes(self._view).recorded_ms(self._current + 1, self._view.position.clock_ms)
-            self.rows = [[self._low, self._high, now_ms]]
+            self.result.rows = [[self._low, self._high, now_ms]]
         elif (first := max(self._low + 1, self._oldest)) <= self._current:
-            self.next = [first, self._latest_time_of(first)]
+            self.result.first_timed = TimedRevision(first, self._latest_time_of(first))
 
     def _search_last_second(self) -> Iterator[bool]:
         """Step back to the last time sample, and search forward for the last change that is not too late."""
@@ -129,6 +128,7 @@ class TimeSearch:
             return self._retained.time_sample(revision)[1]
         found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))
         assert found is not None, "all revisions from the oldest on are there"
-        first = int.from_bytes(found[0][len(HISTORY) :], "big")
-        clock_ms: int = unpack(found[1])[revision - first][1]
+        key, packed = found
+        first = int.from_bytes(key[len(HISTORY) :], "big")
+        clock_ms: int = unpack(packed)[revision - first][EVENT_CLOCK_MS]
         return clock_ms

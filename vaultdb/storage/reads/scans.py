@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from vaultdb import limits
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.engine import Engine
@@ -166,7 +167,7 @@ class _RunningScan:
             revision = _revision(stored)
             if revision < at_least:
                 continue
-            value = None if keys_only else decode(stored)[0]
+            value = None if keys_only else decode(stored)[VALUE_FIELD]
             self._rows_bytes += _ROW_FRAMING_BYTES + len(key) + (0 if value is None else len(value))
             if len(self.rows) == self.scan.keys_max or (self.rows and self._rows_bytes > PAGE_BYTES):
                 self.more = True
@@ -335,7 +336,8 @@ class ScanScheduler:
 
 
 def _revision(stored: bytes) -> int:
-    return decode(stored)[1] if stored[0] else _from_bytes(stored[:HEADER_BYTES], "big")
+    """Return the revision of a data row. A row whose first byte has no flags needs no full decoding."""
+    return decode(stored)[REVISION_FIELD] if stored[0] else _from_bytes(stored[:HEADER_BYTES], "big")
 
 
 def _page_rows(rows: list[RawRow]) -> list[PageRow]:
