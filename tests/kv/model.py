@@ -1,4 +1,4 @@
-"""What docs/data-model.md says, over plain dictionaries: one command at a time, nothing written, nothing indexed.
+"""A reference model of docs/data-model.md on plain dictionaries, without batching, storage or indexes.
 
 It is slow and knows no bound on expiries: it is here to be obviously right.
 """

@@ -1,4 +1,4 @@
-"""One replica, driven an entry and a write at a time."""
+"""A single replica for tests, which applies and writes one entry at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What it costs to change many keys where some keys are, or once were, bound to a lease or a ttl. Counted in rows."""
+"""The cost, in rows read, of changing many keys when some are or were bound to a lease or a TTL."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the commands of one entry may do together, beyond their own size."""
+"""The limits on how much the commands of one entry may read and remove."""
 
 from __future__ import annotations
 

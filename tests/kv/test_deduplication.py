@@ -1,4 +1,4 @@
-"""Idempotency keys: a write that was sent again is answered again, and nothing else."""
+"""Idempotency keys: a retried write gets the stored result, and has no further effect."""
 
 from __future__ import annotations
 

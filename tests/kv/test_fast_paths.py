@@ -1,4 +1,4 @@
-"""A machine that remembers sessions saves work and changes nothing: one that always begins anew does the same."""
+"""The session cache and the other fast paths give the same results as a machine that has none of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Leases: keys that live and end together."""
+"""Leases: groups of keys that expire together."""
 
 from __future__ import annotations
 

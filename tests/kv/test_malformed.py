@@ -1,4 +1,4 @@
-"""Whatever was committed is applied on every replica alike: it must not stop one, nor be applied in part."""
+"""A malformed command must neither stop a replica nor be applied in part."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Puts that come together are done together, which saves work and changes nothing."""
+"""Executing a run of puts together gives the same results as executing them one by one."""
 
 from __future__ import annotations
 

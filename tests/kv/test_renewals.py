@@ -1,4 +1,4 @@
-"""A ttl is renewed without a change: the value keeps its revision, and the history has nothing of it."""
+"""Renewing a TTL keeps the value's revision, and adds nothing to the history."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every release makes the same of the same log: while a cluster is upgraded, old and new programs execute it together.
+"""Every release builds the same state from the same log, because old and new programs run together during an upgrade.
 
 Random commands of all kinds were executed by the first release, commit `ac90281`, and their answers, events and the
 whole state were summed up. A change of any sum is a change of the replicated state, which needs a new version of a

@@ -1,4 +1,4 @@
-"""Sessions: their window of open answers, and their end."""
+"""Sessions: the window of sequence numbers, the stored results, and expiry."""
 
 from __future__ import annotations
 

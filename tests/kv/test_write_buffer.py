@@ -1,4 +1,4 @@
-"""Ranges over what is written and what is not are those of the sum of both."""
+"""Range reads see the stored state merged with the unwritten changes."""
 
 from __future__ import annotations
 

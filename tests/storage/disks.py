@@ -1,4 +1,4 @@
-"""Disks of their own, small enough to be filled."""
+"""Private file systems that are small enough to fill."""
 
 from __future__ import annotations
 

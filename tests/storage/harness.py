@@ -1,4 +1,4 @@
-"""A storage process between a consensus and an api that do as the test says."""
+"""A real storage process, with a fake consensus and a fake api that the test controls."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def in_ms(milliseconds: float) -> int:
 
 
 class Life:
-    """Of the storage process that was started last."""
+    """Holds the storage process that was started last."""
 
     def __init__(self) -> None:
         self.process: subprocess.Popen[str] | None = None

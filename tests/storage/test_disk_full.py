@@ -1,4 +1,4 @@
-"""A disk without room: what is there can be read, nothing is damaged, and all goes on when there is room again."""
+"""On a full disk, data stays readable and undamaged, and writes resume when there is space again."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The storage process as its neighbours see it, over real sockets, with kill -9 where a crash is meant."""
+"""The storage process as the api and consensus see it, over real sockets, with kill -9 for crashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scans, history, revisions and due times as the neighbours of the storage process see them."""
+"""Scans, history, revisions and expiry times, as the api and consensus see them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules of retention and purges, as programs see them."""
+"""Retention rules and purges, as programs see them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sockets: nothing lies unread without a wake-up, and what cannot be sent is refused at once."""
+"""The poller never misses a waiting message, and a send that would block fails at once."""
 
 from __future__ import annotations
 

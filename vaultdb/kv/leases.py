@@ -100,7 +100,7 @@ class LeaseTable:
         `is_contiguous` means that the keys are sorted and that no other key lies between them. One range scan then
         finds their bindings, instead of one lookup for each key.
         """
-        # a bound value has four fields
+        # Only a value with a deadline or lease has four fields.
         if not self.may_have_bindings and 4 not in map(len, filter(None, changes.values())):
             return
         bound = self._find_bindings(list(changes), is_contiguous=is_contiguous)

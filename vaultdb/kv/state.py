@@ -63,9 +63,7 @@ class ReplicatedState:
         return self._store.read((key,))[0]
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return those of `keys` that exist. They keep their order, so the result does not depend on what is
-        buffered.
-        """
+        """Return those of `keys` that exist, in the same order. That order must not depend on what is buffered."""
         changes = self.changes
         stored_keys = [key for key in keys if key not in changes]
         found: list[bytes] = []
@@ -114,7 +112,7 @@ class ReplicatedState:
         written = {key: (value, revision) for key, value in zip(flat[::2], flat[1::2], strict=True)}
         self.changes.update(written)
         count = len(written)
-        event: list[bytes | None] = flat  # type: ignore[assignment]  # nobody writes to it
+        event: list[bytes | None] = flat  # type: ignore[assignment]  # never modified
         if 2 * count != len(flat):
             event = [part for key, versioned in written.items() for part in (key, versioned[VALUE_FIELD])]
         self.events.append((revision, self.clock_ms, event))

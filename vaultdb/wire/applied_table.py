@@ -55,7 +55,7 @@ class CacheLookup(NamedTuple, Generic[T]):
     missing: list[int]
     """The positions of the keys that must be read from storage."""
     revision: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which nobody needs
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
 
 
 class AppliedTable:

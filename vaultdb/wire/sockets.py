@@ -129,7 +129,8 @@ def _set_limits(socket: Socket) -> Socket:
 
 
 def _set_tcp_options(socket: Socket, endpoint: str, timeout_ms: int) -> None:
-    if endpoint.startswith("tcp://["):  # with this option, host names would resolve to IPv6 only
+    # Only for IPv6 literals: with this option, a host name would resolve to IPv6 only, and most have just IPv4.
+    if endpoint.startswith("tcp://["):
         socket.setsockopt(zmq.IPV6, 1)
     socket.setsockopt(zmq.HEARTBEAT_IVL, _HEARTBEAT_INTERVAL_MS)
     socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, timeout_ms)

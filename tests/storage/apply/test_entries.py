@@ -1,4 +1,4 @@
-"""What storage makes of the bytes in the log."""
+"""Decoding log entries, including malformed ones."""
 
 from __future__ import annotations
 

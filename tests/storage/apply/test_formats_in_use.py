@@ -1,4 +1,4 @@
-"""New commands count from the entry on that switches them on, on every replica and through restarts and copies."""
+"""New commands are valid once their version is activated, on every replica and after restarts and copies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One command may need many keys of a slow disk: the process tells its supervisor in between that it lives."""
+"""The process sends heartbeats to its supervisor while one command reads many keys from a slow disk."""
 
 from __future__ import annotations
 

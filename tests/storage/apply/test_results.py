@@ -1,4 +1,4 @@
-"""Results that wait for the api."""
+"""Results are buffered while the api is not connected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cache: always right, never over its bounds, and no RocksDB for a hit."""
+"""The value cache stays consistent and within its size, and a hit does not touch RocksDB."""
 
 from __future__ import annotations
 

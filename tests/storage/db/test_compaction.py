@@ -1,4 +1,4 @@
-"""Compactions: only with room for what they write, and soon where nothing but deletions is left."""
+"""Compactions start only with enough disk space, and files full of tombstones are compacted soon."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""RocksDB as we open it: nothing but ours is accepted, nothing is hidden, nothing is logged twice."""
+"""The engine refuses foreign databases, reports every error, and does not use RocksDB's own log."""
 
 from __future__ import annotations
 

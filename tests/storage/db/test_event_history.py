@@ -1,4 +1,4 @@
-"""History: all events of the last revisions, each once, and none that the state does not have."""
+"""The history has each event of the latest revisions exactly once, and is never ahead of the state."""
 
 from __future__ import annotations
 

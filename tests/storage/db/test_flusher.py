@@ -1,4 +1,4 @@
-"""When RocksDB is flushed, and what is claimed about it."""
+"""When RocksDB is flushed, and when the flushed index advances."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How many keys there are, without a read at each write."""
+"""Counting keys by sampling, without a read for each write."""
 
 from __future__ import annotations
 

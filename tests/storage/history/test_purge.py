@@ -1,4 +1,4 @@
-"""Purging a key: it takes many turns, and from its order on nobody is told an earlier value."""
+"""A purge runs over many iterations, but no earlier value is returned once it has been requested."""
 
 from __future__ import annotations
 

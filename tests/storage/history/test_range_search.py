@@ -1,4 +1,4 @@
-"""Ranges as they were at earlier revisions: whole and right, or refused."""
+"""A key range at an earlier revision is returned complete and correct, or refused."""
 
 from __future__ import annotations
 

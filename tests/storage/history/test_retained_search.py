@@ -1,4 +1,4 @@
-"""Questions about keys that a rule of retention keeps, and about those whose past was purged."""
+"""History queries about keys that a retention rule covers, and about purged keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Kept changes: what a key was is told as it was, or as unknown; and no more is kept than the rules say."""
+"""Retained changes give a key's true earlier state or report it as unknown, and stay within the rule's limits."""
 
 from __future__ import annotations
 

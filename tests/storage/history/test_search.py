@@ -1,4 +1,4 @@
-"""Questions about earlier revisions: answered as if every state had been kept, or refused."""
+"""History queries are answered as if every state had been stored, or are refused."""
 
 from __future__ import annotations
 

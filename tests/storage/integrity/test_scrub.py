@@ -1,4 +1,4 @@
-"""The scrub: it reads everything, slowly, and reports damage that nobody else has met."""
+"""The scrubber reads everything at a limited rate, and reports damage that no read has hit yet."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HISTORY: answered when there is something, or when it is time, and never held without end."""
+"""A poll for changes is answered when there are events or at its deadline, and never waits forever."""
 
 from __future__ import annotations
 

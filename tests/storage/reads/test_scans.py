@@ -1,4 +1,4 @@
-"""Scans: pages of one instant, in order, whole, bounded; views that end."""
+"""Scans return ordered, complete, bounded pages of one instant, and their views expire."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads that wait: answered in order, bounded, and forgotten past their deadline."""
+"""Waiting reads are answered in order, limited in number, and dropped after their deadline."""
 
 from __future__ import annotations
 

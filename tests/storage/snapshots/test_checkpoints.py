@@ -1,4 +1,4 @@
-"""Checkpoints made by the storage process: while all else goes on, exactly of their index, and never half of one."""
+"""The storage process creates complete checkpoints at an exact index, while it keeps serving requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A received state takes the database's place: at once as a whole, or not at all (failures, row 28)."""
+"""A received snapshot replaces the database atomically (failures, row 28)."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.machine import Event
 from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_REVISION
-from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import HISTORY, HISTORY_END, HISTORY_EXTENT, HISTORY_KEY, history_key
 from vaultdb.storage.db.purge import PurgeRequest
 from vaultdb.wire.codec import pack, unpack
@@ -197,7 +197,7 @@ class EventHistory:
             found, ended = self._rows.take(low, HISTORY_END, _OLDEST_ROWS_MAX, _OLDEST_BYTES_MAX)
             yield from found
             if found:
-                low = found[-1][0] + b"\x00"
+                low = key_after(found)
 
 
 def _pack_rows(events: Sequence[Event]) -> Iterator[tuple[int, bytes]]:

@@ -30,6 +30,12 @@ class RocksDatabase(Protocol):
     def iter(self, read_opt: Any) -> Any: ...
 
 
+def key_after(rows: list[RawRow]) -> bytes:
+    """Return the smallest key that is greater than that of the last row, at which a forward iteration continues."""
+    key, _ = rows[-1]
+    return key + b"\x00"
+
+
 def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
     """Return rows in [low, high), and whether the range is exhausted.
 
@@ -48,7 +54,7 @@ def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_ma
     if len(taken) > keys_max:
         taken.pop()
         return taken, False
-    _confirm_end(source, taken[-1][0] + b"\x00" if taken else low, high)
+    _confirm_end(source, key_after(taken) if taken else low, high)
     return taken, True
 
 
@@ -189,7 +195,7 @@ class ViewCursor:
         """
         taken, _ = self._view.take(self._low, self._high, keys_max, bytes_max)
         if taken:
-            self._low = taken[-1][0] + b"\x00"
+            self._low = key_after(taken)
         cut = self._kind_bytes
         return [(key[cut:], stored) for key, stored in taken] if cut else taken
 

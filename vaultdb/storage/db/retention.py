@@ -117,8 +117,8 @@ class RetentionStore:
             versioned = changes[limits.RETENTION_KEY]
             rules = self._with_rules(retention.decode_rules(None if versioned is None else versioned[VALUE_FIELD]))
             prefixes = _prefixes(rules)
-        elif self._heads.isdisjoint([key[: self._head_bytes] for key in changes]):  # ten times as fast
-            prefixes = ()
+        elif self._heads.isdisjoint([key[: self._head_bytes] for key in changes]):
+            prefixes = ()  # no changed key can match, and this check is ten times as fast as `_add_changes`
         next_sample_ms = self._next_sample_ms
         if rules.rules and events and events[-1][EVENT_CLOCK_MS] >= next_sample_ms:
             next_sample_ms = self._add_time_samples(rows, events)

@@ -14,7 +14,7 @@ from itertools import chain
 from vaultdb import limits
 from vaultdb.kv.retention import PrefixRule, prefix_ranges
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (
     RETAINED_END,
     REVISION_MAX,
@@ -68,7 +68,7 @@ class PruneJob:
             self._low, self._high, self._rule, self._cutoff = following
         rows, ended = self._engine.take(self._low, self._high, *self._slice)
         self.read_weight += _weight(rows)
-        self._low = self._high if ended else rows[-1][0] + b"\x00"
+        self._low = self._high if ended else key_after(rows)
         self._note_progress(None if ended else rows[-1][0])
         self._remove(rows if self._rule is None else self._select_removals(rows, self._rule, ended))
         return False

@@ -12,7 +12,7 @@ from itertools import zip_longest
 
 from vaultdb import limits
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (
     RETAINED_CLOCK_MS,
     history_key,
@@ -54,11 +54,11 @@ class PurgeJob:
         low = max(self._low, history_key(history.extent.oldest))
         rows, ended = self._engine.take(low, self._high, _SLICE_ROWS, _SLICE_BYTES)
         history.erase(rows, self._purge)
-        self._low = self._high if ended else rows[-1][0] + b"\x00"
+        self._low = self._high if ended else key_after(rows)
 
     def _erase_retained(self) -> None:
         rows, ended = self._engine.take(self._retained_low, self._retained_high, _SLICE_ROWS, _SLICE_BYTES)
-        self._retained_low = self._retained_high if ended else rows[-1][0] + b"\x00"
+        self._retained_low = self._retained_high if ended else key_after(rows)
         following, _ = self._engine.take(self._retained_low, self._retained_high, 1, _SLICE_BYTES)
         erased: list[RawRow] = []
         new: dict[bytes, bytes] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vaultdb import limits
 from vaultdb.kv.store import VALUE_FIELD
-from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.db.iterators import DatabaseView, key_after
 from vaultdb.storage.db.layout import DATA, data_range, decode
 from vaultdb.storage.history.search import ANSWER_BYTES_MAX, DiffSearch, HistoryQuery, ReadCurrent, ReadRetained
 from vaultdb.wire.history import KeyState, SearchResult
@@ -70,7 +70,7 @@ class RangeSearch:
                 self._bytes += len(row) + len(value)
         if ended:
             return True
-        self._low = rows[-1][0] + b"\x00"
+        self._low = key_after(rows)
         if (
             len(self._states) < self._query.rows_max
             and self._examined < _EXAMINED_MAX

@@ -21,7 +21,7 @@ from vaultdb.errors import IoFailed
 from vaultdb.kv.retention import prefix_ranges
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import RawRow
+from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (
     DATA,
     data_range,
@@ -188,7 +188,7 @@ class _BackfillJob:
         step, self._low, self._high = self._steps.pop(0)
         rows, ended = step()
         if not ended:
-            self._steps.insert(0, (step, rows[-1][0] + b"\x00", self._high))
+            self._steps.insert(0, (step, key_after(rows), self._high))
         return False
 
     def _clear(self) -> tuple[list[RawRow], bool]:

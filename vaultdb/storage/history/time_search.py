@@ -76,7 +76,7 @@ class TimeSearch:
 
     def _search_last_second(self) -> Iterator[bool]:
         """Step back to the last time sample, and search forward for the last change that is not too late."""
-        assert self._retained is not None, "the shared history has exact times"
+        assert self._retained is not None, "the event history has exact times"
         self._low, _ = self._retained.time_sample(self._high)
         portions = self._retained.change_times(self._query.start, self._query.end, self._low, self._high)
         for number, portion in enumerate(portions, 1):

@@ -17,7 +17,7 @@ from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import DatabaseView, RawRow
+from vaultdb.storage.db.iterators import DatabaseView, RawRow, key_after
 from vaultdb.storage.db.layout import DATA, HEADER_BYTES, data_range, decode
 from vaultdb.wire import ipc
 
@@ -119,7 +119,7 @@ class _RunningScan:
         if rows and self._is_reverse:
             self._high = rows[-1][0]
         elif rows:
-            self._low = rows[-1][0] + b"\x00"
+            self._low = key_after(rows)
         return rows, ended
 
     def _count(self) -> bool:

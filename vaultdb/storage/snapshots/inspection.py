@@ -15,6 +15,7 @@ from vaultdb.errors import IoFailed
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.runtime import disks
 from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import key_after
 from vaultdb.storage.db.layout import DATA, KEYSPACE_END, STATE_END
 from vaultdb.storage.integrity.digest import StateDigest
 
@@ -86,7 +87,7 @@ def _read(engine: Engine, low: bytes, high: bytes) -> None:
     is_all = False
     while not is_all:
         rows, is_all = engine.take(low, high, _SLICE_ROWS_MAX, limits.MIB)
-        low = rows[-1][0] + b"\x00" if rows else high
+        low = key_after(rows) if rows else high
 
 
 def keys_estimate(directory: Path) -> int:
