@@ -66,7 +66,7 @@ BUGS = {
     "two unknown states count as equal": Bug(
         "diff", RetainedRangeSearch._difference, " and type(later) is not int", ""
     ),
-    "a diff forgets ttls and leases": Bug("diff", DiffSearch._row, "after = [*present]", "pass"),
+    "a diff forgets ttls and leases": Bug("diff", DiffSearch._row, "with_expiry(key, after, self._read_current)", "after"),
     "messages are sorted by channel": Bug(
         "Subscriber", PubSubBroker._deliver, "zip(flat[::2], flat[1::2], strict=True)",
         "sorted(zip(flat[::2], flat[1::2], strict=True))"
@@ -83,7 +83,7 @@ BUGS = {
     "numbers are compared as text": Bug(
         "transaction", compare_of, 'what="number", operand=str(operand)', "operand=str(operand).encode()"
     ),
-    "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append([commands.DELETE, key])", "pass"),
+    "a script does not delete": Bug("get", TxnBuffer.commit_command, "ops.append((commands.DELETE, key))", "pass"),
 }  # fmt: skip
 
 

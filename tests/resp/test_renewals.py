@@ -95,5 +95,5 @@ def test_scripts_do_the_same() -> None:
         ScriptJob([[SCRIPT, script, b"1", b"a"]], {b"a": [b"v", 3]}, 0, None, 2, {}, 1, NEWEST.commands)
     )
     assert isinstance(done, JobDone)
-    compare = [b"a", commands.STATE, commands.EQUAL, [3]]
-    assert done.command == [commands.TXN, [compare], [[commands.EXPIRE, b"a", 70]], []]
+    compare = commands.Compare(b"a", commands.STATE, commands.EQUAL, [3])
+    assert done.command == (commands.TXN, [compare], [(commands.EXPIRE, b"a", 70)], [])

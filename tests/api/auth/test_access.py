@@ -60,7 +60,7 @@ ALLOWED = [
     commands.txn([commands.compare_exists(b"b/1")], [commands.op_put(b"a/1", b"")], [commands.op_get(b"b/1")]),
     commands.lease_grant(1, 1),
     commands.session_open(b"s", 60_000),
-    [commands.TXN, [], [[commands.PUT, limits.ANSWER_KEY, b"1"], [commands.GET, limits.ANSWER_KEY]], []],
+    commands.unchecked_txn([], [(commands.PUT, limits.ANSWER_KEY, b"1"), (commands.GET, limits.ANSWER_KEY)], []),
 ]
 FORBIDDEN = [
     commands.put([(b"a/1", b""), (b"b/1", b"")]),
@@ -75,7 +75,7 @@ FORBIDDEN = [
     commands.txn([], [commands.op_put(b"a/1", b"")], [commands.op_get_revision(b"c")]),
     commands.txn([], [commands.op_put(b"a/1", b""), commands.op_delete(b"b/1")]),
     [99, b"a/1"],
-    [commands.TXN, [], [[commands.GET, limits.TOKENS_KEY]], []],
+    commands.unchecked_txn([], [(commands.GET, limits.TOKENS_KEY)], []),
 ]
 
 
@@ -222,7 +222,8 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
 def test_writes_have_the_name_of_their_token() -> None:
     async def story(stage: Stage) -> None:
         visitor = await stage.door.refresh_and_authenticate({b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4")
-        allowed, forbidden = commands.put([(b"a", b"")]), [99]
+        allowed = commands.put([(b"a", b"")])
+        forbidden: Any = [99]
         await write_all(visitor.node, [allowed])
         await write_all(visitor.node, [forbidden, allowed])
         assert stage.authors[-2:] == ["root", "root"]

@@ -189,7 +189,7 @@ def test_the_largest_legal_bodies_are_read() -> None:
     put = {"put": "k" * 20, "value": 'a "quoted", value' * 20, "lease": "1f"}
     body = json.dumps({"then": [put] * limits.COMMAND_OPERATIONS_MAX}).encode()
     assert len(body) > json_body.UNCOUNTED_CHARACTERS_MAX
-    assert len(transactions.parse_transaction(body)[2]) == limits.COMMAND_OPERATIONS_MAX
+    assert len(transactions.parse_transaction(body).then) == limits.COMMAND_OPERATIONS_MAX
     conditional = {**put, "if_revision": 7}
     items = batches.parse_items(json.dumps({"operations": [conditional] * limits.BATCH_OPERATIONS_MAX}).encode(), None)
     assert len(items) == limits.BATCH_OPERATIONS_MAX

@@ -434,7 +434,7 @@ def test_a_script_converts_a_hash_once(converted: list[int]) -> None:
     assert isinstance(outcome, JobDone)
     assert outcome.replies == [b":%d\r\n" % (2 * FIELDS)]
     assert outcome.command is not None
-    assert outcome.command[2] == [commands.op_put(b"h", value, ttl_ms=60_000)]
+    assert outcome.command.then == [commands.op_put(b"h", value, ttl_ms=60_000)]
 
 
 @pytest.mark.parametrize(

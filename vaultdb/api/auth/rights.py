@@ -6,8 +6,7 @@ about a key, even only that it existed, also need the right to read it: deleting
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import Forbidden, shown
@@ -105,8 +104,8 @@ class Rights(NamedTuple):
                 for key in flat[::2]:
                     self.check_write(key)
             case [commands.TXN, compares, then, otherwise]:
-                for compare in compares:
-                    self.check_read(compare[0])
+                for key, _, _, _ in compares:
+                    self.check_read(key)
                 for operation in (*then, *otherwise):
                     self._check_operation(operation)
             case [commands.DELETE, keys]:
@@ -122,7 +121,7 @@ class Rights(NamedTuple):
             case _:
                 raise Forbidden("this token may not do that")
 
-    def _check_operation(self, operation: Sequence[Any]) -> None:
+    def _check_operation(self, operation: commands.Op) -> None:
         kind, key = operation[:2]
         if kind in (commands.GET, commands.GET_REVISION):
             self.check_read(key)

@@ -46,7 +46,7 @@ class WriteAudit:
             return  # this request has changed nothing
         elif not outcome.queued:
             revision = outcome.revision
-            succeeded = command[0] != commands.TXN or outcome.body[0]
+            succeeded = not isinstance(command, commands.Txn) or outcome.succeeded
         if written := self._audited_fields(command, succeeded):
             audit_logger().info(event, identity=by or None, revision=revision, **written)
 
@@ -56,7 +56,7 @@ class WriteAudit:
         The fields list the audited keys that it sets or deletes, or the range that it deletes if that may contain some.
         `succeeded` says whether the comparisons of a transaction held.
         """
-        if command[0] == commands.DELETE_RANGE:
+        if isinstance(command, commands.DeleteRange):
             _, start, end, _ = command
             ends = [(prefix, end_of_prefix(prefix)) for prefix in self._prefixes]
             may_have_some = any(first < end and (not last or start < last) for first, last in ends)

@@ -4,16 +4,19 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
-from vaultdb.api.model.history import HistoryReply, HistoryResult, HistorySpec, State, format_time
+from vaultdb.api.model.history import HistoryResult, HistorySpec, format_time
 from vaultdb.api.model.results import ReadIndex, Versioned
 from vaultdb.errors import BadRequest, Busy, Compacted, Unavailable
 from vaultdb.runtime.clock import deadline_after_ms, wall_ms
 from vaultdb.wire import ipc
+from vaultdb.wire.history import HistoryReply, KeyState, decode_reply
 
 QUERIES_MAX = 8
 """The maximum number of history queries in flight. Each may read the whole history."""
@@ -39,7 +42,7 @@ class HistoryClient:
                 return HistoryResult(spec, found, index.age_ms, _state_at(spec, found))
             if spec.what == ipc.DIFFERENCES:
                 _check_differences(spec, found)
-            elif spec.revision >= 0 and not found.rows:
+            elif spec.revision >= 0 and not found.result.rows:
                 # No versions: the key did not exist, or its value predates the history. The latter raises Compacted.
                 _state_at(spec, (await self._query(spec._replace(what=ipc.VALUE)))[0])
             return HistoryResult(spec, found, index.age_ms)
@@ -51,9 +54,10 @@ class HistoryClient:
         with self._limit:
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
-        if isinstance(found.next, int):
+        if found.result.known_from is not None:
             raise _compacted(
-                f"what some keys were at revision {spec.revision} is no longer kept on this node", found.next
+                f"what some keys were at revision {spec.revision} is no longer kept on this node",
+                found.result.known_from,
             )
         return spec.revision, found, index
 
@@ -74,22 +78,24 @@ class HistoryClient:
         """
         lookup = spec._replace(what=ipc.REVISION_AT_TIME, revision=max(0, time_ms), until=ipc.NOW)
         found, _ = await self._query(lookup)
-        now_ms = max(wall_ms(), found.rows[0][2] if found.rows else 0)
-        if time_ms > now_ms + _CLOCK_SKEW_MS_MAX and found.next is None:
+        result = found.result
+        first, last, cluster_ms = result.rows[0] if result.rows else (0, 0, 0)
+        now_ms = max(wall_ms(), cluster_ms)
+        has_reason = result.first_timed is not None or result.is_time_ambiguous
+        if time_ms > now_ms + _CLOCK_SKEW_MS_MAX and not has_reason:
             raise BadRequest(f"the requested time is in the future; the cluster's time is {format_time(now_ms)}")
-        if found.rows:
-            first, last, _ = found.rows[0]
+        if result.rows:
             return range(first, last + 1)
         if found.oldest > found.revision:
             raise Compacted("this node has no history yet: nothing has changed since the store began or was restored")
-        if found.next is None:
-            raise Compacted("this node knows no times; they are recorded once `vaultdb cluster upgrade` was called")
-        oldest, oldest_ms = found.next
-        if oldest == ipc.AMBIGUOUS_TIME:
+        if result.is_time_ambiguous:
             raise Compacted(
                 f"it is not certain what was at {format_time(time_ms)}, because the clocks of two leaders"
                 " differed by more than 5 s; ask for a revision, which the history of a key has"
             )
+        if result.first_timed is None:
+            raise Compacted("this node knows no times; they are recorded once `vaultdb cluster upgrade` was called")
+        oldest, oldest_ms = result.first_timed
         error = _compacted(f"what was at {format_time(time_ms)} is not kept on this node", oldest)
         raise error.naming(oldest_time=format_time(oldest_ms))
 
@@ -105,7 +111,9 @@ class HistoryClient:
         start, end = spec.range
         about = (spec.what, start if spec.start is None else spec.start, end, spec.revision, spec.until, spec.limit)
         waits_for = (index.index, min_revision, deadline_ns)
-        query = IpcQuery(deadline_ns, ipc.HISTORY_QUERY, (*waits_for, *about), HistoryReply, on_timeout)
+        query = IpcQuery(
+            deadline_ns, ipc.HISTORY_QUERY, (*waits_for, *about), partial(decode_reply, spec.what), on_timeout
+        )
         self._storage.submit(query)
         with in_stage(STORAGE):
             found = await query.future
@@ -119,7 +127,7 @@ def _check(spec: HistorySpec, found: HistoryReply) -> None:
     """Raise the appropriate error if storage was busy, or if the requested revision is in the future or was
     discarded.
     """
-    if found.oldest < 0:
+    if found.is_busy:
         raise Busy("too many questions about the past are under way on this node already")
     if spec.what == ipc.REVISION_AT_TIME:
         return
@@ -137,10 +145,13 @@ def _compacted(message: str, oldest_revision: int) -> Compacted:
 
 def _state_at(spec: HistorySpec, found: HistoryReply) -> Versioned | None:
     """Return the key's value from the reply to a VALUE query, or None if it did not exist. Raises Compacted."""
-    state: State = found.rows[0][1] if found.rows else None
+    if not found.result.rows:
+        return None
+    state: KeyState
+    _, state, _ = found.result.rows[0]
     if isinstance(state, int):
         reason = "is no longer kept on this node"
-        if later := [purge for purge in found.purges if purge[0] > spec.revision]:
+        if later := [purge for purge in found.purges if purge.revision > spec.revision]:
             revision, time_ms, by = later[-1]
             reason = f"was purged at {format_time(time_ms) if time_ms else f'revision {revision}'}"
             reason += f" by {by}" if by else ""
@@ -150,6 +161,6 @@ def _state_at(spec: HistorySpec, found: HistoryReply) -> Versioned | None:
 
 def _check_differences(spec: HistorySpec, found: HistoryReply) -> None:
     """Raise Compacted if the newer state of a key in the reply to a DIFFERENCES query was purged."""
-    if purged := [after for _, _, after in found.rows if isinstance(after, int)]:
+    if purged := [after for _, _, after in found.result.rows if isinstance(after, int)]:
         until = found.revision if spec.until < 0 else spec.until
         raise _compacted(f"what some keys were at revision {until} is no longer kept on this node", max(purged))

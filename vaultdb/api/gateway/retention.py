@@ -36,7 +36,7 @@ async def execute(node: KeysAndAdmin, request: AdminRequest, by: str = "") -> Fi
         raise ChangeRefused("the nodes may not all know this yet; `vaultdb cluster upgrade` switches it on")
     if request.operation == PURGE:
         key: bytes = request.argument
-        revision = (await write(node, [commands.PUT, [limits.PURGE_KEY, key]], by=by)).revision
+        revision = (await write(node, (commands.PUT, [limits.PURGE_KEY, key]), by=by)).revision
         return {"key": key.decode(errors="replace"), "revision": revision}
     if request.operation == RETAIN:
         rule: PrefixRule = request.argument

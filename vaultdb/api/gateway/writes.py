@@ -251,9 +251,10 @@ def _outcome_of(outcome: int, revision: int, keys: int, body: Any = None, replay
 def message_bytes(command: Command, idempotency_key: IdempotencyKey | None = None) -> int:
     """Return an upper bound of a command's size in a proposal."""
     rest_bytes = _COMMAND_BYTES if idempotency_key is None else _COMMAND_BYTES + _IDEMPOTENCY_KEY_BYTES
-    parts = command[1]
-    if type(parts) is list and len(command) == 2:
-        return sum(map(len, parts)) + _FRAMING_BYTES * len(parts) + rest_bytes
+    if len(command) == 2:
+        _, parts = command
+        if type(parts) is list:  # the keys and values of a plain put or delete
+            return sum(map(len, parts)) + _FRAMING_BYTES * len(parts) + rest_bytes
     return len(pack(command)) + rest_bytes
 
 

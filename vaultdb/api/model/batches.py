@@ -20,6 +20,7 @@ from vaultdb.api.model.results import Versioned, WriteResult
 from vaultdb.errors import BadRequest, Forbidden, PreconditionFailed, TooLarge, Unavailable, VaultError, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command, Op
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 GETS_TIMEOUT_MS = 5_000
@@ -58,7 +59,7 @@ async def execute_batch(
     if len(gets) == len(items):
         outcomes = await _read(node, gets)
     else:
-        writes = [(position, item[3]) for position, item in enumerate(items) if item[3] is not None]
+        writes = [(position, command) for position, (_, _, _, command) in enumerate(items) if command is not None]
         idempotency_keys = (
             None if idempotency_key is None else [idempotency_key.nth(position) for position, _ in writes]
         )
@@ -66,7 +67,7 @@ async def execute_batch(
         outcomes = await _read(node, gets) if gets else []
         for (position, _), outcome in zip(writes, await pending, strict=True):
             outcomes.insert(position, outcome)
-    for position in [position for position, item in enumerate(items) if item[2] is not None]:
+    for position in [position for position, (_, _, if_revision, _) in enumerate(items) if if_revision is not None]:
         outcomes[position] = _check_revision(items[position], outcomes[position])
     return outcomes
 
@@ -91,7 +92,8 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
             return [*found, *[refusal] * (len(keys) - len(found))]
         level = ConsistencyLevel("session", min_revision=values.revision)
         sizes = [
-            _RESULT_OVERHEAD_BYTES if one is None else _RESULT_OVERHEAD_BYTES + len(one[0]) for one in values.found
+            _RESULT_OVERHEAD_BYTES if one is None else _RESULT_OVERHEAD_BYTES + len(one[VALUE_FIELD])
+            for one in values.found
         ]
         if sum(sizes) > free_bytes:
             too_large = TooLarge(f"the values are over the limit of {limits.BATCH_ANSWER_BYTES_MAX} bytes of an answer")
@@ -116,7 +118,7 @@ def _check_revision(item: BatchItem, outcome: BatchOutcome) -> BatchOutcome:
             return conditional_result(outcome, key)
         except VaultError as refusal:
             return refusal
-    revision = 0 if outcome is None else outcome[1]
+    revision = 0 if outcome is None else outcome[REVISION_FIELD]
     if revision == if_revision:
         return outcome
     message = f"the key {shown(key.decode(errors='replace'))} has revision {revision}, not {if_revision}"

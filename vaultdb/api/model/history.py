@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Versioned
 from vaultdb.wire import ipc
+from vaultdb.wire.history import HistoryReply
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
@@ -34,23 +34,6 @@ class HistorySpec(NamedTuple):
     """A wall-clock time that selects the revision, instead of `revision`."""
     until_ms: int | None = None
     """A wall-clock time that selects the revision, instead of `until`."""
-
-
-State = Sequence[Any] | int | None
-"""A key at an earlier revision: [value, revision, …], None if it did not exist, or, if that is no longer known, the
-oldest revision for which it is.
-"""
-
-
-class HistoryReply(NamedTuple):
-    """HISTORY_REPLY, as storage sends it."""
-
-    applied_index: int
-    revision: int
-    oldest: int
-    rows: list[Any]
-    next: Any
-    purges: Sequence[Any] = ()
 
 
 class HistoryResult(NamedTuple):

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import BadRequest, shown
-from vaultdb.kv.commands import DELETE_RANGE, Command
+from vaultdb.kv.commands import Command, DeleteRange
 from vaultdb.wire.codec import pack, packer
 
 SEQUENCE_MAX = 2**63 - 1
@@ -59,9 +59,9 @@ class IdempotencyKey(NamedTuple):
 
     def encode(self, command: Command) -> list[Any]:
         """Return the key and the command's fingerprint in the format of a PROPOSAL (wire/ipc.py)."""
-        if command[0] == DELETE_RANGE and command[2] == limits.KEYS_END:
+        if isinstance(command, DeleteRange) and command.end == limits.KEYS_END:
             # open ranges keep the fingerprint of release `ac90281`
-            command = [DELETE_RANGE, command[1], b"", command[3]]
+            command = command._replace(end=b"")
         request = self.request or _packed(command)
         fingerprint = hashlib.blake2b(request, digest_size=limits.FINGERPRINT_BYTES).digest()
         if self.session:

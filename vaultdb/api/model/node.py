@@ -37,6 +37,7 @@ from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
+from vaultdb.kv.store import VALUE_FIELD
 
 T = TypeVar("T")
 
@@ -206,9 +207,9 @@ async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[byt
     for _ in range(_ATTEMPTS_MAX):
         found = (await read(node, (key,), LINEARIZABLE)).result()
         # Built by hand, because commands.txn refuses internal keys.
-        unchanged = [key, commands.REVISION, commands.EQUAL, found.value_revision]
-        result = await write(node, [commands.TXN, [unchanged], [[commands.PUT, key, update(found.value)]], []])
-        if result.body[0]:
+        unchanged = commands.Compare(key, commands.REVISION, commands.EQUAL, found.value_revision)
+        result = await write(node, commands.unchecked_txn([unchanged], [(commands.PUT, key, update(found.value))], []))
+        if result.succeeded:
             return result.revision
     raise Busy("others change the same at the same time; try again")
 
@@ -236,5 +237,5 @@ async def read_parts(
             level = ConsistencyLevel("session", min_revision=values.revision)
         parts.append(values)
         count += len(values.found)
-        size_bytes += sum([len(found[0]) for found in values.found if found is not None])
+        size_bytes += sum([len(found[VALUE_FIELD]) for found in values.found if found is not None])
     return parts

@@ -54,10 +54,13 @@ def parse_operation(fields: dict[str, Any]) -> Op:
 def as_command(operation: Op) -> Command:
     """Convert a put, delete or increment operation to a standalone command."""
     match operation:
-        case [commands.PUT, key, value, *bound]:
-            return [commands.PUT, [key, value], *bound]
+        case [commands.PUT, key, value]:
+            return commands.PUT, [key, value]
+        case [commands.PUT, key, value, ttl_ms, lease]:
+            return commands.PUT, [key, value], ttl_ms, lease
         case [commands.DELETE, key]:
-            return [commands.DELETE, [key]]
+            return commands.DELETE, [key]
+    assert isinstance(operation, commands.Increment), "other operations exist only in transactions"
     return operation
 
 
@@ -82,7 +85,7 @@ def format_lease(lease: int) -> str:
     return f"{lease:x}"
 
 
-def conditional(compares: Sequence[Any], operation: Any, key: bytes) -> Command:
+def conditional(compares: Sequence[commands.Compare], operation: Op, key: bytes) -> commands.Txn:
     """Return a transaction that executes the operation if all of `compares` hold, and otherwise returns the revision of
     `key`.
     """
@@ -95,11 +98,10 @@ def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
 
     Raises PreconditionFailed, with the key's current revision, if the condition did not hold.
     """
-    succeeded, answers = result.body
-    if succeeded:
-        answer = answers[0]
+    (answer,) = result.op_results
+    if result.succeeded:
         return result._replace(keys=answer if type(answer) is int else 1, body=answer)
-    error = precondition_failed(key, answers[0])
+    error = precondition_failed(key, answer)
     error.revision = result.revision
     error.replayed = result.replayed
     raise error
@@ -115,13 +117,13 @@ SESSION_BYTES = 16
 _LEASE_BYTES = 8
 
 
-def grant_lease(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
+def grant_lease(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> commands.LeaseGrant:
     """Return the command that grants a new lease. Every retry with the same idempotency key gets the same lease id."""
     bits = int.from_bytes(derive_id(idempotency_key, b"lease", _LEASE_BYTES), "big")
     return commands.lease_grant((bits >> 1) or 1, ttl_ms)
 
 
-def open_session(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> Command:
+def open_session(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> commands.SessionOpen:
     """Return the command that opens a new session. Every retry with the same idempotency key gets the same
     session id.
     """

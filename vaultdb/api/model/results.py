@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb.errors import VaultError
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 
 Fields = dict[str, Any]
 """A JSON object, such as the status of a process or the result of an admin request."""
@@ -23,6 +24,18 @@ class WriteResult(NamedTuple):
     """Further results, depending on the kind of command (kv.commands)."""
     replayed: bool = False
     """Whether this is the stored result of an earlier attempt of the same write."""
+
+    @property
+    def succeeded(self) -> bool:
+        """For a transaction, whether all its comparisons held."""
+        succeeded: bool = self.body[0]
+        return succeeded
+
+    @property
+    def op_results(self) -> list[Any]:
+        """For a transaction, the result of each operation in the branch that was executed."""
+        results: list[Any] = self.body[1]
+        return results
 
 
 class ReadResult(NamedTuple):
@@ -44,7 +57,10 @@ class ReadResult(NamedTuple):
 
 
 Versioned = Sequence[Any]
-"""A value as storage sends it: [value, revision] or [value, revision, deadline_ms, lease]."""
+"""A value as storage sends it: [value, revision] or [value, revision, deadline_ms, lease].
+
+It is not converted, because there is one for every key read. VALUE_FIELD and REVISION_FIELD index it.
+"""
 
 
 class ReadValues(NamedTuple):
@@ -65,8 +81,10 @@ class ReadValues(NamedTuple):
         found = self.found[position]
         if found is None:
             return ReadResult(None, 0, self.applied_index, self.revision, self.staleness_ms)
-        bounds = found[2:] if with_lease else found[2:3]
-        return ReadResult(found[0], found[1], self.applied_index, self.revision, self.staleness_ms, *bounds)
+        expiry = found[2:] if with_lease else found[2:3]
+        return ReadResult(
+            found[VALUE_FIELD], found[REVISION_FIELD], self.applied_index, self.revision, self.staleness_ms, *expiry
+        )
 
 
 class ReadIndex(NamedTuple):

@@ -130,7 +130,7 @@ def outcome_reply(
         if isinstance(outcome, WriteResult):
             session.revision = max(session.revision, outcome.revision)
             if isinstance(plan, ReadPlan):
-                outcome = ReadValues(outcome.body[1], outcome.revision, 0)
+                outcome = ReadValues(outcome.op_results, outcome.revision, 0)
         return plan.make_reply(outcome)  # type: ignore[arg-type]
     except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
         return failure_reply(command, error)

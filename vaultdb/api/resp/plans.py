@@ -57,25 +57,29 @@ class WritePlan(NamedTuple):
     @property
     def is_conditional(self) -> bool:
         """Whether the command is a transaction with comparisons."""
-        return self.command[0] == commands.TXN and bool(self.command[1])
+        return type(self.command) is commands.Txn and bool(self.command.compares)
 
     def operations(self) -> list[commands.Op]:
         """Return the command as operations of a transaction. If it is a transaction itself, these are the operations of
         its success branch.
         """
         match self.command:
-            case [commands.PUT, flat, *expiry]:
-                return [[commands.PUT, key, value, *expiry] for key, value in zip(flat[::2], flat[1::2], strict=True)]
+            case [commands.PUT, flat]:
+                return [(commands.PUT, key, value) for key, value in zip(flat[::2], flat[1::2], strict=True)]
+            case [commands.PUT, flat, ttl_ms, lease]:
+                pairs = zip(flat[::2], flat[1::2], strict=True)
+                return [(commands.PUT, key, value, ttl_ms, lease) for key, value in pairs]
             case [commands.DELETE, keys]:
-                return [[commands.DELETE, key] for key in keys]
+                return [(commands.DELETE, key) for key in keys]
             case [commands.TXN, _, operations, _]:
                 return list(operations)
             case _:
+                assert isinstance(self.command, commands.Increment)
                 return [self.command]
 
     def reply_from_results(self, results: list[Any]) -> Reply:
         """Return the reply, given the results of `operations`."""
-        kind = self.command[0]
+        kind = self.command[commands.KIND_FIELD]
         if kind == commands.TXN:
             return self.make_reply(WriteResult(0, 0, body=[True, results]))
         if kind == commands.INCREMENT:

@@ -28,6 +28,7 @@ from vaultdb.errors import (
     Unknown,
     VaultError,
 )
+from vaultdb.kv.store import VALUE_FIELD
 
 Reply = Any
 """A reply before encoding: bytes, int, None, EncodedReply, or a list or dict of these."""
@@ -120,14 +121,16 @@ def bulk_strings(found: Sequence[Sequence[Any] | None], null: bytes) -> bytes:
     """Encode the values that were read as consecutive bulk strings, with `null` for each missing key."""
     if len(found) == 1:  # the most common case, for which the lists below are slower
         (one,) = found
-        return null if one is None else b"$%d\r\n%b\r\n" % (len(one[0]), one[0])
+        return null if one is None else b"$%d\r\n%b\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD])
     try:
-        values = [one[0] for one in found]  # type: ignore[index]
+        values = [one[VALUE_FIELD] for one in found]  # type: ignore[index]
         parts = 2 * values
         parts[::2] = [_BULK_HEADERS[length] for length in map(len, values)]
         parts[0] = parts[0][2:]
     except (TypeError, IndexError):  # a key is missing, a value is large, or `found` is empty
-        return b"".join([null if one is None else b"$%d\r\n%b\r\n" % (len(one[0]), one[0]) for one in found])
+        return b"".join(
+            [null if one is None else b"$%d\r\n%b\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD]) for one in found]
+        )
     parts[1::2] = values
     parts.append(b"\r\n")
     return b"".join(parts)

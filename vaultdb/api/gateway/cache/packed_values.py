@@ -17,6 +17,7 @@ from struct import Struct
 from zlib import crc32
 
 from vaultdb.api.model.results import Versioned
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 
 _HEAD = Struct("<HIIQQ")
 """The header of a record: the sizes of the key, of the whole record's space and of the value, the value's revision, and
@@ -76,7 +77,11 @@ class PackedValues:
         if versioned is None:
             body, value_bytes, revision = key, _MISSING, 0
         else:
-            body, value_bytes, revision = key + versioned[0], len(versioned[0]), versioned[1]
+            body, value_bytes, revision = (
+                key + versioned[VALUE_FIELD],
+                len(versioned[VALUE_FIELD]),
+                versioned[REVISION_FIELD],
+            )
             if len(versioned) > 2:
                 body, value_bytes = body + _BINDING.pack(*versioned[2:]), value_bytes + _BOUND
         size_bytes, checksum = _HEAD_BYTES + len(body), crc32(key)

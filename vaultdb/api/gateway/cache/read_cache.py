@@ -13,6 +13,7 @@ from zlib import crc32
 from vaultdb import limits
 from vaultdb.api.gateway.cache.packed_values import PackedValues
 from vaultdb.api.model.results import ReadValues, Versioned
+from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.wire.applied_table import AppliedTable, CacheLookup
 
 LARGEST_VALUE_FRACTION = 32
@@ -82,7 +83,7 @@ class _UnpackedEntries(dict[bytes, _Entry | None]):
 
 
 def _entry_bytes(key: bytes, versioned: Versioned | None) -> int:
-    return _UNPACKED_ENTRY_BYTES + len(key) + (0 if versioned is None else len(versioned[0]))
+    return _UNPACKED_ENTRY_BYTES + len(key) + (0 if versioned is None else len(versioned[VALUE_FIELD]))
 
 
 class ReadCache:
@@ -119,7 +120,7 @@ class ReadCache:
     def put(self, keys: Sequence[bytes], read_at: int, found: Sequence[Versioned | None]) -> None:
         """Cache the values that storage read at the log index `read_at`."""
         for key, versioned in zip(keys, found, strict=False):
-            if versioned is None or len(versioned[0]) <= self._value_bytes_max:
+            if versioned is None or len(versioned[VALUE_FIELD]) <= self._value_bytes_max:
                 self._packed.put(key, read_at, versioned)
         self._entries.forget(keys)
         self._entries.resize(min(self._capacity_bytes - self._packed.size_bytes, _UNPACKED_BYTES_MAX))

@@ -56,9 +56,9 @@ class HistoricalScan:
             self.staleness_ms = index.age_ms
         self.cursor = cursor._replace(revision=revision, applied_index=found.applied_index)
         self._level = STALE._replace(min_revision=revision)
-        self._next = found.next
+        self._next = found.result.next_key
         keys_only = bool(cursor.flags & ipc.KEYS_ONLY)
-        self._rows = [(key, None if keys_only else value, written) for key, value, written in found.rows]
+        self._rows = [(key, None if keys_only else value, written) for key, value, written in found.result.rows]
 
     def close(self) -> None:
         """Do nothing: this kind of scan holds no resources in storage."""

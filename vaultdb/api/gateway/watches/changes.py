@@ -13,6 +13,7 @@ from vaultdb import limits
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
+from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
 
@@ -66,7 +67,7 @@ class ChangeReader:
         """Like `fetch` with `for_watches`, but for older revisions, which may be served from the cached pages."""
         async with self._fetch_slots:
             for page in self._pages:
-                first, last = page.events[0][0], page.events[-1][0]
+                first, last = page.events[0][EVENT_REVISION], page.events[-1][EVENT_REVISION]
                 if first <= from_revision <= last:
                     return page._replace(events=page.events[from_revision - first :])
             changes = await self.fetch(from_revision, for_watches=True)
@@ -86,7 +87,7 @@ class ChangeReader:
 
 
 def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> ChangesReply | None:
-    purges = any(limits.PURGE_KEY in event[2] for event in events)
+    purges = any(limits.PURGE_KEY in event[EVENT_CHANGES] for event in events)
     return ChangesReply(revision, oldest, [_without_internal_keys(event, for_watches) for event in events], purges)
 
 

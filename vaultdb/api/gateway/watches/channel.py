@@ -17,6 +17,7 @@ from vaultdb import limits
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, EncodeBody
 from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION
 
 LARGE_BYTES = 16 * limits.KIB
 """A change above this size is sent in chunks. A smaller one hardly exceeds one chunk, even if JSON escapes every
@@ -46,16 +47,16 @@ class MatchedChange:
 
     @property
     def revision(self) -> int:
-        return self.event[0]
+        return self.event[EVENT_REVISION]
 
     @property
     def flat(self) -> list[bytes | None]:
-        return self.event[2][self._begin : self._end]
+        return self.event[EVENT_CHANGES][self._begin : self._end]
 
     @property
     def parts(self) -> int:
         """The number of keys and values."""
-        return (len(self.event[2]) if self._end is None else self._end) - self._begin
+        return (len(self.event[EVENT_CHANGES]) if self._end is None else self._end) - self._begin
 
     @property
     def is_large(self) -> bool:
@@ -94,7 +95,7 @@ class WatchFilter(NamedTuple):
         """Return the part of an event that matches, or None if nothing does. This uses binary search, so large events
         are cheap.
         """
-        flat = event[2]
+        flat = event[EVENT_CHANGES]
         if len(flat) == 2:
             return MatchedChange(event, self) if self.matches(flat[0]) else None  # type: ignore[arg-type]
 
@@ -111,7 +112,7 @@ class WatchFilter(NamedTuple):
                 first = high
             elif low < high:
                 visible = flat[2 * first : 2 * low] + flat[2 * high : 2 * last]
-                return MatchedChange((event[0], event[1], visible, event[3]), self)
+                return MatchedChange((event[EVENT_REVISION], event[EVENT_CLOCK_MS], visible, event[EVENT_AUTHOR]), self)
         return MatchedChange(event, self, 2 * first, 2 * last) if first < last else None
 
 
@@ -189,7 +190,7 @@ class ChannelIndex:
         This does not yield to the event loop, because a channel created in the meantime would miss the event. It checks
         each channel at most once, however many keys the event has.
         """
-        keys = event[2][::2]
+        keys = event[EVENT_CHANGES][::2]
         found: Iterable[WatchChannel] = self
         if len(keys) * (1 + len(self._by_prefix) + len(self._others)) <= len(self):
             found = dict.fromkeys(channel for key in keys for channel in self._matching(key))  # type: ignore[arg-type]

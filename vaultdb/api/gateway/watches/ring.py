@@ -17,6 +17,7 @@ from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import ChannelIndex, MatchedChange, WatchChannel
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
+from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns
 
 RING_EVENTS_MAX = 16_384
@@ -105,9 +106,9 @@ class EventRing:
     async def _publish(self, changes: ChangesReply) -> None:
         slice_end_ns = deadline_after_ms(SLICE_MS)
         for event in changes.events:
-            if event[0] > self.position + 1:
-                self._skip_to(event[0] - 1)
-            if event[0] > self.position:
+            if event[EVENT_REVISION] > self.position + 1:
+                self._skip_to(event[EVENT_REVISION] - 1)
+            if event[EVENT_REVISION] > self.position:
                 self._append(event)
             if monotonic_ns() >= slice_end_ns:
                 await asyncio.sleep(0)
@@ -115,11 +116,11 @@ class EventRing:
 
     def _append(self, event: ChangeEvent) -> None:
         channels = self._channels.publish(event)
-        size_bytes = sum(len(part) for part in event[2] if part is not None)
+        size_bytes = sum(len(part) for part in event[EVENT_CHANGES] if part is not None)
         self._events.append((event, channels, size_bytes))
         self._ring_bytes += size_bytes
         self._frames += len(channels)
-        self.position = event[0]
+        self.position = event[EVENT_REVISION]
         while len(self._events) > 1 and (
             len(self._events) > RING_EVENTS_MAX or self._ring_bytes > RING_BYTES_MAX or self._frames > FRAMES_MAX
         ):

@@ -16,6 +16,7 @@ from vaultdb.api.gateway.watches.channel import MatchedChange, WatchChannel, Wat
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
 from vaultdb.api.model.watches import WatchEncoder
+from vaultdb.kv.store import EVENT_REVISION
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
@@ -241,7 +242,7 @@ class WatchStream:
                 return None
             if changes is None:
                 return None
-            follows = changes.events[0][0] if changes.events else changes.oldest
+            follows = changes.events[0][EVENT_REVISION] if changes.events else changes.oldest
             if follows > self.position + 1:
                 raise _WatchEnded(
                     self._encoder.compacted(follows, f"what follows revision {self.position} is not kept any more")
@@ -252,7 +253,7 @@ class WatchStream:
         matched = [change for event in events if (change := self.watch_filter.match(event)) is not None]
         text, taken = self._encode(matched)
         if taken == len(matched):
-            self.position = max(self.position, events[-1][0])
+            self.position = max(self.position, events[-1][EVENT_REVISION])
         return text
 
     # Encoding.

@@ -41,6 +41,7 @@ from vaultdb.errors import (
     shown,
 )
 from vaultdb.kv import commands
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 
 
 def parse_items(body: bytes, idempotency_key: IdempotencyKey | None) -> list[BatchItem]:
@@ -76,7 +77,7 @@ def _plain(members: Members) -> list[BatchItem] | None:
         keys, values = _encoded(idempotency_keys, 1, limits.KEY_BYTES_MAX), _encoded(texts, 0, limits.VALUE_BYTES_MAX)
     except (ValueError, TypeError, LookupError):
         return None
-    written = [[commands.PUT, [*pair]] for pair in zip(keys, values, strict=True)]
+    written: list[commands.Command] = [(commands.PUT, [*pair]) for pair in zip(keys, values, strict=True)]
     return [*zip(repeat(commands.PUT), keys, repeat(None), written)]
 
 
@@ -102,14 +103,15 @@ _FIELDS: json_body.FieldParsers = {"operations": json_body.array("operations", _
 async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None) -> list[str]:
     """Execute a batch, and return the result of each operation as JSON text."""
     outcomes: Any = await execute_batch(node, items, idempotency_key)
-    if items[0][0] == commands.GET:
+    first_kind, _, _, _ = items[0]
+    if first_kind == commands.GET:
         try:  # fast path: every get found a text value
             return [f'{{"status": 200, "value": {quoted(v.decode())}, "revision": {n}}}' for v, n in outcomes]
         except (TypeError, ValueError):  # a key is missing, expires, is not text, or failed
             pass
     return [
         f'{{"status": 200, "revision": {outcome.revision}}}'
-        if item[0] == commands.PUT and isinstance(outcome, WriteResult) and not outcome.replayed
+        if item[commands.KIND_FIELD] == commands.PUT and isinstance(outcome, WriteResult) and not outcome.replayed
         else json.dumps(_document(position, item, outcome), ensure_ascii=False)
         for position, (item, outcome) in enumerate(zip(items, outcomes, strict=True))
     ]
@@ -124,8 +126,8 @@ def _document(position: int, item: BatchItem, outcome: BatchOutcome) -> dict[str
         refused = {"status": outcome.http_status, "code": outcome.code, "detail": str(outcome)}
         return refused | error_fields(outcome) | {"operation": f"operations[{position}]", "key": key.decode()}
     if not isinstance(outcome, WriteResult):
-        value: Any = outcome[0]
-        return {"status": 200} | value_fields(value) | {"revision": outcome[1]}
+        value: Any = outcome[VALUE_FIELD]
+        return {"status": 200} | value_fields(value) | {"revision": outcome[REVISION_FIELD]}
     document: dict[str, Any] = {"status": 200, "revision": outcome.revision}
     if kind == commands.DELETE:
         document["deleted"] = outcome.keys

@@ -14,12 +14,14 @@ from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind, p
 from vaultdb.api.http.protocol.json_rows import author_members, member
 from vaultdb.api.http.protocol.params import optional_number, parse_level, parse_revision_or_time
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.model.history import HistoryReply, HistorySpec, State, format_time
+from vaultdb.api.model.history import HistorySpec, format_time
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import ReadResult
 from vaultdb.errors import BadRequest
+from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.wire import ipc
+from vaultdb.wire.history import HistoryReply, KeyState
 
 ROWS_DEFAULT = 100
 ROWS_MAX = 1_000
@@ -119,7 +121,7 @@ async def respond(node: Node, plan: HistoryPlan) -> HttpResponse:
 
 def _versions_response(spec: HistorySpec, found: HistoryReply) -> HttpResponse:
     rows = []
-    for revision, clock_ms, value, time_ms, by in found.rows:
+    for revision, clock_ms, value, time_ms, by in found.result.rows:
         time = f',"time":"{format_time(time_ms)}"' if time_ms else ""
         time += f',"time_ms":{clock_ms}' if clock_ms else ""
         what = '"deleted":true' if value is None else member("value", value)
@@ -127,8 +129,8 @@ def _versions_response(spec: HistorySpec, found: HistoryReply) -> HttpResponse:
     fields = {
         "revision": found.revision if spec.revision < 0 else spec.revision,
         "oldest_revision": found.oldest - 1,
-        "more": found.next is not None,
-        "next_revision": found.next,
+        "more": found.result.next_revision is not None,
+        "next_revision": found.result.next_revision,
         "purges": [_purge_fields(*purge) for purge in found.purges],
     }
     return _document(member("key", spec.range.start), "changes", rows, fields)
@@ -143,14 +145,15 @@ def _diff_response(spec: HistorySpec, found: HistoryReply) -> HttpResponse:
     until = found.revision if spec.until < 0 else spec.until
     rows = [
         f'{{{member("key", key)},"before":{_state_json(before)},"after":{_state_json(after)}}}'
-        for key, before, after in found.rows
-        if isinstance(before, int) or (before and before[0]) != (after and after[0])
+        for key, before, after in found.result.rows
+        if isinstance(before, int) or (before and before[VALUE_FIELD]) != (after and after[VALUE_FIELD])
     ]
-    fields = {"more": found.next is not None, "cursor": None if found.next is None else cursors.to_base64(found.next)}
+    next_key = found.result.next_key
+    fields = {"more": next_key is not None, "cursor": None if next_key is None else cursors.to_base64(next_key)}
     return _document(f'"from_revision":{spec.revision},"to_revision":{until}', "keys", rows, fields)
 
 
-def _state_json(state: State) -> str:
+def _state_json(state: KeyState) -> str:
     if state is None:
         return "null"
     if isinstance(state, int):

@@ -42,7 +42,7 @@ _COMPARE_FIELDS: dict[str, json_body.FieldParser] = {
 _OPERANDS = ("revision", "value", "value_base64", "number", "exists")
 
 
-def parse_transaction(body: bytes) -> Command:
+def parse_transaction(body: bytes) -> commands.Txn:
     """Parse the body of POST /txn into a command. Raises BadRequest, naming the field and position, or TooLarge."""
     fields = json_body.parse(body, _SECTIONS, limits.COMMAND_OPERATIONS_MAX)
     if not fields.get("then") and not fields.get("else"):
@@ -52,21 +52,22 @@ def parse_transaction(body: bytes) -> Command:
 
 def result_document(command: Command, result: WriteResult) -> dict[str, Any]:
     """Return the response document of a transaction, with the results of the branch that it executed."""
-    succeeded, answers = result.body
-    operations: Any = command[2] if succeeded else command[3]
+    assert isinstance(command, commands.Txn)
+    operations = command.then if result.succeeded else command.otherwise
     results = [
         _operation_result(operation, answer, result.revision)
-        for operation, answer in zip(operations, answers, strict=True)
+        for operation, answer in zip(operations, result.op_results, strict=True)
     ]
-    return {"revision": result.revision, "succeeded": succeeded, "results": results}
+    return {"revision": result.revision, "succeeded": result.succeeded, "results": results}
 
 
-def _operation_result(operation: list[Any], answer: Any, revision: int) -> dict[str, Any]:
-    kind, key = operation[0], operation[1].decode()
+def _operation_result(operation: commands.Op, answer: Any, revision: int) -> dict[str, Any]:
+    kind, key = operation[commands.KIND_FIELD], operation[commands.OP_KEY_FIELD].decode()
     if kind == commands.GET:
         if answer is None:
             return {"key": key, "value": None, "revision": 0}
-        return {"key": key, **value_fields(answer[0]), "revision": answer[1]}
+        value, value_revision = answer
+        return {"key": key, **value_fields(value), "revision": value_revision}
     if kind == commands.DELETE:
         return {"key": key, "deleted": answer}
     if kind == commands.INCREMENT:
@@ -74,7 +75,7 @@ def _operation_result(operation: list[Any], answer: Any, revision: int) -> dict[
     return {"key": key, "revision": revision}
 
 
-def _parse_compare(members: Any) -> Any:
+def _parse_compare(members: Any) -> commands.Compare:
     fields = json_body.parse_fields(members, _COMPARE_FIELDS)
     if "key" not in fields:
         raise BadRequest('the field "key" is missing')

@@ -123,7 +123,7 @@ def _key_write_plan(
     queued: bool,
     ttl_ms: int,
     lease: int,
-    compares: tuple[conditions.Comparison, ...],
+    compares: tuple[commands.Compare, ...],
     idempotency_key: IdempotencyKey | None,
 ) -> HttpWritePlan:
     """Return the plan of a write to keys. Its response has status 412 if one of `compares` does not hold."""
@@ -131,6 +131,7 @@ def _key_write_plan(
     def command_of(key: bytes, body: bytes) -> Command:
         if kind is RequestKind.POST:
             return commands.put(parse_pairs(body), ttl_ms=ttl_ms, lease=lease)
+        operation: commands.Op
         if kind is RequestKind.DELETE:
             operation = commands.op_delete(key)
         else:
@@ -253,8 +254,9 @@ def _write_query(query: bytes, headers: Headers, allowed: Parameters = MappingPr
 
 
 def _created_response(command: Command, result: WriteResult) -> HttpResponse:
+    assert isinstance(command, commands.LeaseGrant | commands.SessionOpen)
     kind, name = _kind_and_name(command)
-    document = {kind: name, "ttl_ms": command[2], "revision": result.revision}
+    document = {kind: name, "ttl_ms": command.ttl_ms, "revision": result.revision}
     return responses.write_document(document, result, 201, [(b"location", f"/{kind}/{name}".encode())])
 
 
@@ -271,8 +273,10 @@ def _ended_response(command: Command, result: WriteResult) -> HttpResponse:
 
 
 def _kind_and_name(command: Command) -> tuple[str, str]:
-    name = command[1]
-    return ("lease", format_lease(name)) if isinstance(name, int) else ("session", name.hex())
+    if isinstance(command, commands.LeaseGrant | commands.LeaseCommand):
+        return "lease", format_lease(command.lease)
+    assert isinstance(command, commands.SessionOpen | commands.SessionCommand)
+    return "session", command.session.hex()
 
 
 def _plan_create(

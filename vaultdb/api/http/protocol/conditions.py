@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
@@ -13,18 +12,16 @@ IF_NONE_MATCH = b"if-none-match"
 HEADERS: frozenset[bytes] = frozenset((IF_MATCH, IF_NONE_MATCH))
 TAGS_MAX = 16
 
-Comparison = Any
-"""One comparison of a transaction, as made by kv.commands."""
 
 _TAG = re.compile(rb'(W/)?"([!#-~\x80-\xff]*)"')
 _REVISION = re.compile(rb"[1-9][0-9]{0,18}")
 
 
-def comparisons(key: bytes, if_match: bytes | None, if_none_match: bytes | None) -> tuple[Comparison, ...]:
+def comparisons(key: bytes, if_match: bytes | None, if_none_match: bytes | None) -> tuple[commands.Compare, ...]:
     """Return the comparisons of `key` that the two headers require. If-Match must not name several revisions. Raises
     BadRequest, naming the header.
     """
-    compares: list[Comparison] = []
+    compares: list[commands.Compare] = []
     if if_match is not None:
         if if_match.strip() == b"*":
             compares.append(commands.compare_exists(key, True))

@@ -42,8 +42,9 @@ def written(kind: RequestKind, queued: bool, command: Command, result: WriteResu
     """
     if result.queued:
         return with_body(202, [JSON_CONTENT, (b"vaultdb-ack", b"queued")], b'{"ack": "queued"}')
-    if command[0] == commands.TXN:
-        result = conditional_result(result, command[2][0][1])
+    if type(command) is commands.Txn:
+        (operation,) = command.then
+        result = conditional_result(result, operation[commands.OP_KEY_FIELD])
     revision = b"%d" % result.revision
     headers = [JSON_CONTENT]
     body = b'{"revision": %s' % revision

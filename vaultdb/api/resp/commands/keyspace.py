@@ -19,6 +19,7 @@ from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.optimistic import read_all
 from vaultdb.errors import Rejected, Unknown
 from vaultdb.kv import commands
+from vaultdb.kv.store import VALUE_FIELD
 
 _TYPED_KEYS_MAX = limits.REDIS_ANSWER_BYTES_MAX // limits.VALUE_BYTES_MAX
 """The maximum number of keys in one page of SCAN with TYPE, which has to read their values."""
@@ -70,7 +71,11 @@ async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Repl
     keys = [key for key, _, _ in page.rows if pattern.matches(key)]
     if kind:
         found = [one for part in await read_all(node, keys, session.level) for one in part.found]
-        keys = [key for key, one in zip(keys, found, strict=True) if type_of(None if one is None else one[0]) == kind]
+        keys = [
+            key
+            for key, one in zip(keys, found, strict=True)
+            if type_of(None if one is None else one[VALUE_FIELD]) == kind
+        ]
     cursor = _cursors.add(page.next) if page.more else 0
     return [b"%d" % cursor, keys]
 

@@ -15,6 +15,7 @@ from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, Reply, wrong_arity
 from vaultdb.api.resp.txn.buffer import TOO_LONG, BufferedValue, TxnBuffer, check_key_and_value
 from vaultdb.kv import commands
+from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.runtime.clock import wall_ms
 
 _EXPIRY_OPTIONS = (b"EX", b"PX", b"EXAT", b"PXAT")
@@ -59,7 +60,7 @@ def _set_options(arguments: Arguments) -> _SetOptions:
 
 
 def _values(values: ReadValues) -> list[Reply]:
-    return [None if found is None else found[0] for found in values.found]
+    return [None if found is None else found[VALUE_FIELD] for found in values.found]
 
 
 def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
@@ -67,7 +68,7 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     key, value = arguments[0], arguments[1]
     check_key_and_value(key, value)
     if len(arguments) == 2:
-        return WritePlan([commands.PUT, arguments], lambda _: OK)
+        return WritePlan((commands.PUT, arguments), lambda _: OK)
     condition, returns_previous, expiry, time = _set_options(arguments)
     if expiry == b"KEEPTTL":
         return None
@@ -79,13 +80,13 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
     if returns_previous:
         get = commands.op_get(key)
         return WritePlan(commands.txn(compares, [get, put], [get]), _previous_value)
-    return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.body[0] else None)
+    return WritePlan(commands.txn(compares, [put]), lambda result: OK if result.succeeded else None)
 
 
 def _previous_value(result: WriteResult) -> Reply:
     """Return the key's previous value, which the first operation of either branch has read."""
-    found = result.body[1][0]
-    return None if found is None else found[0]
+    found = result.op_results[0]
+    return None if found is None else found[VALUE_FIELD]
 
 
 def _set(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -111,7 +112,7 @@ def _plan_msetnx(arguments: Arguments) -> WritePlan:
     pairs = _pairs("msetnx", arguments)
     compares = [commands.compare_exists(key, False) for key in pairs]
     puts = [commands.op_put(*pair) for pair in pairs.items()]
-    return WritePlan(commands.txn(compares, puts), lambda result: int(result.body[0]))
+    return WritePlan(commands.txn(compares, puts), lambda result: int(result.succeeded))
 
 
 def _pairs(name: str, arguments: Arguments) -> dict[bytes, bytes]:

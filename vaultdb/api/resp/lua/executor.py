@@ -207,4 +207,4 @@ def _blind_write(command: RedisCommand, arguments: list[bytes]) -> WritePlan | N
         plan = command.plan(arguments) if command.writes and command.plan is not None else None
     except (CommandError, Rejected):
         return None
-    return plan if isinstance(plan, WritePlan) and plan.command[0] == commands.PUT else None
+    return plan if isinstance(plan, WritePlan) and plan.command[commands.KIND_FIELD] == commands.PUT else None

@@ -43,7 +43,7 @@ class ScriptJob(NamedTuple):
 class JobDone(NamedTuple):
     replies: list[Any]
     """One reply for each request. Those from the script process are already encoded."""
-    command: commands.Command | None
+    command: commands.Txn | None
     """The command that commits the changes, or None if there are none."""
 
 

@@ -32,6 +32,7 @@ from vaultdb.api.resp.lua.jobs import (
     ScriptJob,
 )
 from vaultdb.api.resp.replies import OK, CommandError, EncodedReply
+from vaultdb.kv.commands import decode_txn
 from vaultdb.runtime.logs import logger
 from vaultdb.versions import FIRST
 from vaultdb.wire.codec import packer
@@ -251,7 +252,8 @@ class _RunnerSlot:
         self._outcomes_received += 1
         outcome = OUTCOMES[kind](*fields)
         if isinstance(outcome, JobDone):
-            outcome = JobDone([*map(EncodedReply, outcome.replies)], outcome.command)
+            replies, command = fields
+            outcome = JobDone([*map(EncodedReply, replies)], None if command is None else decode_txn(command))
         batch.set_outcome(index, outcome)
 
     def _on_end(self) -> None:

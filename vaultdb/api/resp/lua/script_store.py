@@ -88,10 +88,12 @@ class ScriptStore:
             dropped = []
             while len(index) > limits.SCRIPTS_MAX or sum(size for _, size in index) > limits.SCRIPTS_BYTES_MAX:
                 dropped.append(index.pop(0)[0])
-            changes = [[commands.PUT, _INDEX_KEY, pack(index)], [commands.PUT, _SOURCE_PREFIX + name, source]]
-            if await self._update_index(
-                revision, [*changes, *([commands.DELETE, _SOURCE_PREFIX + old] for old in dropped)]
-            ):
+            changes: list[commands.Op] = [
+                (commands.PUT, _INDEX_KEY, pack(index)),
+                (commands.PUT, _SOURCE_PREFIX + name, source),
+            ]
+            changes += [(commands.DELETE, _SOURCE_PREFIX + old) for old in dropped]
+            if await self._update_index(revision, changes):
                 break
         else:
             raise Busy("others keep scripts at the same time; try again")
@@ -109,8 +111,8 @@ class ScriptStore:
         self._cache.clear()
         for _ in range(_ATTEMPTS_MAX):
             index, revision = await self._read_index()
-            changes = [[commands.DELETE, key] for key in (_INDEX_KEY, *(_SOURCE_PREFIX + name for name, _ in index))]
-            if not index or await self._update_index(revision, changes):
+            keys = [_INDEX_KEY, *(_SOURCE_PREFIX + name for name, _ in index)]
+            if not index or await self._update_index(revision, [(commands.DELETE, key) for key in keys]):
                 return
         raise Busy("others keep scripts at the same time; try again")
 
@@ -122,9 +124,9 @@ class ScriptStore:
         """Execute the operations if the index still has this revision, and return whether it did. The command is built
         by hand, because commands.txn refuses internal keys.
         """
-        unchanged = [_INDEX_KEY, commands.REVISION, commands.EQUAL, revision]
-        result = await write(self._node, [commands.TXN, [unchanged], operations, []])
-        return bool(result.body[0])
+        unchanged = commands.Compare(_INDEX_KEY, commands.REVISION, commands.EQUAL, revision)
+        result = await write(self._node, commands.unchecked_txn([unchanged], operations, []))
+        return result.succeeded
 
     def _add_to_cache(self, name: bytes, source: bytes) -> None:
         self._cache[name] = source

@@ -234,12 +234,14 @@ def _parse_txn_operation(words: ArgumentReader) -> Any:
     return found
 
 
-def put_only_transaction(words: Sequence[bytes]) -> commands.Command | None:
+def put_only_transaction(words: Sequence[bytes]) -> commands.Txn | None:
     """Return the command for a valid transaction of the form THEN PUT key value PUT key value …, or None for anything
     else.
     """
     pairs = plain_puts(words[1:], limits.COMMAND_OPERATIONS_MAX) if words[0] == b"THEN" else None
-    return None if pairs is None else [commands.TXN, [], [[commands.PUT, *pair] for pair in pairs], []]
+    return (
+        None if pairs is None else commands.unchecked_txn([], [(commands.PUT, key, value) for key, value in pairs], [])
+    )
 
 
 def plain_puts(words: Sequence[bytes], operations_max: int) -> list[tuple[bytes, bytes]] | None:
@@ -264,7 +266,7 @@ def plain_puts(words: Sequence[bytes], operations_max: int) -> list[tuple[bytes,
     return [*zip(keys, values, strict=True)]
 
 
-def parse_transaction(words: ArgumentReader) -> commands.Command:
+def parse_transaction(words: ArgumentReader) -> commands.Txn:
     """Parse [IF …] THEN … [ELSE …] into a transaction. Raises BadRequest or TooLarge."""
     parts: dict[bytes, list[Any]] = {}
     allowed: tuple[bytes, ...] = _FIRST_SECTIONS

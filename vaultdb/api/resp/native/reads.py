@@ -21,6 +21,7 @@ from vaultdb.api.resp.replies import EncodedReply, Reply, bulk_strings, null_rep
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import BadRequest
 from vaultdb.kv import commands
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 
 REPLY_KEYS_MAX = 1_000
 _REPLY_BYTES_MAX = limits.BATCH_ANSWER_BYTES_MAX
@@ -34,7 +35,7 @@ async def _read_keys(node: Node, arguments: Arguments) -> tuple[int, Sequence[Ve
             commands.check_key(key)
     parts = await read_parts(node, keys, level, _REPLY_BYTES_MAX)
     found = [one for part in parts for one in part.found]
-    sizes = [0 if one is None else len(one[0]) for one in found]
+    sizes = [0 if one is None else len(one[VALUE_FIELD]) for one in found]
     if sum(sizes) > _REPLY_BYTES_MAX:
         found = found[: max(1, sum(size <= _REPLY_BYTES_MAX for size in accumulate(sizes)))]
     return max(part.revision for part in parts), found
@@ -43,7 +44,12 @@ async def _read_keys(node: Node, arguments: Arguments) -> tuple[int, Sequence[Ve
 async def _get(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     revision, found = await _read_keys(node, arguments)
     null = null_reply(session.protocol) + b":0\r\n"
-    parts = [null if one is None else b"$%d\r\n%b\r\n:%d\r\n" % (len(one[0]), one[0], one[1]) for one in found]
+    parts = [
+        null
+        if one is None
+        else b"$%d\r\n%b\r\n:%d\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD], one[REVISION_FIELD])
+        for one in found
+    ]
     return EncodedReply(b"*%d\r\n:%d\r\n%b" % (1 + 2 * len(parts), revision, b"".join(parts)))
 
 
@@ -61,12 +67,12 @@ def _plan_single_read(make_reply: Callable[[ReadValues], Reply], arguments: Argu
 
 def _get_reply(values: ReadValues) -> Reply:
     (found,) = values.found
-    return [values.revision, None, 0] if found is None else [values.revision, found[0], found[1]]
+    return [values.revision, None, 0] if found is None else [values.revision, found[VALUE_FIELD], found[REVISION_FIELD]]
 
 
 def _values_reply(values: ReadValues) -> Reply:
     (found,) = values.found
-    return [values.revision, None if found is None else found[0]]
+    return [values.revision, None if found is None else found[VALUE_FIELD]]
 
 
 # Pages.

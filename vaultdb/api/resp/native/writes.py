@@ -73,16 +73,15 @@ def _plan_mput(arguments: Arguments) -> WritePlan:
 
 def _plan_txn(arguments: Arguments) -> WritePlan:
     if (puts := grammar.put_only_transaction(arguments)) is not None:
-        return WritePlan(puts, partial(_put_only_reply, len(puts[2])))
+        return WritePlan(puts, partial(_put_only_reply, len(puts.then)))
     command = grammar.parse_transaction(ArgumentReader(arguments))
 
     def answer(result: WriteResult) -> Reply:
-        succeeded, results = result.body
-        executed = zip(command[2] if succeeded else command[3], results, strict=True)
+        executed = zip(command.then if result.succeeded else command.otherwise, result.op_results, strict=True)
         return [
             result.revision,
-            int(succeeded),
-            *(result.revision if op[0] == commands.PUT else one for op, one in executed),
+            int(result.succeeded),
+            *(result.revision if op[commands.KIND_FIELD] == commands.PUT else one for op, one in executed),
         ]
 
     return WritePlan(command, answer)
@@ -99,7 +98,7 @@ async def execute_batch(
 ) -> Reply:
     pairs = grammar.plain_puts(arguments, limits.BATCH_OPERATIONS_MAX)
     if pairs is not None:
-        items: list[BatchItem] = [(commands.PUT, pair[0], None, [commands.PUT, [*pair]]) for pair in pairs]
+        items: list[BatchItem] = [(commands.PUT, key, None, (commands.PUT, [key, value])) for key, value in pairs]
     else:
         words = ArgumentReader(arguments)
         items = list(grammar.parse_each("operations", words, _parse_item, limits.BATCH_OPERATIONS_MAX))
@@ -122,11 +121,12 @@ def _parse_item(words: ArgumentReader) -> BatchItem:
 
 
 def _item_reply(position: int, item: BatchItem, outcome: BatchOutcome) -> Reply:
+    kind, key, _, _ = item
     if isinstance(outcome, VaultError):
-        return native_error_reply(outcome, operation=f"operations[{position}]", key=item[1].decode(errors="replace"))
+        return native_error_reply(outcome, operation=f"operations[{position}]", key=key.decode(errors="replace"))
     if not isinstance(outcome, WriteResult):
         return None if outcome is None else [*outcome[:2]]
-    return _ITEM_REPLIES[item[0]](outcome)
+    return _ITEM_REPLIES[kind](outcome)
 
 
 _ITEM_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
@@ -153,7 +153,7 @@ def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = No
     action, argument = arguments[0].upper(), arguments[1]
     if action == b"GRANT":
         command = grant_lease(idempotency_key, grammar.integer("the ttl", argument))
-        return WritePlan(command, lambda result: [result.revision, format_lease(command[1]).encode()])
+        return WritePlan(command, lambda result: [result.revision, format_lease(command.lease).encode()])
     lease_id = parse_lease(argument.decode("latin-1"))
     if action == b"KEEP":
         return WritePlan(commands.lease_keep(lease_id), lambda result: [result.revision, result.body])
@@ -165,6 +165,7 @@ def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = No
 def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
     """Plan VAULT.SESSION. The id of a new session is derived from the idempotency key, if there is one."""
     action, argument = arguments[0].upper(), arguments[1]
+    command: commands.SessionOpen | commands.SessionCommand
     if action == b"OPEN":
         command = open_session(idempotency_key, grammar.integer("the ttl", argument))
     elif action in (b"KEEP", b"CLOSE"):
@@ -172,7 +173,7 @@ def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = 
         command = make(parse_session(argument))
     else:
         raise BadRequest(f"{shown(action)} is none of OPEN, KEEP, CLOSE")
-    return WritePlan(command, lambda result: [result.revision, command[1].hex().encode()])
+    return WritePlan(command, lambda result: [result.revision, command.session.hex().encode()])
 
 
 _command = partial(native_command, writes=True)

@@ -107,7 +107,7 @@ class SubscriberCounts:
         because the functions of `commands` refuse internal keys.
         """
         key = _key(group, self._name)
-        return [commands.DELETE, [key]] if counts is None else [commands.PUT, [key, counts], _TTL_MS, 0]
+        return (commands.DELETE, [key]) if counts is None else (commands.PUT, [key, counts], _TTL_MS, 0)
 
 
 def _group_of(channel: bytes) -> int:

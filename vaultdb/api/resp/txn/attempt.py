@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.api.auth.rights import Rights
@@ -127,14 +127,10 @@ def reply_or_error(handler: Callable[..., Reply], *arguments: TxnBuffer) -> Repl
         return error_reply(refusal)
 
 
-def validation_command(attempt: TxnAttempt) -> commands.Command:
+def validation_command(attempt: TxnAttempt) -> commands.Txn:
     """Return a command that changes nothing, and succeeds if every key is still as it was read."""
-    return [
-        commands.TXN,
-        TxnBuffer(attempt.found, 0, None, attempt.transaction.node.commands_in_use).compares(),
-        [],
-        [],
-    ]
+    compares = TxnBuffer(attempt.found, 0, None, attempt.transaction.node.commands_in_use).compares()
+    return commands.unchecked_txn(compares, [], [])
 
 
 # Transactions with an idempotency key.
@@ -147,29 +143,28 @@ def attempt_key(idempotency_key: IdempotencyKey, attempt: int) -> IdempotencyKey
     return idempotency_key.nth(attempt) if attempt else idempotency_key
 
 
-def with_stored_reply(command: commands.Command, reply: bytes) -> commands.Command:
+def with_stored_reply(command: commands.Txn, reply: bytes) -> commands.Txn:
     """Return the transaction extended so that its result, which is remembered, contains the client's reply."""
-    kind, compares, operations, otherwise = command
-    return [kind, compares, [*operations, *_reply_operations(reply)], otherwise]
+    return command._replace(then=[*command.then, *_reply_operations(reply)])
 
 
-def refusal_command(reply: bytes) -> commands.Command:
+def refusal_command(reply: bytes) -> commands.Txn:
     """Return a command that changes nothing and has `reply` in its result. Its idempotency key then yields this reply,
     even to a transaction that is still in flight.
     """
-    never = [limits.ANSWER_KEY, commands.EXISTS, commands.EQUAL, True]
-    return [commands.TXN, [never], [], _reply_operations(reply)]
+    never = commands.Compare(limits.ANSWER_KEY, commands.EXISTS, commands.EQUAL, True)
+    return commands.unchecked_txn([never], [], _reply_operations(reply))
 
 
 def stored_reply(result: WriteResult) -> EncodedReply | None:
     """Return the reply contained in a result, or None if the attempt had a conflict and did nothing."""
-    if not result.body[1]:
+    if not result.op_results:
         return None
-    *_, (reply, _), _ = result.body[1]
+    *_, (reply, _), _ = result.op_results
     return EncodedReply(reply)
 
 
-def _reply_operations(reply: bytes) -> list[list[Any]]:
+def _reply_operations(reply: bytes) -> list[commands.Op]:
     """Return operations that put `reply` into a transaction's results without leaving a key behind."""
     key = limits.ANSWER_KEY
-    return [[commands.PUT, key, reply], [commands.GET, key], [commands.DELETE, key]]
+    return [(commands.PUT, key, reply), (commands.GET, key), (commands.DELETE, key)]

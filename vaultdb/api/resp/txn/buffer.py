@@ -17,6 +17,7 @@ from vaultdb.api.resp.arguments import parse_integer
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
 from vaultdb.api.resp.replies import OVERFLOW, CommandError, Reply
 from vaultdb.kv import commands, hashes
+from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, FIRST
 
 TOO_LONG = f"ERR string exceeds maximum allowed size ({limits.VALUE_BYTES_MAX} bytes)"
@@ -85,11 +86,11 @@ class TxnBuffer:
         if key in self._changes:
             return self._changes[key]
         found = self._found[key]
-        return None if found is None else BufferedValue(found[0], 0, *found[2:])
+        return None if found is None else BufferedValue(found[VALUE_FIELD], 0, *found[2:])
 
     def value(self, key: bytes) -> bytes | None:
         item = self.get(key) if key in self._changes else self._found[key]
-        return None if item is None else item[0]
+        return None if item is None else item[VALUE_FIELD]
 
     def hash(self, key: bytes) -> hashes.RedisHash | None:
         """Return the key's hash, which is empty if the key is missing, or None if the value is not a hash. Call
@@ -159,7 +160,7 @@ class TxnBuffer:
         """
         if isinstance(plan, ReadPlan):
             return plan.reply_from_results([self._execute_operation(commands.GET, key) for key in plan.keys])
-        if plan.is_conditional:
+        if type(plan.command) is commands.Txn:
             _, compares, _, otherwise = plan.command
             if not all((self.get(key) is not None) is exists for key, _, _, exists in compares):
                 return plan.make_reply(
@@ -188,11 +189,11 @@ class TxnBuffer:
         self._published[channel] = number + 1
         return self.count_subscribers(channel)
 
-    def commit_command(self) -> commands.Command | None:
+    def commit_command(self) -> commands.Txn | None:
         """Return a command that applies the changes if no key that was read has changed since, or None if there are no
         changes. Raises LogTimeNeeded or TooLarge.
         """
-        ops = []
+        ops: list[commands.Op] = []
         for key in self._changes:
             item = self.get(key)
             if item is not None and key in self._renewed and self._commands_version >= COMMANDS_WITH_AUTHORS:
@@ -200,7 +201,7 @@ class TxnBuffer:
             elif item is not None:
                 ops.append(commands.op_put(key, item.value, ttl_ms=self.ttl_ms(item) or 0, lease=item.lease))
             elif key not in self._found or self._found[key] is not None:
-                ops.append([commands.DELETE, key])
+                ops.append((commands.DELETE, key))
         return commands.txn(self.compares(), ops) if ops else None
 
     def compares(self) -> list[commands.Compare]:
@@ -231,16 +232,17 @@ class CommandCall(NamedTuple):
 
 
 def state_of(found: Versioned | None) -> KeyState:
-    return (0,) if found is None else tuple(found[1:])
+    return (0,) if found is None else tuple(found[REVISION_FIELD:])
 
 
 def compare_state(key: bytes, state: KeyState, commands_version: int) -> commands.Compare:
     """Return a comparison that holds if the key is in this state. Before version 4 of the commands, a new deadline came
     with a new revision, so comparing the revision suffices.
     """
-    if commands_version < COMMANDS_WITH_AUTHORS or not state[0]:
-        return [key, commands.REVISION, commands.EQUAL, state[0]]
-    return [key, commands.STATE, commands.EQUAL, list(state)]
+    revision = state[0]
+    if commands_version < COMMANDS_WITH_AUTHORS or not revision:
+        return commands.Compare(key, commands.REVISION, commands.EQUAL, revision)
+    return commands.Compare(key, commands.STATE, commands.EQUAL, list(state))
 
 
 def check_key_and_value(key: bytes, value: bytes) -> None:
@@ -258,6 +260,7 @@ def is_consistent_snapshot(parts: Sequence[ReadValues]) -> bool:
     """
     earliest = min((part.revision for part in parts), default=0)
     return all(
-        part.revision == earliest or all(found is not None and found[1] <= earliest for found in part.found)
+        part.revision == earliest
+        or all(found is not None and found[REVISION_FIELD] <= earliest for found in part.found)
         for part in parts
     )

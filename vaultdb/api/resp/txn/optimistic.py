@@ -46,6 +46,7 @@ from vaultdb.api.resp.txn.attempt import (
 from vaultdb.api.resp.txn.buffer import is_consistent_snapshot, state_of
 from vaultdb.errors import Rejected, Unknown, VaultError
 from vaultdb.kv import commands
+from vaultdb.kv.store import VALUE_FIELD
 
 TRY_AGAIN = "TRYAGAIN"
 """The code of errors that may not recur on a retry. Redis uses it too."""
@@ -74,7 +75,7 @@ class _PendingCommit(NamedTuple):
 
     attempt: TxnAttempt
     replies: list[Reply]
-    command: commands.Command
+    command: commands.Txn
 
 
 class OptimisticExecutor:
@@ -233,7 +234,7 @@ class OptimisticExecutor:
             nonlocal remaining_bytes
             keys = await self._resolve_missing(attempt, missing)
             values = [one for part in await read_all(attempt.transaction.node, keys, STALE) for one in part.found]
-            remaining_bytes -= sum([len(one[0]) for one in values if one is not None])
+            remaining_bytes -= sum([len(one[VALUE_FIELD]) for one in values if one is not None])
             if remaining_bytes < 0:
                 raise CommandError(_TOO_LARGE)
             found = dict(zip(keys, values, strict=True))
@@ -259,7 +260,7 @@ class OptimisticExecutor:
             )
             used_keys = [
                 *attempt.keys,
-                *[operation[1] for operation in commit.command[2]],
+                *[operation[commands.OP_KEY_FIELD] for operation in commit.command.then],
             ]  # includes blind writes
             if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
                 merged.append(commit)
@@ -268,8 +269,8 @@ class OptimisticExecutor:
                 self._commit(*commit)
         try:
             command = commands.txn(
-                [compare for commit in merged for compare in commit.command[1]],
-                [operation for commit in merged for operation in commit.command[2]],
+                [compare for commit in merged for compare in commit.command.compares],
+                [operation for commit in merged for operation in commit.command.then],
             )
         except Rejected:  # there is nothing to merge, or the command is too large
             self._commit_each(merged)
@@ -282,7 +283,7 @@ class OptimisticExecutor:
 
     def _on_merged_commit(self, commits: list[_PendingCommit], outcomes: list[Written]) -> None:
         (outcome,) = outcomes
-        if isinstance(outcome, WriteResult) and outcome.body[0]:
+        if isinstance(outcome, WriteResult) and outcome.succeeded:
             self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
             for attempt, replies, _ in commits:
                 attempt.then(TxnResult(replies, outcome.revision))
@@ -293,7 +294,7 @@ class OptimisticExecutor:
             self._merged_max = max(1, self._merged_max // 2)
             self._commit_each(commits)
 
-    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Command) -> None:
+    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Txn) -> None:
         """Propose the commit of one attempt. The keys of its pub/sub messages are deleted in the same proposal, so that
         no read finds them.
         """
@@ -307,7 +308,7 @@ class OptimisticExecutor:
                 )
                 return
             command = with_stored_reply(command, reply)
-        proposal = [command]
+        proposal: list[commands.Command] = [command]
         if sent := _message_keys(command):
             proposal.append(commands.delete(sent))
         names = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
@@ -319,7 +320,7 @@ class OptimisticExecutor:
             attempt.then(outcome)
         elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
             attempt.then(TxnResult([reply], outcome.revision))
-        elif outcome.body[0]:
+        elif outcome.succeeded:
             attempt.then(TxnResult(replies, outcome.revision))
         else:
             self._retry(attempt)
@@ -368,8 +369,8 @@ def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[byte
     return [key for key in dict.fromkeys(missing) if key not in attempt.found]
 
 
-def _message_keys(command: commands.Command) -> list[bytes]:
-    return [key for kind, key, *_ in command[2] if kind == commands.PUT and key.startswith(MESSAGE_PREFIX)]
+def _message_keys(command: commands.Txn) -> list[bytes]:
+    return [key for kind, key, *_ in command.then if kind == commands.PUT and key.startswith(MESSAGE_PREFIX)]
 
 
 async def read_all(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLevel) -> list[ReadValues]:
@@ -377,7 +378,7 @@ async def read_all(node: KeyAccess, keys: Sequence[bytes], level: ConsistencyLev
     reply.
     """
     parts = await read_parts(node, keys, level, limits.REDIS_ANSWER_BYTES_MAX)
-    sizes_bytes = [0 if found is None else len(found[0]) for part in parts for found in part.found]
+    sizes_bytes = [0 if found is None else len(found[VALUE_FIELD]) for part in parts for found in part.found]
     if len(sizes_bytes) < len(keys) or sum(sizes_bytes) > limits.REDIS_ANSWER_BYTES_MAX:
         raise CommandError(_TOO_LARGE)
     return parts
