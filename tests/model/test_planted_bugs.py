@@ -13,6 +13,7 @@ from tests.model.followers import FOLLOWERS
 from tests.model.readers import READERS
 from tests.model.run import Failure, run
 from tests.model.world import Mismatch
+from tests.model.writes import WRITES
 from vaultdb import Client
 from vaultdb.api.gateway import history
 from vaultdb.api.http.endpoints.history import _versions_response
@@ -48,7 +49,7 @@ BUGS = {
     ),
     "a value that is not kept reads as missing": Bug(
         "http_get_at", history._state_at,
-        "if found.rows else", "if found.rows and type(found.rows[0][1]) is not int else"
+        "if not found.result.rows:", "if not found.result.rows or type(found.result.rows[0][1]) is int:"
     ),
     "a rule keeps one change too few": Bug(
         "get_at", PruneJob._should_remove, "== rule.count > 0", "== rule.count - 1 > 0"
@@ -66,13 +67,15 @@ BUGS = {
     "two unknown states count as equal": Bug(
         "diff", RetainedRangeSearch._difference, " and type(later) is not int", ""
     ),
-    "a diff forgets ttls and leases": Bug("diff", DiffSearch._row, "with_expiry(key, after, self._read_current)", "after"),
+    "a diff forgets ttls and leases": Bug(
+        "diff", DiffSearch._row, "with_expiry(key, after, self._read_current)", "after"
+    ),
     "messages are sorted by channel": Bug(
         "Subscriber", PubSubBroker._deliver, "zip(flat[::2], flat[1::2], strict=True)",
         "sorted(zip(flat[::2], flat[1::2], strict=True))"
     ),
     "a revoked lease counts as expired": Bug(
-        "Keyspace", PubSubBroker._deliver, "by in (TTL_OVER, LEASE_ENDED)", "bool(by)"
+        "Keyspace", PubSubBroker._deliver, "by in (TTL_EXPIRED, LEASE_ENDED)", "bool(by)"
     ),
     "a mirror keeps deleted keys": Bug("Mirror", MirrorState._follow, "self.values.pop(key, None)", "pass"),
     "an increment drops the ttl": Bug("redis_keys", PendingTransaction.increment, "len(versioned) == 4", "False"),
@@ -105,9 +108,17 @@ def find(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> Failure:
 
 
 def test_a_node_that_refuses_all_reads_of_the_past_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    failure = find(Bug("get_at", history._check, "0 <= plan.revision < found.oldest - 1", "True"), monkeypatch)
+    failure = find(Bug("get_at", history._check, "0 <= spec.revision < found.oldest - 1", "True"), monkeypatch)
     assert "the node must still know this" in str(failure)
     assert "python -m tests.model --seed 1 --steps 200 --without get " in str(failure)
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_bug_can_still_be_planted(name: str) -> None:
+    """This notices a changed function without the long test."""
+    bug = BUGS[name]
+    assert inspect.getsource(bug.function).count(bug.right) == 1
+    assert bug.reader in {one.__name__ for one in (*READERS, *FOLLOWERS, *WRITES)}
 
 
 @pytest.mark.long
