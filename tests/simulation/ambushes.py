@@ -13,13 +13,13 @@ from vaultdb.raft.messages import TimeoutNow, VoteResponse
 from vaultdb.runtime.clock import NS_PER_MS
 
 if TYPE_CHECKING:
-    from tests.simulation.nemesis import Nemesis, Surroundings
+    from tests.simulation.nemesis import Nemesis, NemesisTarget
 
 _READ_EVERY_MS = 4
 
 
 class Ambushes:
-    def __init__(self, surroundings: Surroundings, nemesis: Nemesis) -> None:
+    def __init__(self, surroundings: NemesisTarget, nemesis: Nemesis) -> None:
         self._around = surroundings
         self._nemesis = nemesis
         self._world, self._network = surroundings.world, surroundings.network

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.simulation.api import ADMIN
-from tests.simulation.nemesis import Surroundings
+from tests.simulation.nemesis import NemesisTarget
 from tests.simulation.node import Member
 from vaultdb.errors import Busy, ChangeRefused, NotLeader
 from vaultdb.raft.membership import Change, ChangeKind, Membership
@@ -27,7 +27,7 @@ class Administrator:
     for shapes that the api has no words for. Refusals are part of the game.
     """
 
-    def __init__(self, surroundings: Surroundings) -> None:
+    def __init__(self, surroundings: NemesisTarget) -> None:
         self._around = surroundings
         self._world = surroundings.world
         self.is_over = False
