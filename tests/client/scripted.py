@@ -50,7 +50,7 @@ class Cluster:
     def run(self, steps: Steps[Any]) -> Any:
         return run(steps, self)
 
-    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         assert timeout_s > 0
         node = port.node
         if isinstance(request, WatchRequest):

@@ -18,9 +18,9 @@ from vaultdb.client._transport.blocking_connections import BlockingConnection, B
 class Natively(BlockingConnectionPool):
     """Nothing goes another way than over native ports: a call waits for a connection where none is free."""
 
-    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         assert port.cluster or must_be_http(request)
-        return super().ask(port, request, name, timeout_s)
+        return super().send(port, request, name, timeout_s)
 
     def _acquire(self, port: NodePort) -> BlockingConnection | None:
         return super()._acquire(port) or self._connect(port, PATIENCE_S)
@@ -29,13 +29,13 @@ class Natively(BlockingConnectionPool):
 class AsyncNatively(AsyncConnectionPool):
     """The same in an event loop."""
 
-    async def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    async def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         assert port.cluster or must_be_http(request)
         try:
-            return await super().ask(port, request, name, timeout_s)
+            return await super().send(port, request, name, timeout_s)
         except NotConnected:
             await self.line(port, request)
-        return await super().ask(port, request, name, timeout_s)
+        return await super().send(port, request, name, timeout_s)
 
     async def line(self, port: NodePort, request: Request) -> AsyncConnection:
         """A new one for calls of this kind."""
@@ -49,7 +49,7 @@ def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
     """From the first call on, and as if connections to them stood."""
     nodes = client._calls.core.nodes
     asking = BlockingConnectionPool(login=client._calls.core.ports._login)
-    members = asking.ask(nodes.all[0].http, ListMembers(), None, PATIENCE_S).result
+    members = asking.send(nodes.all[0].http, ListMembers(), None, PATIENCE_S).result
     assert isinstance(members, MemberList)
     nodes.update(members)
     for node in nodes.all:

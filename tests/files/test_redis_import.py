@@ -26,10 +26,10 @@ class Source:
     def __init__(self, **answers: Any) -> None:
         self.answers = {"TYPE": b"string", "PTTL": -1, "STRLEN": 1, "GET": b"1", **answers}
 
-    def ask(self, *_request: object) -> Any:
+    def execute(self, *_request: object) -> Any:
         return [b"0", [b"a"]]
 
-    def ask_all(self, requests: Sequence[RedisRequest]) -> list[Any]:
+    def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
         return [self.answers[str(request[0])] for request in requests]
 
 
@@ -37,7 +37,7 @@ class Cluster:
     def __init__(self) -> None:
         self.asked: list[RedisRequest] = []
 
-    def ask_all(self, requests: Sequence[RedisRequest]) -> list[Any]:
+    def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
         self.asked += requests
         return [b"OK"] * len(requests)
 

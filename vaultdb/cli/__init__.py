@@ -1,5 +1,13 @@
-"""The command line: `launcher.py` and the `vaultdb` script. Each command is one function; what it does lives in
-vaultdb.cluster, vaultdb.maintenance and vaultdb.client.
+"""The command line: `launcher.py` and the `vaultdb` script. Each command is one function, which leaves the work to
+vaultdb.client, vaultdb.files, vaultdb.cluster or vaultdb.maintenance.
+
+    program.py                           the table of all commands, which are imported on demand
+    data/, admin/, transfer/             the commands: keys and values, operations, import and export
+    options.py, connection.py            how a command finds its cluster; endpoint_cache.py caches the result
+    console.py, output.py                errors, exit statuses and signals; printing of keys and values
+    durations.py, moments.py, paths.py   types of arguments
+    completion.py, commit.py             shell completion and `--version`
+    first_process.py, auto_rebuild.py    running as PID 1, and the processes of an automatic rebuild
 """
 
 from __future__ import annotations
@@ -16,7 +24,7 @@ __all__ = ["Setting", "cli", "main"]
 
 
 def main(default_config: Path | None = None) -> None:
-    """Entry of the `vaultdb` script and of launcher.py, which passes where its own configuration lies."""
+    """Run the command line. launcher.py passes the path of its own configuration as `default_config`."""
     from vaultdb.cli.first_process import fork_if_pid_1
 
     fork_if_pid_1()

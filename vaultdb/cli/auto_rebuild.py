@@ -1,5 +1,5 @@
-"""The programs with which a node rebuilds itself (vaultdb/supervisor/rebuild.py). Like the command, they ask the
-cluster over HTTP, with the token of this machine.
+"""The entry points of the processes that the supervisor starts to rebuild its node automatically. Like `vaultdb
+rebuild`, they send admin requests over HTTP with this machine's token.
 """
 
 from __future__ import annotations

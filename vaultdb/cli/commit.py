@@ -1,7 +1,7 @@
-"""The commit that this program was made from, for `vaultdb --version`.
+"""Finds the git commit that this program was built from, for `vaultdb --version`.
 
-commit.txt, beside this module, has it in a package (setup.py writes it) and in an archive (`git archive` fills it in).
-A checkout asks git. `python -I vaultdb/cli/commit.py` prints it, for build scripts.
+In a package or archive, it is stored in commit.txt next to this module, by setup.py or `git archive`. In a checkout,
+git is asked. Build scripts can print it with `python -I vaultdb/cli/commit.py`.
 """
 
 from __future__ import annotations
@@ -16,12 +16,14 @@ _GIT_WITHIN_S = 5
 
 
 def commit() -> str:
-    """Its abbreviated hash, with "-dirty" if the checkout has other changes; empty: not known."""
+    """Return the abbreviated commit hash, with "-dirty" if the checkout has uncommitted changes, or "" if it is
+    unknown.
+    """
     stamp = (_ROOT / STAMP).read_text(encoding="ascii").strip()
     if not stamp.startswith(_UNFILLED):
         return stamp
     repository = _ROOT / ".git"
-    if not repository.exists():  # git would look further up, and find somebody else's
+    if not repository.exists():  # git would search the parent directories, and might find an unrelated repository
         return ""
     place = ["git", "--no-optional-locks", f"--git-dir={repository}", f"--work-tree={_ROOT}"]
     describe = ["describe", "--always", "--dirty", "--abbrev=7", "--exclude=*"]

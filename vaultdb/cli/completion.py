@@ -1,4 +1,4 @@
-"""`vaultdb completion`, and the keys that a shell completes."""
+"""The command `completion`, and the completion of keys in a shell."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from vaultdb.errors import VaultError
 
 PROGRAM = "vaultdb"
 VARIABLE = "_VAULTDB_COMPLETE"
-"""By which the scripts ask the program; click's name for it."""
+"""The environment variable through which the shell scripts request completions, named by click's convention."""
 
 _KEYS_MAX = 100
 _TIMEOUT_S = 1.0
-"""So long somebody waits at most who pressed Tab."""
+"""The longest time that a user waits after pressing Tab."""
 
 
 @click.command()
@@ -29,7 +29,7 @@ def completion(context: click.Context, shell: str) -> None:
     fish:
       vaultdb completion fish > ~/.config/fish/completions/vaultdb.fish
     """
-    from click.shell_completion import get_completion_class  # the other commands do without
+    from click.shell_completion import get_completion_class  # imported late, to keep other commands fast
 
     found = get_completion_class(shell)
     assert found is not None
@@ -37,7 +37,7 @@ def completion(context: click.Context, shell: str) -> None:
 
 
 def complete_keys(context: click.Context, _parameter: click.Parameter, prefix: str) -> list[str]:
-    """Those of the cluster that begin so, as whichever node answers has them; none where that is not quick."""
+    """Return the keys that start with `prefix`, by a stale read. Returns none on an error or a timeout."""
     from vaultdb.cli.connection import client_args_for_completion
     from vaultdb.client.blocking import Client
 

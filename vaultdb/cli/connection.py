@@ -1,4 +1,4 @@
-"""How the commands for data reach the cluster, and how they end."""
+"""Connects the data commands to a cluster, and maps their errors to exit statuses."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from vaultdb.net import tokens
 from vaultdb.supervisor.identity import ProcessIdentity
 
 ClientArgs = dict[str, Any]
-"""How a client gets to a cluster, as its arguments."""
+"""The keyword arguments with which a Client connects to a cluster."""
 
 EXIT_NO = 3
-"""There is no such key, or the condition does not hold."""
+"""The exit status if there is no such key, or a condition does not hold."""
 EXIT_UNDECIDED = 4
-"""The write may have happened."""
+"""The exit status if a write may or may not have happened."""
 
 
 def data_command(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Gives a command its `client`, and the options by which that is found."""
+    """Decorate a command: add the connection options, and pass it a `client`."""
 
     @functools.wraps(command)
     def with_client(*args: Any, reach: ClientArgs, timeout_s: float, **others: Any) -> Any:
@@ -41,7 +41,7 @@ def data_command(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Gives a command the `reach` of a cluster and the `timeout_s` for each call, and the options for both."""
+    """Decorate a command: add the connection options, and pass it `reach` (the ClientArgs) and `timeout_s`."""
 
     @functools.wraps(command)
     def with_reach(
@@ -65,7 +65,7 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the options `nodes` and `cacert`, for a machine that has no configuration of the cluster."""
+    """Decorate a command: add --nodes and --cacert, for machines that do not have the cluster's configuration."""
     command = click.option(
         "--cacert",
         metavar="FILE",
@@ -76,7 +76,9 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def explicit_client_args(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClientArgs | None:
-    """Of the nodes that are named, by option or by the environment; None: the configuration tells."""
+    """Return the client arguments if nodes are given by an option or the environment, or None if the configuration
+    decides.
+    """
     from vaultdb.client.environment import nodes_of_environment
 
     if options == ClusterOptions():
@@ -87,7 +89,7 @@ def explicit_client_args(options: ClusterOptions, nodes: str | None, cacert: str
 
 
 def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClientArgs:
-    """Of the nodes that are named, or else of the cluster that every other command finds."""
+    """Return the client arguments for the nodes that are given explicitly, or else for the configured cluster."""
     if (reach := explicit_client_args(options, nodes, cacert)) is not None:
         return reach
     if (endpoints := endpoint_cache.load(options, cacert)) is None:
@@ -101,13 +103,15 @@ def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None)
 
 
 def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
-    """Ask every node of the configuration which of them serve. Raises Unavailable when none answers."""
-    from vaultdb.cluster import discovery  # takes longer to load than all else here takes to run
+    """Query all configured nodes, and cache and return the endpoints of those that serve. Raises Unavailable if none
+    answers.
+    """
+    from vaultdb.cluster import discovery  # imported late: this takes longer than the rest of a command
     from vaultdb.net.tls import CALLER
 
     configuration = options.local_cluster().config
     security = configuration.security
-    tokens.find(security.token_file)  # first: without it no node would tell how it is
+    tokens.find(security.token_file)  # fail early if the token is missing, since no node would report its status
     found = discovery.discover(configuration)
     seen = [one for one in found.nodes if one.answer is not None or one.rejects_token]
     if not seen:
@@ -132,7 +136,7 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
 
 
 def client_args_for_completion(context: click.Context) -> ClientArgs:
-    """The same for a command line that is not whole yet. Raises VaultError."""
+    """Return the client arguments for a partial command line during shell completion. Raises VaultError."""
     given = context.params
     overrides = tuple(given.get("overrides") or ())
     options = ClusterOptions(given.get("config_path"), given.get("data_dir"), overrides)
@@ -140,6 +144,6 @@ def client_args_for_completion(context: click.Context) -> ClientArgs:
 
 
 def exit_with_error(message: str, status: int) -> NoReturn:
-    """With one sentence on standard error."""
+    """Print an error message to standard error, and exit with `status`."""
     click.echo(f"Error: {message}", err=True)
     sys.exit(status)

@@ -1,4 +1,6 @@
-"""How commands speak and end: with one sentence and an exit status, never with a traceback."""
+"""Error and signal handling for commands. A failure ends with a short message and an exit status, never with a
+traceback.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ import click
 from vaultdb.errors import ConfigInvalid, VaultError
 
 EXIT_USAGE = 2
-"""Also click's, for options and arguments that it refuses."""
+"""The exit status for an invalid configuration. click uses the same for invalid options and arguments."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
 _SUMMARY_LENGTH_MAX = 1_000
 _PASSWORD = re.compile(r"(://[^\s:/@]*:)\S+@")
@@ -24,13 +26,15 @@ _NEGATIVE = re.compile(r"-([\d.,]*\d(e[-+]?\d+)?|inf|infinity|nan)", re.IGNORECA
 
 
 def exit_immediately(_number: int, _frame: FrameType | None) -> None:
-    """Where Ctrl-C finds nothing to clean up."""
+    """Exit without cleanup. This is the SIGINT handler while there is nothing to clean up."""
     os._exit(EXIT_INTERRUPTED)
 
 
 @contextlib.contextmanager
 def sigint_handler(handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
-    """Let `handler` have Ctrl-C for a while, unless it is ignored, as under nohup or in the background of a script."""
+    """Install `handler` for SIGINT within the block, unless SIGINT is ignored, as under nohup or in a background
+    job.
+    """
     previous = signal.getsignal(signal.SIGINT)
     if previous == signal.SIG_IGN:
         yield
@@ -44,15 +48,15 @@ def sigint_handler(handler: Callable[[int, FrameType | None], None]) -> Iterator
 
 @contextlib.contextmanager
 def exit_on_termination() -> Iterator[None]:
-    """SIGTERM and SIGHUP end the block as an error does, so that it removes what it has begun. Under nohup SIGHUP stays
-    ignored.
+    """Turn SIGTERM and SIGHUP into SystemExit within the block, so that it can clean up. A signal that is ignored, as
+    under nohup, stays ignored.
     """
     previous = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
     taken = [number for number, handler in previous.items() if handler != signal.SIG_IGN]
 
     def stop(number: int, _frame: FrameType | None) -> None:
         for one in taken:
-            signal.signal(one, signal.SIG_IGN)  # a second one does not break off the cleaning
+            signal.signal(one, signal.SIG_IGN)  # a second signal must not interrupt the cleanup
         sys.exit(128 + number)
 
     for number in taken:
@@ -65,14 +69,14 @@ def exit_on_termination() -> Iterator[None]:
 
 
 def _without_passwords(message: str) -> str:
-    """The message with *** in place of the password of each URL in it."""
+    """Replace the password of each URL in the message with ***."""
     return _PASSWORD.sub(r"\1***@", message)
 
 
 @contextlib.contextmanager
 def report_errors() -> Iterator[None]:
-    """Errors become one sentence on standard error and an exit status: 2 for the configuration, 1 for the rest; Ctrl-C
-    becomes 130 and no sentence.
+    """Turn errors into a message on standard error and an exit status: 2 for an invalid configuration, and 1 otherwise.
+    Ctrl-C exits silently with 130.
     """
     try:
         with sigint_handler(signal.default_int_handler):
@@ -89,7 +93,7 @@ def report_errors() -> Iterator[None]:
     except VaultError as error:
         click.echo(f"Error: {_without_passwords(str(error))}", err=True)
         sys.exit(1)
-    except BrokenPipeError:  # of standard output: nobody reads
+    except BrokenPipeError:  # the reader of standard output is gone
         raise
     except OSError as error:
         click.echo(f"Error: {error.filename}: {error.strerror}" if error.filename else f"Error: {error}", err=True)
@@ -97,7 +101,7 @@ def report_errors() -> Iterator[None]:
 
 
 class DescribedGroup(click.Group):
-    """A click group that lists its commands with the whole first sentence of each; click cuts it."""
+    """A click group whose help lists the whole first sentence of each command, which click would truncate."""
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
         rows = [(name, one.get_short_help_str(_SUMMARY_LENGTH_MAX)) for name, one in sorted(self.commands.items())]
@@ -106,7 +110,7 @@ class DescribedGroup(click.Group):
 
 
 class ErrorReportingGroup(click.Group):
-    """A click group whose commands end with one sentence instead of a traceback."""
+    """A click group that reports the errors of its commands with a message instead of a traceback."""
 
     def invoke(self, ctx: click.Context) -> Any:
         with report_errors():
@@ -114,7 +118,9 @@ class ErrorReportingGroup(click.Group):
 
 
 class DataCommand(click.Command):
-    """One whose arguments are anybody's keys and values: a number below zero is one too, and no option."""
+    """A command whose arguments are arbitrary keys and values. It parses a negative number as an argument rather than
+    an option.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.ignore_unknown_options = any(_NEGATIVE.fullmatch(one) for one in args)
@@ -126,6 +132,6 @@ class DataCommand(click.Command):
 
 
 def echo_if_possible(message: str) -> None:
-    """A cluster does not end because its launcher's output goes to a full disk or to a reader that is gone."""
+    """Print a message and ignore I/O errors, so that a full disk or a closed pipe does not stop the launcher."""
     with contextlib.suppress(OSError):
         click.echo(message)

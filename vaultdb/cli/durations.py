@@ -17,14 +17,14 @@ class Duration(click.ParamType[float]):
     name = "duration"
 
     def __init__(self, unit: str | None = "s", *, minimum_s: float | None = None) -> None:
-        """`unit` applies to a plain number, which is refused if it is None. Without `minimum_s`, any positive duration
-        is accepted.
+        """`unit` applies to a number without a unit; if it is None, such a number is rejected. Without `minimum_s`, any
+        positive duration is accepted.
         """
         self._unit = unit
         self._minimum_s = minimum_s
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Raises UsageError."""
+        """Parse a duration, and return it in seconds. Raises UsageError."""
         text = str(value).strip()
         seconds = self._milliseconds(text) / 1000
         if not math.isfinite(seconds):
@@ -36,7 +36,7 @@ class Duration(click.ParamType[float]):
         return seconds
 
     def _milliseconds(self, text: str) -> float:
-        """NaN if the text is not a duration."""
+        """Parse a duration into milliseconds. Returns NaN if the text is not a duration."""
         if text and (found := _DURATION.fullmatch(text)):
             return sum(float(count) * unit for count, unit in zip(found.groups("0"), _UNITS_MS.values(), strict=True))
         try:

@@ -1,8 +1,8 @@
-"""Remembers for a minute how a command for keys reached its cluster.
+"""Caches the cluster's endpoints in a file for one minute, to speed up data commands.
 
-Reading the configuration and asking every node takes several times as long as a `get`, and scripts call that in loops.
-A node of this machine is remembered together with its supervisor, and used only while that runs: after that, another
-cluster may have its port.
+Loading the configuration and querying every node takes several times as long as a `get`, and scripts run that in loops.
+A node on this machine is cached with the identity of its supervisor, and used only while that process runs, because
+another cluster may take over the port afterwards.
 """
 
 from __future__ import annotations
@@ -29,26 +29,26 @@ _TOKEN_VARIABLE = "VAULTDB_TOKEN"
 
 
 class ClusterEndpoints(NamedTuple):
-    """To a cluster."""
+    """The addresses and credential files that a client needs to connect to a cluster."""
 
     nodes: list[str]
-    """URLs."""
+    """The HTTP URLs of the nodes."""
     cacert: str | None
     cert: tuple[str, str] | None
     token_file: str
 
 
 class DiscoveredNode(NamedTuple):
-    """A node that was found."""
+    """A node that responded during discovery."""
 
     url: str
     host: str
     supervisor: ProcessIdentity | None
-    """None: it is not known to run on this machine."""
+    """The node's supervisor process, or None if it is not known to run on this machine."""
 
 
 def load(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints | None:
-    """The way that was remembered for the same options, if it still leads there."""
+    """Return the cached endpoints for these options, or None if there are none or they are outdated."""
     found = status.read(_path(options, cacert)) or {}
     try:
         is_valid = 0 <= clock.wall_ms() - found["time_ms"] < _VALID_MS and found["stamp"] == _stamp(options)
@@ -62,7 +62,7 @@ def load(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints | None
 def save(
     places: Iterable[DiscoveredNode], endpoints: ClusterEndpoints, options: ClusterOptions, cacert: str | None
 ) -> None:
-    """A failure is none of the command."""
+    """Write the endpoints to the cache. Errors are ignored."""
     nodes = [
         (one.url, one.supervisor and one.supervisor.record())
         for one in places
@@ -83,13 +83,13 @@ def _is_running(supervisor: dict[str, Any]) -> bool:
 
 
 def _stamp(options: ClusterOptions) -> list[Any]:
-    """Of the configuration file, as JSON has it."""
+    """Return the change stamp of the configuration file, in the form that it has after a round trip through JSON."""
     file = options.file()
     return [] if file is None else [one and list(one) for one in file_stamps(str(file))]
 
 
 def _path(options: ClusterOptions, cacert: str | None) -> Path:
-    """Another file for everything else that decides which cluster is found."""
+    """Return the path of the cache file. Its name is a hash of all inputs that decide which cluster is found."""
     variables = sorted(
         item for item in os.environ.items() if item[0].startswith("VAULTDB_") and item[0] != _TOKEN_VARIABLE
     )

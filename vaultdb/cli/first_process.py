@@ -1,7 +1,7 @@
-"""The first process of a container: the kernel gives it every orphan, and ignores signals that it does not handle.
+"""Lets the program run as PID 1 in a container that has no init.
 
-Without an init, the program itself is that process. It then leaves this work to the process that the container began
-with, and goes on in a child.
+PID 1 inherits all orphans, and the kernel drops signals for which it has no handler. So the program forks: the parent
+acts as init, and the child runs the command.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ _FORWARDED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, sign
 
 
 def fork_if_pid_1() -> None:
-    """Return in a process that is not the first one. That one reaps, forwards signals, and ends as its child does."""
+    """If this process is PID 1, fork and return only in the child. The parent reaps orphans, forwards signals, and
+    exits with the child's status.
+    """
     if os.getpid() != 1:
         return
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD, *_FORWARDED})
@@ -23,7 +25,7 @@ def fork_if_pid_1() -> None:
         _run_as_init(child)
     with contextlib.suppress(OSError):  # there is no terminal
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-        os.setpgid(0, 0)  # else Ctrl-C would come twice: from the terminal, and forwarded
+        os.setpgid(0, 0)  # otherwise Ctrl-C would arrive twice: from the terminal, and forwarded
         os.tcsetpgrp(0, os.getpid())
     signal.signal(signal.SIGTTOU, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
@@ -35,7 +37,7 @@ def _run_as_init(child: int) -> None:
         if number != signal.SIGCHLD:
             os.kill(child, number)
             continue
-        while True:  # one signal may stand for several ends
+        while True:  # one SIGCHLD may stand for several children
             pid, status = os.waitpid(-1, os.WNOHANG)
             if pid == child:
                 code = os.waitstatus_to_exitcode(status)

@@ -1,4 +1,4 @@
-"""A revision or a time of day, as people write it for --at, --from and --to."""
+"""Parses the arguments of --at, --from and --to: a revision or a time."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class MomentType(click.ParamType[int | datetime]):
     name = "moment"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int | datetime:
-        """Raises UsageError."""
+        """Parse a revision, or a time, which is returned in UTC. Raises UsageError."""
         text = str(value).strip()
         if text.isdecimal() and text.isascii():
             return int(text)
@@ -55,7 +55,9 @@ def parse_time(text: str, now: datetime) -> datetime:
 
 
 def _zone(name: str) -> tzinfo:
-    """Abbreviations are refused: many are ambiguous, and EST would be an hour off in summer."""
+    """Look up a time zone by name. Abbreviations are rejected: many are ambiguous, and EST would be an hour off in
+    summer.
+    """
     if name.upper() in ("UTC", "GMT"):
         return UTC
     if "/" in name:

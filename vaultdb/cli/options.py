@@ -1,6 +1,6 @@
-"""How every command finds its cluster: --config, --data and --set, as one value.
+"""The options --config, --data and --set, with which every command finds its cluster.
 
-What that takes is loaded when it is asked for: a command that is told where the nodes are is five times as quick.
+The configuration modules are imported on demand, which makes a command with explicit node addresses five times faster.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ if TYPE_CHECKING:
     from vaultdb.health.observations import Observer
 
 LOCAL_CONFIG = command_line.LOCAL_CONFIG
-"""Looked for in the working directory. Where it is missing, defaults.LOCAL is used."""
+"""The default configuration file, relative to the working directory. If it does not exist, the packaged one is used."""
 ADMIN_GRACE_MS = 2_000
-"""Beyond the time in which a node answers by itself."""
+"""The time added to the node's own request timeout to get the timeout of an admin request."""
 
 
 def preload_parts() -> EntryPoints:
-    """Import everything that a node and the monitor need, and keep it out of the garbage collector's sight.
+    """Import everything that a node and the monitor need, and exclude it from garbage collection.
 
-    Done once before the first fork: the processes then share this memory, and a restart imports nothing.
+    This runs once before the first fork, so the processes share that memory, and a restart imports nothing.
     """
-    with sigint_handler(exit_immediately):  # a traceback from the middle of an import helps nobody
+    with sigint_handler(exit_immediately):  # Ctrl-C during an import should not print a traceback
         from monitor.server import run as monitor
         from vaultdb.cli.auto_rebuild import MAINS as OF_REBUILDS
         from vaultdb.cluster.launcher.children import EntryPoints
@@ -53,7 +53,9 @@ def preload_parts() -> EntryPoints:
 
 @dataclass
 class Setting:
-    """Main passes this to the commands: where the configuration is by default, and what nodes are made of."""
+    """The click context object: the default configuration file, and a function that loads the entry points of a node's
+    processes.
+    """
 
     default_config: Path = LOCAL_CONFIG
     parts: Callable[[], EntryPoints] = field(default=preload_parts)
@@ -61,14 +63,14 @@ class Setting:
 
 @dataclass(frozen=True)
 class ClusterOptions:
-    """The three options as they were given."""
+    """The values of --config, --data and --set."""
 
     config_path: str | None = None
     data_dir: str | None = None
     overrides: tuple[str, ...] = ()
 
     def load(self, nodes_max: int | None = None) -> tuple[Config, Path]:
-        """The configuration with the options applied, and the file it came from."""
+        """Load the configuration with the options applied, and return it with the path of its file."""
         from vaultdb import config
         from vaultdb.cluster import defaults
 
@@ -79,34 +81,35 @@ class ClusterOptions:
         return config.load(path, overrides=self.overrides, nodes_max=nodes_max, data_dir=data_path), path.resolve()
 
     def file(self) -> Path | None:
-        """The configuration file; None: that of the package."""
+        """Return the path of the configuration file, or None if the packaged default applies."""
         if self.config_path:
             return Path(self.config_path)
         path: Path = click.get_current_context().obj.default_config
         return path if os.path.lexists(path) else None
 
     def cluster(self) -> RunningCluster:
-        """The cluster as this machine knows it."""
+        """Return the cluster as it is recorded in this machine's data directory."""
         from vaultdb.cluster import record
 
         return record.find(self.load()[0])
 
     def local_cluster(self) -> RunningCluster:
-        """The cluster with those of its nodes that joined it on this machine, and are in no configuration."""
+        """Like `cluster`, but include the nodes that joined on this machine and are not in the configuration."""
         from vaultdb.cluster import discovery
 
         cluster = self.cluster()
         return replace(cluster, config=discovery.with_joined(cluster.config))
 
     def connect(self) -> tuple[Config, ClusterAdmin]:
-        """The configuration with all members of the cluster, and where to ask it, whichever nodes of the file are
-        left.
+        """Discover the cluster's current members, and return a configuration that lists them, and an admin client. This
+        works even if some configured nodes have been removed.
         """
         from vaultdb.cluster import discovery
         from vaultdb.net import tokens
 
         config = self.local_cluster().config
-        tokens.find(config.security.token_file)  # raises here: without it no node would tell how it is
+        # fail early if the token is missing, since no node would report its status
+        tokens.find(config.security.token_file)
         found, addresses = discovery.endpoints(config)
         return found, admin_of(found, addresses)
 
@@ -116,11 +119,11 @@ class ClusterOptions:
         return tuple(word for name, value in given if value for word in (name, value))
 
     def command_line(self, command: str) -> str:
-        """One that finds the same cluster."""
+        """Return a shell command line that runs `command` with the same cluster options."""
         return f"{program()} {shlex.join([command, *self._arguments])}"
 
     def observer(self, config: Config) -> Observer:
-        """This program, as the judge of health speaks of it."""
+        """Describe this invocation to the health checks, which use it to suggest commands."""
         from vaultdb.health.observations import Observer
         from vaultdb.net import tokens
         from vaultdb.runtime import service
@@ -132,7 +135,7 @@ class ClusterOptions:
 
 
 def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the three options to a command, which gets them as `options`."""
+    """Decorate a command: add --config, --data and --set, and pass them to it as `options`."""
 
     @functools.wraps(command)
     def with_options(
@@ -161,7 +164,7 @@ def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def find_node(configuration: Config, wanted: str) -> NodeConfig:
-    """By name or by id. Raises Unavailable."""
+    """Find a node of the configuration by name or id. Raises Unavailable."""
     for address in configuration.nodes:
         if wanted in (address.name, str(address.id)):
             return configuration.node(address.id)
@@ -170,7 +173,7 @@ def find_node(configuration: Config, wanted: str) -> NodeConfig:
 
 
 def admin_of(configuration: Config, addresses: list[tuple[str, int]] | None = None) -> ClusterAdmin:
-    """For the nodes of the configuration, or those at `addresses`."""
+    """Create an admin client for `addresses`, or by default for all configured nodes."""
     from vaultdb.client.admin import ClusterAdmin
     from vaultdb.net import tokens
     from vaultdb.net.tls import trust_of

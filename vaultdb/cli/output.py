@@ -1,4 +1,4 @@
-"""How commands show keys and values: to people, to other programs, and as they are."""
+"""Prints keys and values: escaped for terminals, as JSON, or as raw bytes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ def is_terminal() -> bool:
 
 
 def printable(value: bytes, *, keep: str = "") -> str:
-    """Text that a terminal may show: control characters but those to `keep`, and what is no UTF-8, are escaped."""
+    """Decode bytes for display on a terminal. Invalid UTF-8 is escaped, and so are control characters other than those
+    in `keep`.
+    """
     text = value.decode(errors="backslashreplace")
     if text.isprintable():
         return text
@@ -27,13 +29,15 @@ def printable(value: bytes, *, keep: str = "") -> str:
 
 
 def format_log_line(line: str) -> str:
-    """A line of a log as people read it: when, how bad, what, and then the rest. What is no JSON stays."""
+    """Format a JSON log line for reading: time, level, event, and then the other fields. Any other line is returned
+    unchanged.
+    """
     try:
         fields = json.loads(line)
         when, level, event = (fields.pop(name) for name in ("timestamp", "level", "event"))
     except (ValueError, KeyError, TypeError, AttributeError):
         return line
-    for name in ("node", "process"):  # the command tells the first, and `component` the second
+    for name in ("node", "process"):  # redundant: the command prints the node, and `component` implies the process
         fields.pop(name, None)
     rest = [f"{name}={one if isinstance(one, str) else json.dumps(one)}" for name, one in fields.items()]
     return printable(f"{when[:19]}Z {level:7} {event}  {' '.join(rest)}".rstrip().encode(errors="backslashreplace"))
@@ -44,7 +48,7 @@ def _escaped(character: str) -> str:
 
 
 def document(key: str, value: bytes | None, **others: Any) -> dict[str, Any]:
-    """As the server has it: `value` is text, `value_base64` other bytes."""
+    """Return a key and value in the JSON form of the HTTP API: text in `value`, or other bytes in `value_base64`."""
     if value is None:
         return {"key": key, **others}
     try:
@@ -58,7 +62,7 @@ def print_json(data: Any) -> None:
 
 
 def print_bytes(value: bytes) -> None:
-    """To a pipe or a file exactly; to a terminal so that it does no harm there."""
+    """Write bytes to standard output: unchanged to a pipe or file, and escaped to a terminal."""
     if is_terminal():
         click.echo(printable(value, keep="\n\t"), nl=False)
     else:
@@ -66,13 +70,13 @@ def print_bytes(value: bytes) -> None:
 
 
 def check_output_options(*, as_json: bool, as_hex: bool) -> None:
-    """Raises UsageError."""
+    """Raise UsageError if both --json and --hex are given."""
     if as_json and as_hex:
         raise click.UsageError("--json and --hex cannot be combined: JSON shows bytes that are not text in base64")
 
 
 def from_hex(text: bytes) -> bytes:
-    """Of digits with or without spaces, line ends and 0x. Raises UsageError."""
+    """Parse hexadecimal digits, which may have whitespace and the prefix 0x. Raises UsageError."""
     digits = text.strip()
     try:
         return bytes.fromhex(digits.removeprefix(b"0x").decode())
@@ -86,7 +90,7 @@ def format_entry(key: str, value: bytes | None, *, as_hex: bool = False) -> str:
 
 
 def print_table(entries: Iterable[Entry[bytes]], *, as_hex: bool = False) -> None:
-    from rich.console import Console  # a pipe does not need it
+    from rich.console import Console  # imported late, because output to a pipe does not need it
     from rich.table import Table
     from rich.text import Text
 
@@ -101,7 +105,7 @@ def print_table(entries: Iterable[Entry[bytes]], *, as_hex: bool = False) -> Non
 
 
 def print_event(event: Event[bytes], *, as_json: bool, as_hex: bool) -> None:
-    """One line for each key; of JSON, one for the event."""
+    """Print a watch event: one line per key, or one line of JSON for the whole event."""
     if as_json:
         changes = [
             document(key, value, **({"deleted": True} if key in event.deleted else {}))

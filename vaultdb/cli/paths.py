@@ -30,4 +30,4 @@ class LocalPath(click.Path):
 
 PATH = LocalPath(path_type=Path)
 PATH_TEXT = LocalPath(readable=False)
-"""Keeps the text as it was typed, and leaves all other checks to the command."""
+"""Like PATH, but keeps the argument as a string and leaves all other checks to the command."""

@@ -1,4 +1,4 @@
-"""The `vaultdb` program: all commands in one group, each loaded when it is used or described."""
+"""The `vaultdb` program: a group of all commands, each of which is imported on demand."""
 
 from __future__ import annotations
 
@@ -77,14 +77,16 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "completion": ("completion", "Print a script for completion in SHELL."),
     },
 }
-"""The commands as `vaultdb --help` shows them: the module of each, and the first sentence of its own help."""
+"""The commands by section of `vaultdb --help`. Each has its module below vaultdb.cli, and the first sentence of its
+help.
+"""
 _MODULES = {name: module for section in SECTIONS.values() for name, (module, _) in section.items()}
 
 
 _SYNONYMS = {"set": "put", "delete": "del", "rm": "del", "keys": "scan", "list": "scan", "ls": "scan"}
-"""What other stores and shells call some of them."""
+"""Command names from other stores and shells, and the command to suggest for each."""
 _NEED_LINUX = ("start", "stop", "restart", "kill", "demo", "doctor", "node", "monitor", "restore", "rebuild", "recover")
-"""These run the processes of a node, or write its data."""
+"""The commands that run a node's processes or write its data, and therefore need Linux."""
 
 
 def _check_system(command: str) -> None:
@@ -93,7 +95,9 @@ def _check_system(command: str) -> None:
 
 
 class LazyGroup(ErrorReportingGroup):
-    """Loads the module of a command when that is used: scripts call some of them in loops."""
+    """A group that imports a command's module only when the command is used. Start-up time matters, because scripts run
+    commands in loops.
+    """
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
         return list(_MODULES)
@@ -125,7 +129,7 @@ class LazyGroup(ErrorReportingGroup):
 
 
 def _show_version(context: click.Context, _: click.Parameter, is_asked: bool) -> None:
-    """With the commit, and whether the modules are compiled (packaging/compiled.py)."""
+    """Print the version, the commit, and whether the modules are compiled (packaging/compiled.py), and exit."""
     if not is_asked or context.resilient_parsing:
         return
     from vaultdb.cli.commit import commit

@@ -1,6 +1,17 @@
-"""The client library: `Client` and `AsyncClient`, with the types that they use (docs/client.md).
+"""The client library: `Client` and `AsyncClient`, and the types that they use (docs/client.md).
 
-Everything is loaded when it is first used: the commands import this package for the administration alone.
+    blocking.py, asynchronous.py   the two clients; base.py has what they share
+    values.py, codecs.py           results, and the conversion of values to bytes
+    expressions.py, batches.py     transactions and explicit batches
+    locks.py, mirrors.py           leases, locks, and local copies of a range
+    environment.py, times.py       default addresses, and time zones
+    admin.py                       ClusterAdmin: members, tokens and backups
+    node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
+
+A call passes through three private packages: `_batching` combines it with concurrent calls, `_core` chooses a node and
+retries, and `_transport` sends the bytes.
+
+The public names are imported on first use, so that a command that needs only `admin` starts quickly.
 """
 
 from __future__ import annotations
@@ -66,7 +77,9 @@ _MODULES = {
 
 
 def _missing_package_message(package: str | None) -> str:
-    """Explains a missing package to users who run a program beside a checkout with the system's Python."""
+    """Return the error message for a missing dependency. Users meet it if they run a program next to a checkout with
+    the system's Python.
+    """
     advice = (
         "install the wheel of vaultdb-client, or use .venv/bin/python of a checkout, which `python3 launcher.py` makes"
     )

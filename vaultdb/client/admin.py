@@ -1,20 +1,21 @@
-"""A simple blocking client for commands that query or change the members of a cluster, over HTTP.
+"""A blocking HTTP client for administration: members, tokens, roles and backups.
 
-The nodes are asked one after the other until one answers. A change is only sent to the next node if the previous one
-cannot have carried it out.
+The nodes are tried in order until one answers. A change is sent to the next node only if the previous one cannot have
+executed it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
 from collections.abc import Sequence
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from vaultdb import limits
+from vaultdb.client._transport.error_decoder import decode_http_error
+from vaultdb.client.node_http import NodeHttpClient
 from vaultdb.errors import (
-    REJECTIONS,
     ConfigInvalid,
     Forbidden,
     NotFound,
@@ -24,13 +25,13 @@ from vaultdb.errors import (
     Unknown,
     VaultError,
 )
-from vaultdb.net import hosts, tls, tokens
+from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import Trust
 
 Document = dict[str, Any]
 
 _BACKUP_RESPONSE_TIMEOUT_S = 630.0
-"""A node answers once it has a checkpoint, for which it allows ten minutes."""
+"""A node responds once it has made a checkpoint, for which it allows ten minutes."""
 _BACKUP_READ_TIMEOUT_S = 60.0
 _VERSION_PATH = "/cluster/version"
 _TOKENS_PATH = "/auth/tokens"
@@ -38,23 +39,26 @@ _ROLES_PATH = "/auth/roles"
 
 
 class ClusterAdmin:
-    """Every method raises Unavailable if no node answers, a Rejected with the cluster's reason if it refuses, and
-    Unknown for a change that may have happened.
+    """Sends admin requests to a cluster.
+
+    Every method raises Unavailable if no node answers, a subclass of Rejected with the cluster's reason if the request
+    is refused, and Unknown if a change may or may not have happened.
     """
 
     def __init__(
         self, addresses: Sequence[tuple[str, int]], *, timeout_s: float, trust: Trust | None = None, token: str = ""
     ) -> None:
         """`addresses` are the hosts and HTTP ports of nodes. `timeout_s` applies to each node, and should be longer
-        than a node needs itself. `trust` is None if the nodes do not speak TLS.
+        than the node's own request timeout. `trust` is None if the nodes do not use TLS.
         """
         self._trust = trust
-        self._headers = {"Connection": "close", **tokens.headers(tokens.checked(token))}
+        self._token = tokens.checked(token)
+        self._headers = [("Connection", "close")]
         self._addresses = addresses
         self._timeout_s = timeout_s
 
     def members(self, *, stale: bool = False) -> Document:
-        """The members as the leader knows them or, with `stale`, as the node that answers does."""
+        """Return the members as the leader knows them or, with `stale`, as the responding node does."""
         return self._request_any("GET", f"/cluster/members{'?consistency=stale' if stale else ''}")
 
     def change(self, *changes: Document) -> Document:
@@ -66,7 +70,7 @@ class ClusterAdmin:
         return self._request_any("POST", "/cluster/leader", {} if member is None else {"id": member})
 
     def version(self) -> Document:
-        """The versions of the formats that nodes share: those in use, and those that each member understands."""
+        """Return the format versions that are in use, and those that each member supports."""
         return self._request_any("GET", _VERSION_PATH)
 
     def upgrade(self) -> Document:
@@ -76,26 +80,26 @@ class ClusterAdmin:
         return self._request_any("POST", _VERSION_PATH, {})
 
     def set_log_level(self, level: str) -> Document:
-        """Change what the node that answers logs. Returns {"level": level, "configured": level}."""
+        """Set the log level of the responding node. Returns {"level": level, "configured": level}."""
         return self._request_any("PUT", "/log-level", {"level": level})
 
     def digest(self) -> Document:
-        """The digest of the data on the node that answers, with the index and revision up to which it has applied."""
+        """Return the digest of the responding node's data, with its applied index and revision."""
         return self._request_any("GET", "/digest")
 
     def tokens(self) -> Document:
-        """The tokens of the cluster, without their text."""
+        """List the cluster's tokens, without their secrets."""
         return self._request_any("GET", _TOKENS_PATH)
 
     def create_token(self, wanted: Document) -> Document:
-        """Create a token. Its text is in "token", and cannot be retrieved later."""
+        """Create a token. The secret is in the field "token" of the result, and cannot be retrieved later."""
         return self._request_any("POST", _TOKENS_PATH, wanted)
 
     def revoke_token(self, name: str) -> Document:
         return self._request_any("DELETE", f"{_TOKENS_PATH}/{quote(name, safe='')}")
 
     def roles(self) -> Document:
-        """The roles of the cluster."""
+        """List the cluster's roles."""
         return self._request_any("GET", _ROLES_PATH)
 
     def set_role(self, name: str, rights: Document) -> Document:
@@ -106,9 +110,10 @@ class ClusterAdmin:
         return self._request_any("DELETE", f"{_ROLES_PATH}/{quote(name, safe='')}")
 
     def backup(self) -> http.client.HTTPResponse:
-        """Begin a backup, from the first node that can serve reads, preferably a follower that has caught up. The
-        response is a tar of `length` bytes, to be read and closed. Reading raises OSError, or ends early, if the
-        connection breaks.
+        """Start a backup on the first node that can serve reads, preferably a follower that has caught up.
+
+        The response is a tar archive of `length` bytes, which the caller must read and close. If the connection breaks,
+        reading raises OSError or ends early.
         """
         failures: list[VaultError] = []
         for host, port in self._followers_first():
@@ -123,19 +128,21 @@ class ClusterAdmin:
         raise Unavailable("no node makes a backup now: " + "; ".join(map(str, failures)))
 
     def backup_here(self) -> http.client.HTTPResponse:
-        """Begin a backup of what a single node has applied, without asking a leader. This object must have been made
-        for that node only.
+        """Start a backup of what one node has applied, without consulting a leader. This object must have exactly one
+        address.
         """
         [(host, port)] = self._addresses
         return self._begin_backup(host, port, "?consistency=stale")
 
     def _followers_first(self) -> Sequence[tuple[str, int]]:
-        """The followers that have caught up, then the leader, which is busy enough, then the other nodes."""
+        """Return the addresses in order of preference: caught-up followers, then the leader (which is busier), then the
+        other nodes.
+        """
         if len(self._addresses) == 1:
             return self._addresses
         try:
             document = self.members()
-        except VaultError:  # each node is asked later whether it serves
+        except VaultError:  # `backup` checks each node anyway
             return self._addresses
         order = {
             (row["host"], row["http_port"]): 1 if row["id"] == document["leader"] else 0
@@ -145,21 +152,17 @@ class ClusterAdmin:
         return sorted(self._addresses, key=lambda address: order.get(address, 2))
 
     def _begin_backup(self, host: str, port: int, query: str = "") -> http.client.HTTPResponse:
-        connection = tls.connection(host, port, self._trust, _BACKUP_RESPONSE_TIMEOUT_S)
+        node = NodeHttpClient(host, port, timeout_s=_BACKUP_RESPONSE_TIMEOUT_S, trust=self._trust, token=self._token)
         try:
-            connection.connect()
-            socket = connection.sock
-            connection.request("POST", f"/cluster/backup{query}", headers=self._headers)
-            response = connection.getresponse()
-            socket.settimeout(_BACKUP_READ_TIMEOUT_S)
-            if response.status == 200 and response.length is not None:
-                return response
-            problem = json.loads(response.read(limits.MIB))
-        except (OSError, http.client.HTTPException, ValueError) as error:
-            raise NotReached(f"{hosts.with_port(host, port)} did not begin a backup: {error}") from error
-        finally:
-            connection.close()  # a returned response keeps the socket
-        raise error_of(response.status, problem if isinstance(problem, dict) else {})
+            stream = node.stream("POST", f"/cluster/backup{query}", read_timeout_s=_BACKUP_READ_TIMEOUT_S)
+        except VaultError as error:
+            if error.is_answer:
+                raise
+            raise NotReached(f"{node.address} did not begin a backup: {error.__cause__ or error}") from error
+        if stream.length is None:
+            stream.close()
+            raise NotReached(f"{node.address} did not begin a backup: the response has no length")
+        return stream
 
     def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:
         failures: list[Unavailable] = []
@@ -172,7 +175,7 @@ class ClusterAdmin:
                 if path != _VERSION_PATH:
                     raise
                 failures.append(NotReached(f"{hosts.with_port(host, port)} runs a release that cannot tell"))
-        # Prefer the last node that answered, which has waited for a leader, to those that could not be reached.
+        # An error from a node that answered says more than a connection failure, so prefer the last of those.
         answered = [error for error in failures if not isinstance(error, NotReached)]
         if answered:
             raise answered[-1]
@@ -185,36 +188,32 @@ class ClusterAdmin:
         )
 
     def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
-        address = hosts.with_port(host, port)
-        connection = tls.connection(host, port, self._trust, self._timeout_s)
+        """Send a request to one node. Raises NotReached if it is safe to try another node instead."""
+        node = NodeHttpClient(host, port, timeout_s=self._timeout_s, trust=self._trust, token=self._token)
+        unanswered = NotReached if method == "GET" else Unknown
         try:
-            try:
-                connection.connect()
-            except OSError as error:
-                raise NotReached(f"{address} cannot be reached: {tls.reason(error)}") from error
-            sent = None if body is None else json.dumps(body).encode()
-            try:
-                connection.request(method, path, sent, self._headers)
-                response = connection.getresponse()
-                answer = json.loads(response.read(limits.MESSAGE_BYTES_MAX))
-            except (OSError, http.client.HTTPException, ValueError) as error:
-                message = f"{address} did not answer: {error}"
-                raise Unknown(message) if method != "GET" else NotReached(message) from error
-        finally:
-            connection.close()
-        if not isinstance(answer, dict) or (300 <= response.status < 500 and "outcome" not in answer):
-            raise NotReached(f"{address} is not a node of VaultDB: HTTP status {response.status}")
+            with contextlib.closing(node):
+                response = node.request(method, path, b"" if body is None else json.dumps(body).encode(), self._headers)
+        except Unavailable as error:
+            raise NotReached(str(error)) from error
+        except Unknown as error:
+            raise unanswered(f"{node.address} did not answer: {error.__cause__ or error}") from error
+        document = response.document()
+        if document is None:
+            raise unanswered(f"{node.address} did not answer: HTTP status {response.status} without a JSON object")
+        if 300 <= response.status < 500 and "outcome" not in document:
+            raise NotReached(f"{node.address} is not a node of VaultDB: HTTP status {response.status}")
         if response.status not in (200, 201):
-            raise error_of(response.status, answer)
-        return answer
+            raise response.error()
+        return document
 
 
 class NotReached(Unavailable):
-    """This node did not answer. Another one may."""
+    """A node could not be reached or did not respond, so the request can be sent to another one."""
 
 
 def address_of(url: str) -> tuple[str, int]:
-    """The host and port of a URL such as http://host:port or https://host:port. Raises ConfigInvalid."""
+    """Return the host and port of a URL such as http://host:port or https://host:port. Raises ConfigInvalid."""
     shown = "a URL with a user name or password" if "@" in url else repr(url)
     invalid = ConfigInvalid("the URL of a node", [f"{shown} is not of the form http://host:port"])
     try:
@@ -231,9 +230,5 @@ def address_of(url: str) -> tuple[str, int]:
 
 
 def error_of(status: int, problem: Document) -> VaultError:
-    """The error that the node answered with."""
-    message = str(problem.get("detail") or f"HTTP status {status}")
-    if problem.get("outcome") != "rejected":
-        return Unknown(message)
-    code = str(problem.get("code"))
-    return REJECTIONS.get(code, Rejected)(message)
+    """Return the exception for an error response with this status and JSON body."""
+    return decode_http_error(status, {"outcome": "unknown", **problem})

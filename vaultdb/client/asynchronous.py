@@ -1,4 +1,4 @@
-"""The client for event loops."""
+"""AsyncClient, the client for asyncio programs."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ L = TypeVar("L", bound=Lease)
 
 
 class AsyncClient(BaseClient[V]):
-    """The same as Client, for asyncio. The methods are described in detail there.
+    """The asyncio version of Client, whose methods are documented in more detail.
 
-    Calls that are made at the same time are sent together. An object can be used in several event loops, one after
-    another, as in notebooks.
+    Concurrent calls are batched automatically. An instance can be used in several event loops one after another, as in
+    notebooks.
     """
 
     _Pool = AsyncConnectionPool
@@ -44,7 +44,7 @@ class AsyncClient(BaseClient[V]):
     def using(
         self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: float | None = None
     ) -> AsyncClient[Any]:
-        """A client with other options and the same connections."""
+        """Return a client with different options that shares this client's connections."""
         return self._with_options(codec, read, timeout_s)
 
     async def close(self) -> None:
@@ -63,18 +63,18 @@ class AsyncClient(BaseClient[V]):
     # Reading.
 
     async def get(self, key: str, *, read: Read | None = None) -> V | None:
-        """The value of a key, or None if it does not exist."""
+        """Return the value of a key, or None if the key does not exist."""
         request = self._calls.get(key, read)
         return self._calls.value(request, await self._submit(request))
 
     async def entry(self, key: str, *, read: Read | None = None) -> Entry[V]:
-        """The value with its revision."""
+        """Return the value of a key together with its revision."""
         request = self._calls.get(key, read, with_revision=True)
         (found,) = await self._submit(request)
         return self._calls.entry(key, found)
 
     async def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
-        """The values of those keys that exist."""
+        """Return the values of those keys that exist, by key."""
         request = self._calls.get_many(keys, read)
         if not request.keys:
             return {}
@@ -91,11 +91,11 @@ class AsyncClient(BaseClient[V]):
         keys_only: bool = False,
         read: Read | None = None,
     ) -> AsyncScanIterator[V]:
-        """The entries of a range, in key order and as they were at one moment."""
+        """Iterate over the entries of a range in key order, all as of one revision."""
         return AsyncScanIterator(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
 
     async def snapshot(self, prefix: str | None = None, *, start: str = "", end: str = "") -> Snapshot[V]:
-        """A whole range at one revision, as a dictionary."""
+        """Read a whole range at one revision."""
         return await self._run(self._calls.snapshot(range_of(prefix, start, end)))
 
     def watch(
@@ -108,9 +108,9 @@ class AsyncClient(BaseClient[V]):
         from_revision: int | None = None,
         conflate: bool = False,
     ) -> AsyncWatchIterator[V]:
-        """Every change in a range, in order, without duplicates or gaps, and without an end.
+        """Iterate over every change in a range, in order and without duplicates or gaps, until the watch is closed.
 
-        With `async with` the watch begins there, and otherwise when the first event is requested.
+        The watch starts on entering `async with`, or else when the first event is requested.
         """
         watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
         return AsyncWatchIterator(self, watcher)
@@ -125,8 +125,10 @@ class AsyncClient(BaseClient[V]):
         on_change: Callable[[Event[V]], object] | None = None,
         max_staleness_s: float | None = None,
     ) -> AsyncIterator[Mirror[V]]:
-        """A range of keys as a dictionary that is kept up to date. `on_change` is called in the event loop. If it is
-        asynchronous, it is awaited before the next change is applied, and cancelled at the end of the `with`.
+        """Provide a read-only dictionary of a range that is kept up to date.
+
+        `on_change` is called in the event loop. If it is asynchronous, it is awaited before the next change is applied,
+        and cancelled at the end of the `with`.
         """
         copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_async("on_change", on_change))
         await self._run(copy.load())
@@ -142,14 +144,14 @@ class AsyncClient(BaseClient[V]):
         finally:
             task.cancel()
 
-    # The past.
+    # History.
 
     def at(self, moment: Moment) -> AsyncHistoricalView[V]:
-        """The state at an earlier revision, or at a time of day (a datetime)."""
+        """Return a read-only view of the store at an earlier revision or time (a datetime)."""
         return AsyncHistoricalView(self, moment)
 
     async def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
-        """The changes of a key, the last one first, as far as they are kept."""
+        """Return the retained changes of a key, newest first."""
         return await self._run(HistoryCalls(self._calls, read).history(key, limit))
 
     async def diff(
@@ -162,21 +164,21 @@ class AsyncClient(BaseClient[V]):
         to_revision: Moment | None = None,
         read: Read | None = None,
     ) -> list[Difference[V]]:
-        """The keys of a range that differ between two revisions, in key order. The later one is the current one, unless
-        `to_revision` names another. Both may be times.
+        """Return the keys of a range that differ between two revisions or times, in key order. `to_revision` defaults
+        to the current revision.
         """
         span = range_of(prefix, start, end)
         return await self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
 
-    # What is kept of the past.
+    # Retention of history.
 
     async def retention(self) -> list[RetentionRule]:
-        """The rules about how much of the past is kept."""
+        """Return the rules that decide how much history is kept."""
         return await self._run(retention.rules(self._calls))
 
     async def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
-        """Keep the changes of all keys that begin with `prefix`, from now on: all of them, or those that are at most
-        `age_s` old and among the last `count` of their key.
+        """From now on, keep the history of all keys that begin with `prefix`. `age_s` limits the age of the kept
+        changes, and `count` their number per key. Without either, all are kept.
         """
         await self._run(retention.set_rule(self._calls, prefix, age_s, count))
 
@@ -185,7 +187,7 @@ class AsyncClient(BaseClient[V]):
         await self._run(retention.remove_rule(self._calls, prefix))
 
     async def purge(self, key: str) -> None:
-        """Erase all earlier values of a key from its past. Its present value stays."""
+        """Erase all earlier values of a key from its history. The current value stays."""
         await self._run(retention.purge(self._calls, key))
 
     # Writing.
@@ -225,22 +227,24 @@ class AsyncClient(BaseClient[V]):
         otherwise: Iterable[Operation] | Operation = (),
         once: bool = True,
     ) -> Outcome:
-        """Carry out all of `then` if every comparison holds, and otherwise all of `otherwise`, as one step."""
+        """Atomically execute `then` if every comparison holds, and `otherwise` if not."""
         return await self._run(self._calls.txn(compare, then, otherwise, once))
 
     # Leases, locks and elections.
 
     @asynccontextmanager
     async def batch(self) -> AsyncIterator[BatchBuilder[V]]:
-        """Collects operations and sends them together at the end of the `with`, each with an outcome of its own."""
+        """Collect operations, and send them together at the end of the `with`. Each succeeds or fails independently."""
         operations = BatchBuilder(self._calls)
         yield operations
         await self._run(operations.send())
 
     @asynccontextmanager
     async def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> AsyncIterator[Lease]:
-        """A lease that is kept alive until the end of the `with`. `on_lost` is called in the event loop. If it is
-        asynchronous, it is awaited. The end of the `with` does not cancel it, and waits for it for up to `ttl_s`.
+        """Create a lease, and keep it alive until the end of the `with`.
+
+        `on_lost` is called in the event loop, and awaited if it is asynchronous. The end of the `with` does not cancel
+        it, but waits for it for up to `ttl_s`.
         """
         on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
@@ -256,7 +260,7 @@ class AsyncClient(BaseClient[V]):
         owner: str | None = None,
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
-        """A lock that only one holder can have at a time. Waits for it, at most `wait_s`, and then raises Taken."""
+        """Acquire an exclusive lock for the duration of the `with`. Raises Taken if it is not free within `wait_s`."""
         on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
             yield lock
@@ -271,7 +275,7 @@ class AsyncClient(BaseClient[V]):
         wait_s: float | None = None,
         on_lost: OnLost | None = None,
     ) -> AsyncIterator[Lock]:
-        """Waits until `candidate` is the leader, and steps down at the end of the `with`."""
+        """Wait until `candidate` is elected leader, and step down at the end of the `with`."""
         on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._keep_alive(
             acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)
@@ -301,8 +305,8 @@ class AsyncClient(BaseClient[V]):
 
 
 class AsyncHistoricalView(Generic[V]):
-    """Reads keys as they were at an earlier revision. Raises Compacted for what is no longer kept; `about` of the
-    error has the `oldest_revision` that is.
+    """Reads keys as they were at an earlier revision. Raises Compacted if that state is no longer kept; the error's
+    `about["oldest_revision"]` is the oldest one available.
     """
 
     def __init__(self, client: AsyncClient[V], moment: Moment) -> None:
@@ -310,15 +314,15 @@ class AsyncHistoricalView(Generic[V]):
         self._moment = moment
 
     async def get(self, key: str) -> V | None:
-        """The value of a key, or None if it did not exist."""
+        """Return the value of a key, or None if the key did not exist."""
         return (await self.entry(key)).value
 
     async def entry(self, key: str) -> Entry[V]:
-        """The value with its revision."""
+        """Return the value of a key together with its revision."""
         return await self._client._run(HistoryCalls(self._client._calls).entry(key, self._moment))
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
-        """The values of those keys that existed, all at one moment. Each takes a request of its own."""
+        """Return the values of those keys that existed, all at one revision. This takes one request per key."""
         return await self._client._run(HistoryCalls(self._client._calls).values(keys, self._moment))
 
     def scan(
@@ -330,7 +334,7 @@ class AsyncHistoricalView(Generic[V]):
         limit: int | None = None,
         keys_only: bool = False,
     ) -> AsyncScanIterator[V]:
-        """The entries of a range, in key order. Any node can go on with it."""
+        """Iterate over the entries of a range in key order. The scan survives the failure of a node."""
         span = range_of(prefix, start, end)
         return AsyncScanIterator(
             self._client, HistoryCalls(self._client._calls).pages(span, self._moment, limit, keys_only)
@@ -338,6 +342,8 @@ class AsyncHistoricalView(Generic[V]):
 
 
 class AsyncScanIterator(BaseScanIterator[V]):
+    """The asynchronous iterator that `scan` returns."""
+
     def __aiter__(self) -> Self:
         return self
 
@@ -350,6 +356,8 @@ class AsyncScanIterator(BaseScanIterator[V]):
 
 
 class AsyncWatchIterator(BaseWatchIterator[V]):
+    """The asynchronous iterator and context manager that `watch` returns."""
+
     def __aiter__(self) -> Self:
         return self
 

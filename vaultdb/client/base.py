@@ -1,4 +1,4 @@
-"""The part that both clients share: their options, and connections that several objects can use."""
+"""The base classes of the two clients and of their scan and watch iterators."""
 
 from __future__ import annotations
 
@@ -27,8 +27,10 @@ else:
 
 
 class BaseClient(Generic[V]):
-    """A client can be pickled, for a process that is not a fork of this one. There it has connections and sessions of
-    its own. The pickled bytes contain its token.
+    """Holds the options and connections of a client.
+
+    A client can be pickled and sent to another process, where it opens its own connections and sessions. The pickled
+    bytes contain its token.
     """
 
     _Pool: Any
@@ -46,19 +48,21 @@ class BaseClient(Generic[V]):
         cert: CertFiles | None = None,
         joint_puts: bool = False,
     ) -> None:
-        """`nodes` is "host:port,host,…", with any or all nodes of the cluster. The default is the variable
-        VAULTDB_NODES, or else the nodes that `vaultdb start` starts. Nothing is sent yet.
+        """Create a client. Nothing is sent until the first call.
 
-        `codec` is the type of the values: BYTES, TEXT, JSON or MSGPACK. `read` is the guarantee for reads. `timeout_s`
-        applies to each call, including all its tries. `token` defaults to the variable VAULTDB_TOKEN, or to the
-        contents of the file that VAULTDB_TOKEN_FILE names.
+        `nodes` is "host:port,host,…", with any or all nodes of the cluster. The default is the variable VAULTDB_NODES,
+        or else the nodes that `vaultdb start` starts.
 
-        `cacert` is a PEM file with the authorities to trust. The default is the variable VAULTDB_CACERT. It turns TLS
-        on. So does "https://host:port", which without `cacert` uses the authorities that this machine trusts. `cert` is
-        a certificate of this program: one file that also has its key, or a file for each. The default is VAULTDB_CERT.
+        `codec` is the type of the values: BYTES, TEXT, JSON or MSGPACK. `read` is the consistency level of reads.
+        `timeout_s` applies to each call, including all its retries. `token` defaults to the variable VAULTDB_TOKEN, or
+        to the contents of the file that VAULTDB_TOKEN_FILE names.
 
-        With `joint_puts`, plain puts that are made at the same time may become one step, with one revision and one
-        event for watches. That is several times faster.
+        `cacert` is a PEM file with the certificate authorities to trust; the default is the variable VAULTDB_CACERT. It
+        turns TLS on. So does "https://host:port", which without `cacert` uses the system's authorities. `cert` is the
+        client certificate: one file that also contains the key, or a pair of files. The default is VAULTDB_CERT.
+
+        With `joint_puts`, concurrent plain puts may be merged into one transaction, with one revision and one watch
+        event. That is several times faster.
         """
         connection_args = (*nodes_or_default(nodes, cacert, cert), TokenSource(token), joint_puts)
         self.__setstate__((connection_args, (codec, read, timeout_s)))
@@ -76,7 +80,7 @@ class BaseClient(Generic[V]):
         self._batcher = self._Batcher(core, self._transport, joint_puts=joint_puts)
 
     def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: float | None) -> Self:
-        """A client with other options and the same connections."""
+        """Return a client with different options that shares this client's connections."""
         other, calls = object.__new__(type(self)), self._calls
         other.__dict__ |= self.__dict__
         timeout_s = calls.timeout_s if timeout_s is None else timeout_s
@@ -84,12 +88,16 @@ class BaseClient(Generic[V]):
         return other
 
     def _submit(self, request: SingleRequest) -> Any:
-        """Send one request, perhaps together with others, and return the node's result or an awaitable of it."""
+        """Send a request, possibly batched with others, and return its result. For AsyncClient, that is an
+        awaitable.
+        """
         return self._batcher.join(request, self._calls.timeout_s)
 
 
 class BaseScanIterator(Generic[V]):
-    """Iterates over entries. Raises CursorExpired if the node that holds the state is gone; then begin a new scan."""
+    """Iterates over the entries of a scan. Raises CursorExpired if the node that serves it fails; start a new scan
+    then.
+    """
 
     def __init__(self, client: Any, pages: Paginator) -> None:
         self._client = client
@@ -98,11 +106,11 @@ class BaseScanIterator(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The revision of the state that is read. It is available after the first entry."""
+        """The revision at which the range is read. It is available after the first entry."""
         return self._pages.revision
 
     def _next(self) -> Entry[V] | None:
-        """The next entry of the last page, or None after its end."""
+        """Return the next entry of the current page, or None at the end of the page."""
         for key, value, revision in self._rows:
             entry: Entry[V] = self._client._calls.row(self._pages, key, value, revision)
             return entry
@@ -127,10 +135,10 @@ class BaseWatchIterator(Generic[V]):
         self._watcher.end()
 
     def _next(self) -> Event[V] | None:
-        """The next of the events that were received, or None after the last."""
+        """Return the next buffered event, or None if the buffer is empty."""
         if self._received and not self._decoded:
             event: Event[V] = self._client._calls.event(self._received[0])
-            self._received.popleft()  # Only now, so that an interruption of the codec loses no event.
+            self._received.popleft()  # Only after decoding, so that an interrupt in the codec loses no event.
             if not event.unreadable:
                 return event
             for error in event.unreadable.values():

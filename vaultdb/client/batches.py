@@ -1,4 +1,4 @@
-"""Many independent operations in one request."""
+"""Explicit batches (`client.batch()`): many independent operations in one request."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 _PAYLOAD_BYTES_MAX = limits.HTTP_BODY_BYTES_MAX * 5 // 8
-"""The most bytes of keys and values in one request. They take more room in the request itself."""
+"""The maximum total size of the keys and values in one request. It is below the body limit because base64 and JSON
+enlarge them.
+"""
 _OVERHEAD_BYTES = 200
-"""The room that an operation needs besides its key and value."""
+"""The bytes that an operation needs in a request besides its key and value."""
 
 
 class PendingResult(Generic[T]):
@@ -30,7 +32,7 @@ class PendingResult(Generic[T]):
 
     @property
     def value(self) -> T:
-        """Raises the error of the operation, if it failed."""
+        """The result of the operation. Raises the operation's error if it failed."""
         if self._error is not None:
             raise self._error
         return self._value  # type: ignore[return-value]
@@ -44,8 +46,9 @@ class PendingResult(Generic[T]):
 
 
 class BatchBuilder(Generic[V]):
-    """Collects operations. Each method returns an object whose `value` is the outcome of that operation. Writes take
-    effect in their order. It is not defined which of these writes a get sees.
+    """Collects the operations of a batch. Each method returns a PendingResult.
+
+    Writes take effect in order. It is undefined which writes of the same batch a get sees.
     """
 
     def __init__(self, calls: ClientCalls[V]) -> None:
@@ -80,8 +83,8 @@ class BatchBuilder(Generic[V]):
         return pending
 
     def send(self) -> Steps[None]:
-        """Send all operations, in as many requests as they need. Raises the first error, after each operation has its
-        outcome.
+        """Send all operations, in as many requests as needed. Once every operation has its result, raise the first
+        error, if any.
         """
         self._is_sent = True
         remaining = iter(self._pending)
@@ -117,6 +120,7 @@ class BatchBuilder(Generic[V]):
 
 
 def _split(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
+    """Split the operations into groups that each fit into one request."""
     part: list[Operation] = []
     size = 0
     for operation in operations:

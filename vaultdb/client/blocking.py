@@ -1,4 +1,4 @@
-"""The client for threads."""
+"""Client, the blocking and thread-safe client."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ L = TypeVar("L", bound=Lease)
 
 
 class Client(BaseClient[V]):
-    """A client of a cluster. All threads can share one object, and each call uses a connection of its own.
+    """A blocking client for a cluster. Threads can share one instance.
 
-    Every write happens only once: it is sent again, to any node, until its outcome is known. Errors are those of
-    vaultdb.errors. If a write raises any error but Undecided, nothing happened.
+    Every write happens at most once: it is retried under the same id, on any node, until its outcome is known. All
+    errors are from vaultdb.errors. If a write raises any error other than Undecided, it did not happen.
     """
 
     _Pool = BlockingConnectionPool
@@ -44,7 +44,9 @@ class Client(BaseClient[V]):
     def using(
         self, *, codec: Codec[Any] | None = None, read: Read | None = None, timeout_s: float | None = None
     ) -> Client[Any]:
-        """A client with other options and the same connections: `client.using(codec=JSON).get(key)`."""
+        """Return a client with different options that shares this client's connections:
+        `client.using(codec=JSON).get(key)`.
+        """
         return self._with_options(codec, read, timeout_s)
 
     def close(self) -> None:
@@ -63,17 +65,21 @@ class Client(BaseClient[V]):
     # Reading.
 
     def get(self, key: str, *, read: Read | None = None) -> V | None:
-        """The value of a key, or None if it does not exist."""
+        """Return the value of a key, or None if the key does not exist."""
         request = self._calls.get(key, read)
         return self._calls.value(request, self._submit(request))
 
     def entry(self, key: str, *, read: Read | None = None) -> Entry[V]:
-        """The value with its revision, which a later write can require to be unchanged."""
+        """Return the value of a key together with its revision, which can be passed to a later write as
+        `if_revision`.
+        """
         request = self._calls.get(key, read, with_revision=True)
         return self._calls.entry(key, self._submit(request)[0])
 
     def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
-        """The values of those keys that exist. Each key is read by itself; use `txn` to read several at one moment."""
+        """Return the values of those keys that exist, by key. The keys are read independently; use `txn` to read
+        several at one revision.
+        """
         request = self._calls.get_many(keys, read)
         if not request.keys:
             return {}
@@ -90,14 +96,14 @@ class Client(BaseClient[V]):
         keys_only: bool = False,
         read: Read | None = None,
     ) -> ScanIterator[V]:
-        """The entries of a range, in key order and as they were at one moment. Without a range, all entries.
+        """Iterate over the entries of a range in key order, all as of one revision. The default range is all keys.
 
         Only one page is held in memory at a time. `end` is not included in the range.
         """
         return ScanIterator(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
 
     def snapshot(self, prefix: str | None = None, *, start: str = "", end: str = "") -> Snapshot[V]:
-        """A whole range at one revision, as a dictionary."""
+        """Read a whole range at one revision."""
         return self._run(self._calls.snapshot(range_of(prefix, start, end)))
 
     def watch(
@@ -110,12 +116,11 @@ class Client(BaseClient[V]):
         from_revision: int | None = None,
         conflate: bool = False,
     ) -> WatchIterator[V]:
-        """Every change in a range, from now on or from `from_revision` on. The events are in order, without duplicates
-        or gaps, and never end.
+        """Iterate over every change in a range, starting now or at `from_revision`. Events arrive in order and without
+        duplicates or gaps, until the watch is closed.
 
-        The watch has begun when this returns, and continues at another node if one fails. With `conflate`, a reader
-        that is slower than the changes gets only the latest state of each key. Raises Compacted if the next changes are
-        no longer kept.
+        The watch is active when this returns, and resumes on another node if one fails. With `conflate`, a reader that
+        falls behind gets only the latest state of each key. Raises Compacted if the next changes are no longer kept.
         """
         watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
         self._run(watcher.open())
@@ -130,7 +135,7 @@ class Client(BaseClient[V]):
         on_change: Callable[[Event[V]], object] | None = None,
         max_staleness_s: float | None = None,
     ) -> Mirror[V]:
-        """A range of keys as a dictionary that is kept up to date, until it is closed or no longer referenced.
+        """Return a read-only dictionary of a range that is kept up to date until it is closed or garbage-collected.
 
         `on_change` is called in another thread with each event, after the dictionary has been updated. With
         `max_staleness_s`, reading raises TooStale if the data may be older than that.
@@ -140,14 +145,14 @@ class Client(BaseClient[V]):
         watcher = BackgroundRunner(copy.follow(), self._transport, "vaultdb follows a mirror")
         return Mirror(copy, watcher.stop, max_staleness_s)
 
-    # The past.
+    # History.
 
     def at(self, moment: Moment) -> HistoricalView[V]:
-        """The state at an earlier revision, or at a time of day (a datetime)."""
+        """Return a read-only view of the store at an earlier revision or time (a datetime)."""
         return HistoricalView(self, moment)
 
     def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
-        """The changes of a key, the last one first, as far as they are kept."""
+        """Return the retained changes of a key, newest first."""
         return self._run(HistoryCalls(self._calls, read).history(key, limit))
 
     def diff(
@@ -160,21 +165,21 @@ class Client(BaseClient[V]):
         to_revision: Moment | None = None,
         read: Read | None = None,
     ) -> list[Difference[V]]:
-        """The keys of a range that differ between two revisions, in key order. The later one is the current one, unless
-        `to_revision` names another. Both may be times.
+        """Return the keys of a range that differ between two revisions or times, in key order. `to_revision` defaults
+        to the current revision.
         """
         span = range_of(prefix, start, end)
         return self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
 
-    # What is kept of the past.
+    # Retention of history.
 
     def retention(self) -> list[RetentionRule]:
-        """The rules about how much of the past is kept."""
+        """Return the rules that decide how much history is kept."""
         return self._run(retention.rules(self._calls))
 
     def set_retention(self, prefix: str, *, age_s: float | None = None, count: int | None = None) -> None:
-        """Keep the changes of all keys that begin with `prefix`, from now on: all of them, or those that are at most
-        `age_s` old and among the last `count` of their key.
+        """From now on, keep the history of all keys that begin with `prefix`. `age_s` limits the age of the kept
+        changes, and `count` their number per key. Without either, all are kept.
         """
         self._run(retention.set_rule(self._calls, prefix, age_s, count))
 
@@ -183,7 +188,7 @@ class Client(BaseClient[V]):
         self._run(retention.remove_rule(self._calls, prefix))
 
     def purge(self, key: str) -> None:
-        """Erase all earlier values of a key from its past. Its present value stays."""
+        """Erase all earlier values of a key from its history. The current value stays."""
         self._run(retention.purge(self._calls, key))
 
     # Writing.
@@ -201,7 +206,7 @@ class Client(BaseClient[V]):
         return revision
 
     def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
-        """Set all keys or none, and return their common revision."""
+        """Set all keys atomically, and return the revision."""
         return self._run(self._calls.put_many(values, ttl_s, lease))
 
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
@@ -212,8 +217,8 @@ class Client(BaseClient[V]):
     def delete_range(
         self, prefix: str | None = None, *, start: str = "", end: str = "", everything: bool = False
     ) -> int:
-        """Delete a range, and return the number of keys deleted. Up to 10,000 keys are deleted in one revision. To
-        delete all keys of the cluster, `everything` must be set.
+        """Delete a range, and return the number of keys deleted. Up to 10,000 keys are deleted per revision. Deleting
+        all keys of the cluster requires `everything=True`.
         """
         return self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
@@ -231,11 +236,12 @@ class Client(BaseClient[V]):
         otherwise: Iterable[Operation] | Operation = (),
         once: bool = True,
     ) -> Outcome:
-        """Carry out all of `then` if every comparison holds, and otherwise all of `otherwise`, as one step.
+        """Atomically execute `then` if every comparison holds, and `otherwise` if not.
 
-        Example: `txn(Key("a").revision == 7, then=[Key("a").put(b"x"), Key("n").increment()])`. The values that it
-        reads may have 64 KiB together, or 4 MiB with `once=False`; but then it is not sent again if it may have
-        happened.
+        Example: `txn(Key("a").revision == 7, then=[Key("a").put(b"x"), Key("n").increment()])`.
+
+        The values that the transaction reads may total 64 KiB. With `once=False` the limit is 4 MiB, but the
+        transaction is then not retried if it may have happened.
         """
         return self._run(self._calls.txn(compare, then, otherwise, once))
 
@@ -243,10 +249,10 @@ class Client(BaseClient[V]):
 
     @contextmanager
     def batch(self) -> Iterator[BatchBuilder[V]]:
-        """Collects operations and sends them together at the end of the `with`, each with an outcome of its own.
+        """Collect operations, and send them together at the end of the `with`. Each succeeds or fails independently.
 
-        Then raises the first error, after every operation has its outcome. If the `with` ends with an exception,
-        nothing is sent. For operations that must happen all or not at all, use a transaction.
+        Once every operation has its result, the first error is raised. If the `with` ends with an exception, nothing is
+        sent. Use a transaction for operations that must be atomic.
         """
         operations = BatchBuilder(self._calls)
         yield operations
@@ -254,8 +260,8 @@ class Client(BaseClient[V]):
 
     @contextmanager
     def lease(self, ttl_s: float = 10.0, *, on_lost: OnLost | None = None) -> Iterator[Lease]:
-        """A lease that is kept alive until the end of the `with`. Keys that were put with it are deleted then, or at
-        most `ttl_s` after this process has ended. `on_lost` is called in another thread if the lease is lost.
+        """Create a lease, and keep it alive until the end of the `with`. Keys that were put with it are deleted then,
+        or at most `ttl_s` after this process dies. `on_lost` is called in another thread if the lease is lost.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
@@ -271,11 +277,10 @@ class Client(BaseClient[V]):
         owner: str | None = None,
         on_lost: OnLost | None = None,
     ) -> Iterator[Lock]:
-        """A lock that only one holder can have at a time. Waits for it, at most `wait_s`, and then raises Taken. Others
-        can get the lock `ttl_s` after this process has ended or was cut off, so compare `lock.held` in each transaction
-        that the lock protects.
+        """Acquire an exclusive lock for the duration of the `with`. Raises Taken if it is not free within `wait_s`.
 
-        `owner` is the value of the key `lock/<name>`, which others can read.
+        Others can acquire the lock `ttl_s` after this process dies or is cut off, so compare `lock.held` in each
+        transaction that the lock protects. `owner` is stored in the key `lock/<name>`, where others can read it.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._keep_alive(acquire_lock(self._calls, name, owner or whoami(), ttl_s, wait_s, on_lost)) as lock:
@@ -291,10 +296,10 @@ class Client(BaseClient[V]):
         wait_s: float | None = None,
         on_lost: OnLost | None = None,
     ) -> Iterator[Lock]:
-        """Waits until `candidate` is the leader, and steps down at the end of the `with`. The token serves as the
-        leader's term.
+        """Wait until `candidate` is elected leader, and step down at the end of the `with`. The lock's token serves as
+        the leader's term.
 
-        The key `lock/election/<name>` has the name of the leader. Others can read or watch it.
+        The key `lock/election/<name>` contains the name of the leader. Others can read or watch it.
         """
         on_lost = callbacks.for_blocking("on_lost", on_lost)
         with self._keep_alive(acquire_lock(self._calls, f"election/{name}", candidate, ttl_s, wait_s, on_lost)) as lock:
@@ -315,8 +320,8 @@ class Client(BaseClient[V]):
 
 
 class HistoricalView(Generic[V]):
-    """Reads keys as they were at an earlier revision. Raises Compacted for what is no longer kept; `about` of the
-    error has the `oldest_revision` that is.
+    """Reads keys as they were at an earlier revision. Raises Compacted if that state is no longer kept; the error's
+    `about["oldest_revision"]` is the oldest one available.
     """
 
     def __init__(self, client: Client[V], moment: Moment) -> None:
@@ -324,15 +329,15 @@ class HistoricalView(Generic[V]):
         self._moment = moment
 
     def get(self, key: str) -> V | None:
-        """The value of a key, or None if it did not exist."""
+        """Return the value of a key, or None if the key did not exist."""
         return self.entry(key).value
 
     def entry(self, key: str) -> Entry[V]:
-        """The value with its revision."""
+        """Return the value of a key together with its revision."""
         return self._client._run(HistoryCalls(self._client._calls).entry(key, self._moment))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
-        """The values of those keys that existed, all at one moment. Each takes a request of its own."""
+        """Return the values of those keys that existed, all at one revision. This takes one request per key."""
         return self._client._run(HistoryCalls(self._client._calls).values(keys, self._moment))
 
     def scan(
@@ -344,12 +349,14 @@ class HistoricalView(Generic[V]):
         limit: int | None = None,
         keys_only: bool = False,
     ) -> ScanIterator[V]:
-        """The entries of a range, in key order. Any node can go on with it."""
+        """Iterate over the entries of a range in key order. The scan survives the failure of a node."""
         span = range_of(prefix, start, end)
         return ScanIterator(self._client, HistoryCalls(self._client._calls).pages(span, self._moment, limit, keys_only))
 
 
 class ScanIterator(BaseScanIterator[V]):
+    """The iterator that `scan` returns."""
+
     def __iter__(self) -> Self:
         return self
 
@@ -362,6 +369,8 @@ class ScanIterator(BaseScanIterator[V]):
 
 
 class WatchIterator(BaseWatchIterator[V]):
+    """The iterator and context manager that `watch` returns."""
+
     def __iter__(self) -> Self:
         return self
 

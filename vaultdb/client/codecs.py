@@ -1,4 +1,4 @@
-"""Convert the values of a program to bytes and back. A program chooses the codec of a client; it is never guessed."""
+"""Codecs convert a program's values to bytes and back. The program chooses the codec; it is never guessed."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ V = TypeVar("V")
 
 
 class Codec(NamedTuple, Generic[V]):
-    """A pair of functions. `encode` returns bytes. `decode` raises ValueError for bytes that it cannot read."""
+    """A named pair of conversion functions. `encode` returns bytes. `decode` raises ValueError for bytes that it cannot
+    read.
+    """
 
     name: str
     encode: Callable[[V], bytes]
     decode: Callable[[bytes], V]
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Lets pickle find the codecs of this module by their names, because clients compare them by identity."""
+        """Pickle the built-in codecs by name, because clients compare them by identity."""
         return self.name if globals().get(self.name) is self else (Codec, tuple(self))
 
 
@@ -42,14 +44,15 @@ def _encode_json(value: Any) -> bytes:
     encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
     if isinstance(value, dict | list | tuple):
         try:
-            json.dumps(value, sort_keys=True)  # fails quickly if a dictionary has keys of text and others
+            # a cheap test: sorting fails if a dictionary mixes str keys with other types
+            json.dumps(value, sort_keys=True)
         except TypeError:
             json.loads(encoded, object_pairs_hook=_check_distinct_keys)
     return encoded.encode()
 
 
 def _check_distinct_keys(pairs: list[tuple[str, Any]]) -> None:
-    """Raises ValueError for keys that are the same in JSON, such as 1 and "1": only one value could be read."""
+    """Raise ValueError if two keys are equal in JSON, such as 1 and "1", because one value would be lost."""
     if len(dict(pairs)) < len(pairs):
         raise ValueError("two keys of a dictionary are the same in JSON")
 
@@ -65,7 +68,9 @@ def _decode_msgpack(value: bytes) -> Any:
 
 
 def msgpack() -> Any:
-    """The package that MSGPACK needs, which only programs with this codec load. Raises BadRequest."""
+    """Import and return msgpack, an optional dependency that only MSGPACK needs. Raises BadRequest if it is not
+    installed.
+    """
     try:
         import msgpack
     except ModuleNotFoundError as error:
@@ -85,7 +90,7 @@ _SAMPLES = (-70_000, -256, -10, -9, -1, 0, 1, 9, 10, 99, 100, 127, 128, 255, 256
 
 
 def reads_decimal_text(codec: Codec[Any]) -> bool:
-    """Whether the codec reads numbers in the form in which nodes increment and compare them."""
+    """Return whether the codec can decode decimal text, the form in which nodes increment and compare numbers."""
     if codec in BUILT_IN:
         return codec is not MSGPACK
     try:
@@ -95,7 +100,7 @@ def reads_decimal_text(codec: Codec[Any]) -> bool:
 
 
 def preserves_order(codec: Codec[Any]) -> bool:
-    """Whether the numbers that the codec writes sort like their bytes, as unsigned big-endian integers do."""
+    """Return whether encoded numbers sort bytewise in numeric order, as unsigned big-endian integers do."""
     encoded = []
     for number in _SAMPLES:
         with suppress(Exception):  # the codec does not have to take every number

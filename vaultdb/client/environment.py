@@ -1,4 +1,4 @@
-"""Finds out what the program did not specify: the addresses of the nodes, and who the program is."""
+"""Defaults that come from the environment: node addresses, TLS files, and the owner name for locks."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ if TYPE_CHECKING:
     from vaultdb.net.tls import Trust
 
 CertFiles = str | tuple[str, str]
-"""One file with a certificate and its key, or a file for each."""
+"""A client certificate: one file that also contains the key, or a pair of files."""
 
 NODES_VARIABLE = "VAULTDB_NODES"
 CACERT_VARIABLE = "VAULTDB_CACERT"
 CERT_VARIABLE = "VAULTDB_CERT"
-"""The configuration of the server ignores these variables (vaultdb/config)."""
+"""The server's configuration loader (vaultdb/config) ignores these three variables."""
 
 
 def nodes_or_default(
     nodes: str | Sequence[str] | None, cacert: str | None = None, cert: CertFiles | None = None
 ) -> tuple[list[tuple[str, int]], Trust | None]:
-    """The addresses in `nodes`, or else those in the environment, or else those that `vaultdb start` uses; and the
-    Trust for TLS, if an address begins with https:// or authorities are named. Raises ConfigInvalid.
+    """Return the node addresses and the TLS settings. Raises ConfigInvalid.
+
+    The addresses come from `nodes`, or else from the environment, or else are those that `vaultdb start` uses. The
+    Trust is None unless an address begins with https:// or a CA file is given.
     """
     chosen = nodes if nodes is not None else nodes_of_environment() or LOCAL_NODES
     if not isinstance(chosen, str) and not (
@@ -41,7 +43,7 @@ def nodes_or_default(
     ca_file = cacert or os.environ.get(CACERT_VARIABLE) or None
     if scheme == "http" or (scheme == "" and ca_file is None):
         return addresses_of(chosen), None
-    from vaultdb.net.tls import Trust  # takes as long to load as everything else here
+    from vaultdb.net.tls import Trust  # imported late: ssl takes as long to load as the rest of the client
 
     cert = cert or os.environ.get(CERT_VARIABLE) or ""
     return addresses_of(chosen), Trust(ca_file, *((cert,) if isinstance(cert, str) else cert))
@@ -52,5 +54,5 @@ def nodes_of_environment() -> str:
 
 
 def whoami() -> str:
-    """A description of this program, for people who wonder who holds a lock."""
+    """Return "hostname/pid", the default owner name of a lock."""
     return f"{socket.gethostname()}/{os.getpid()}"

@@ -93,7 +93,7 @@ class Key:
 
 
 def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> Comparison:
-    """The comparison with its operand in the form for the server. Raises BadRequest."""
+    """Return the comparison with its operand encoded for the server. Raises BadRequest."""
     if not isinstance(comparison, Comparison):
         hint = ": give txn each comparison by itself, not in a list" if isinstance(comparison, list | tuple) else ""
         raise BadRequest(f"a transaction compares things like Key('a').revision == 7, not {comparison!r}{hint}")
@@ -114,12 +114,12 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
 
 
 def ttl_ms_of(ttl_s: float | None) -> int | None:
-    """Raises BadRequest."""
+    """Convert a time to live to milliseconds, at least 1. None stays None. Raises BadRequest."""
     return None if ttl_s is None else max(round(1000 * seconds_of("a time to live", ttl_s)), 1)
 
 
 def lease_of(lease: Any) -> str | None:
-    """The name of a lease, given as such or as an object with the attribute `id`. Raises BadRequest."""
+    """Return the id of a lease that is given as a string or as an object with an `id` attribute. Raises BadRequest."""
     name = getattr(lease, "id", lease)
     if name is None or isinstance(name, str):
         return name

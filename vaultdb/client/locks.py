@@ -1,4 +1,4 @@
-"""Leases, locks and leaderships, which a program holds for as long as it keeps them alive. Without I/O.
+"""Leases, and the locks and elections that are built on them. This module does no I/O.
 
 A lock is a key that is bound to a lease, and is only created if it does not exist. Its revision is the fencing token.
 examples/locks.py uses the same key, so its locks and these exclude each other.
@@ -39,8 +39,8 @@ L = TypeVar("L", bound="Lease")
 
 
 class Lease:
-    """A lease that is kept alive until it ends. Keys that are put with it are deleted then: `client.put(key, value,
-    lease=lease)`.
+    """A lease that the client renews in the background. Keys that are put with it, as in `client.put(key, value,
+    lease=lease)`, are deleted when it ends.
     """
 
     def __init__(
@@ -53,13 +53,13 @@ class Lease:
         self._on_lost = on_lost
         self._is_over = False
         self._is_lost = False
-        """Whether `keep_alive` has given up, and has called `on_lost`."""
+        """Whether `keep_alive` has given up and called `on_lost`."""
         self._expires_ns = started_ns + int(ttl_s * NS_PER_S)
 
     @property
     def is_held(self) -> bool:
-        """Whether this process holds the lease, as far as its clock can tell. Time may pass before the program acts on
-        the answer.
+        """Whether this process holds the lease, according to its own clock. The lease may still expire before the
+        program acts on the answer.
         """
         return not self._is_over and self.left_s > 0 and self._generation == forks.generation
 
@@ -71,7 +71,7 @@ class Lease:
     def __str__(self) -> str:
         return f"the lease {self.id}"
 
-    # For the client.
+    # Used by the client.
 
     @property
     def left_s(self) -> float:
@@ -81,9 +81,7 @@ class Lease:
         self._is_over = True
 
     def keep_alive(self) -> Steps[None]:
-        """Keep the lease alive for as long as possible, by renewing it three times in `ttl_s`. When it is lost, call
-        `on_lost`.
-        """
+        """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or is revoked."""
         while True:
             yield SleepStep(min(self.ttl_s / 3, self.left_s))
             started_ns = self._core.now_ns()
@@ -101,8 +99,8 @@ class Lease:
         yield from callbacks.call(self._on_lost)
 
     def release(self) -> Steps[None]:
-        """End the lease, which deletes its keys at once. If no node can be reached, they are deleted when the lease
-        expires.
+        """Revoke the lease, which deletes its keys immediately. If no node can be reached, they are deleted when the
+        lease expires.
         """
         if self.is_held:  # false in a forked child: the parent still holds it
             self.end()
@@ -111,7 +109,7 @@ class Lease:
 
 
 class Lock(Lease):
-    """A lock that only one holder can have at a time. Each new holder, in any process, gets a greater token."""
+    """An exclusive lock. Each new holder, in any process, gets a greater fencing token."""
 
     key = ""
     token = 0
@@ -171,7 +169,9 @@ def acquire_lock(
 def _wait_until_free(
     core: RequestExecutor, key: str, revision: int, deadline_ns: int | None, timeout_s: float
 ) -> Steps[None]:
-    """Wait until the key is free. It was held at `revision`, and is watched from there on, so no release is missed."""
+    """Wait until the key is deleted. The watch starts right after `revision`, at which the key existed, so no release
+    is missed.
+    """
     watcher = ResumingWatcher(core, WatchRequest(KeyRange.of_key(key), revision + 1), timeout_s)
     try:
         while deadline_ns is None or core.now_ns() < deadline_ns:

@@ -1,7 +1,7 @@
-"""A range of keys in the memory of a program, kept up to date. Without I/O.
+"""Mirrors: local copies of a key range that a watch keeps up to date. This module does no I/O.
 
-It is loaded from one state of the store, and the watch begins right after that state. So no change is missed, and the
-mirror never goes back in time.
+A mirror is loaded at one revision, and its watch starts at the next. So it misses no change and never goes back in
+time.
 """
 
 from __future__ import annotations
@@ -24,11 +24,13 @@ from vaultdb.runtime.clock import NS_PER_S
 V = TypeVar("V")
 
 FRESHNESS_CHECK_S = 1.0
-"""How often to check whether the copy is current."""
+"""The interval between checks that the mirror is up to date."""
 
 
 class MirrorState(Generic[V]):
-    """The entries that a mirror shows. Only the thread or task that runs the steps changes them; others only read."""
+    """The data behind a Mirror, and the steps that update it. Only the thread or task that runs those steps changes the
+    data.
+    """
 
     def __init__(self, calls: ClientCalls[V], span: KeyRange, on_change: Callable[[Event[V]], object] | None) -> None:
         self._calls = calls
@@ -37,19 +39,21 @@ class MirrorState(Generic[V]):
         self._on_change = on_change
         self._fresh_ns = 0
         self.lock = threading.RLock()
-        """Held while one revision changes `values`."""
+        """Held while the changes of one revision are applied to `values`."""
         self.values: dict[str, V] = {}
-        """An Unreadable stands in place of each value that the codec cannot read."""
+        """The decoded values by key, with an Unreadable in place of each value that the codec cannot read."""
         self.revision = 0
         self.error: VaultError | None = None
-        """The reason why the copy is no longer updated, if it is not."""
+        """The error that stopped the updates, or None while they continue."""
 
     @property
     def staleness_s(self) -> float:
         return (self._core.now_ns() - self._fresh_ns) / NS_PER_S
 
     def load(self) -> Steps[Event[V] | None]:
-        """Load the range, and return the changes since the last time, or None if there are none."""
+        """Load the range, and return its differences from the previous contents as an event, or None if there are
+        none.
+        """
         begun_ns = self._core.now_ns()
         revision, rows = yield from read_range(self._core, self._range, self._calls.timeout_s)
         decoder = ValueDecoder(self._calls.codec)
@@ -69,8 +73,8 @@ class MirrorState(Generic[V]):
             return True
 
     def follow(self) -> Steps[None]:
-        """Keep the copy up to date until a final error, which is stored in `error`. While no node can be reached, the
-        copy becomes stale.
+        """Apply changes until a permanent error occurs, which is stored in `error`. While no node can be reached, the
+        data grows stale.
         """
         is_behind = False
         try:
@@ -171,11 +175,12 @@ class Mirror(Mapping[str, V]):
 
     @property
     def staleness_s(self) -> float:
-        """The greatest possible age: every write that was acknowledged before that time is included."""
+        """An upper bound on the age of the data: every write that was acknowledged longer ago than this is included."""
         return self._state.staleness_s
 
     def snapshot(self) -> Snapshot[V]:
-        """A copy at one revision. Keys that are read one by one may come from different revisions.
+        """Return a copy of the data at one revision. In contrast, keys that are read one by one may come from different
+        revisions.
 
         Raises Unreadable, with the copy as its `result`, if a value cannot be decoded.
         """

@@ -11,9 +11,9 @@ from vaultdb.runtime.clock import wall_ms
 def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:
     """Convert a time to UTC. A time without a zone is local.
 
-    Raises BadRequest for a time that a change of the clocks skips or repeats. Of a repeated time, `fold=1` selects the
-    second occurrence, and with `trusts_fold` the default `fold=0` selects the first. So it does while the second
-    one is still in the future.
+    Raises BadRequest for a time that a daylight saving change skips or repeats. However, `fold=1` selects the second
+    occurrence of a repeated time. The default `fold=0` selects the first if `trusts_fold` is set, or if the second is
+    still in the future.
     """
     try:
         first, second = (time.replace(fold=fold).astimezone(UTC) for fold in (0, 1))

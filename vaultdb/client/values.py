@@ -39,7 +39,7 @@ class _Event(NamedTuple, Generic[V]):
     deleted: frozenset[str] = frozenset()
     """The keys that were deleted. This distinguishes them from keys whose value is a JSON null."""
     time_ms: int = 0
-    """Log time, which can only be compared with that of other events."""
+    """The log time of the revision, which is only comparable with that of other events."""
 
 
 class Event(_Event[V]):
@@ -56,7 +56,7 @@ class Event(_Event[V]):
     """The error for each key whose new value the codec cannot read. These keys are not in `changes`."""
 
     def _replace(self, **fields: Any) -> Self:
-        """As for any named tuple, and the other attributes are kept."""
+        """Return a modified copy like any named tuple, preserving the attributes that are not part of the tuple."""
         event = super()._replace(**fields)
         event.__dict__.update(self.__dict__)
         return event
@@ -68,13 +68,13 @@ class Version(NamedTuple, Generic[V]):
     revision: int
     value: V | None
     deleted: bool
-    """Distinguishes a deletion from a JSON null."""
+    """Whether the key was deleted. This distinguishes a deletion from a JSON null."""
     time: datetime | None
-    """By the wall clock of the leader, in UTC. None if it was not recorded or is not kept."""
+    """The time of the change by the leader's wall clock, in UTC. None if it was not recorded or is no longer kept."""
     by: str | None = None
-    """The name of the token that the write came with. None if there was none, or if it was not recorded."""
+    """The name of the token that made the write. None if there was no token, or if it was not recorded."""
     cause: str | None = None
-    """Why the key went although no command deleted it: "ttl_over", "lease_ended" or "lease_revoked"."""
+    """The cause of an automatic deletion: "ttl_over", "lease_ended" or "lease_revoked". Otherwise None."""
 
 
 @dataclass(frozen=True)
@@ -85,7 +85,7 @@ class Purge:
     time: datetime | None
     """The time of the purge in UTC, or None if it is not known."""
     by: str | None
-    """The name of the token that the purge came with, if there was one."""
+    """The name of the token that made the purge, if there was one."""
 
 
 class History(list[Version[V]]):
@@ -103,7 +103,7 @@ class Difference(NamedTuple, Generic[V]):
 
     key: str
     before: Entry[V] | None
-    """None if the earlier state is no longer kept."""
+    """The earlier state, or None if it is no longer kept."""
     after: Entry[V]
     bound: bool
     """Whether the key has a ttl or a lease now."""
@@ -111,13 +111,13 @@ class Difference(NamedTuple, Generic[V]):
 
 @dataclass(frozen=True)
 class RetentionRule:
-    """A rule about how much is kept of the past of the keys that begin with `prefix`."""
+    """A rule that decides how much history is kept for the keys that begin with `prefix`."""
 
     prefix: str
     age_s: float | None = None
-    """None: however old the changes are."""
+    """The maximum age of the kept changes, or None for no limit."""
     count: int | None = None
-    """None: however many changes a key has."""
+    """The maximum number of changes kept per key, or None for no limit."""
 
 
 class _Outcome(NamedTuple):
@@ -127,7 +127,7 @@ class _Outcome(NamedTuple):
 
 
 if TYPE_CHECKING:
-    _Tuple = tuple[Any, ...]  # pyright takes a tuple of known length for true, whatever its __bool__ says
+    _Tuple = tuple[Any, ...]  # pyright treats a tuple of known length as always true, ignoring its __bool__
 else:
     _Tuple = _Outcome
 
@@ -137,8 +137,8 @@ class Outcome(_Tuple):
 
     succeeded: bool
     results: Sequence[Any]
-    """One result for each operation that was carried out: the revision for a put, the sum for an increment, the Entry
-    for a get, and for a delete whether the key existed.
+    """One result for each executed operation: the revision for a put, the sum for an increment, the Entry for a get,
+    and for a delete whether the key existed.
     """
     revision: int
     if TYPE_CHECKING:

@@ -1,5 +1,10 @@
-"""Files that become keys and values, and the other way round: CSV, JSON Lines, directories.
+"""Import and export of keys and values: CSV, Excel, JSON Lines, directories, and Redis.
 
-`sources` opens a file and says what it is taken for, `importing` writes it, `exporting` reads the cluster into one.
-`redis_import` copies the keys of a Redis instead.
+sources.py, importer.py, journal.py   open a source, check and write it, and record the progress
+exporter.py, disk_space.py            write an export atomically, and report full disks
+store.py                              the HTTP requests of both
+records.py, encoding.py               the records that all readers yield, and text encodings
+csv_reader.py, csv_writer.py          CSV; layout.py and dialect.py detect its form, formulas.py escapes cells
+workbook.py, jsonlines.py, directory.py   the other formats
+redis_import.py                       copies from Redis, using redis_client.py and redis_cluster.py
 """

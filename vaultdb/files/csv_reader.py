@@ -1,4 +1,4 @@
-"""CSV: rows become records."""
+"""Converts the rows of a CSV file or sheet to records."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ from vaultdb.files.layout import TableLayout
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record, pluralize
 from vaultdb.files.workbook import InvalidCell, WorkbookSheet
 
-csv.field_size_limit(encoding.LINE_CHARACTERS_MAX)  # a value may be longer than the 128 KiB of the library
+csv.field_size_limit(encoding.LINE_CHARACTERS_MAX)  # a value may exceed the csv module's default of 128 KiB
 
 
 def read(
     path: Path, layout: TableLayout, prefix: str = "", advance: ProgressCallback | None = None
 ) -> Iterator[ImportRecord | RecordError]:
-    """Every row but empty ones, with the number of its first line. Raises Unreadable if the columns change places."""
+    """Yield a record or an error for each non-empty row. Raises UnreadableFile if a later header has the columns in a
+    different order.
+    """
     is_header = layout.has_header
     header: list[str] = []
     for place, row in _rows_of_sheet(layout, layout.sheet, advance) if layout.sheet else _rows(path, layout, advance):
         if isinstance(row, csv.Error):
             yield RecordError(place, _reason(row))
-            is_header = False  # it was this one
+            is_header = False  # if the header was still expected, this row was it
         elif dialect.is_empty(row):
             continue
         elif is_header:
@@ -45,7 +47,9 @@ def read(
 def _rows_of_sheet(
     layout: TableLayout, sheet: WorkbookSheet, advance: ProgressCallback | None
 ) -> Iterator[tuple[int, list[str]]]:
-    """Raises Unreadable at the end, if cells of the table are merged: only the first of them has a value."""
+    """Yield the rows of a sheet with their numbers. Raises UnreadableFile at the end if used cells are merged, because
+    only the first of those has a value.
+    """
     width = len(layout.columns)
     for place, row in sheet.rows(advance):
         if place > layout.skip:
@@ -62,7 +66,9 @@ def _rows_of_sheet(
 def _rows(
     path: Path, layout: TableLayout, advance: ProgressCallback | None
 ) -> Iterator[tuple[int, list[str] | csv.Error]]:
-    """Behind an error reading goes on with the next line, so a quotation mark that nothing closes costs one row."""
+    """Yield each row, or its parse error, with its line number. Parsing resumes at the next line after an error, so an
+    unclosed quote loses only one row.
+    """
     lines = islice(encoding.lines(path, layout.coding.name, advance), layout.skip, None)
     place = layout.skip + 1
     taken: list[str] = []
@@ -71,7 +77,8 @@ def _rows(
     def feed() -> Iterator[str]:
         while (line := again.popleft() if again else next(lines, None)) is not None:
             taken.append(line)
-            yield line if layout.has_header else line.removeprefix("\ufeff")  # it begins the next of joined files
+            # concatenated files may each start with a byte order mark
+            yield line if layout.has_header else line.removeprefix("\ufeff")
 
     while True:
         rows = csv.reader(feed(), delimiter=layout.delimiter, skipinitialspace=layout.has_spaces, strict=True)
@@ -116,7 +123,7 @@ def _record(place: int, row: list[str], layout: TableLayout, prefix: str) -> Imp
 
 
 def _value(row: Sequence[str], layout: TableLayout) -> str | bytes:
-    """Raises ValueError."""
+    """Build the value from a row's value columns. Raises ValueError for invalid base64."""
     cells = [row[number] for number in layout.values]
     if layout.is_object:
         return jsonlines.object_of([layout.columns[number] for number in layout.values], cells)

@@ -1,4 +1,4 @@
-"""CSV: records become rows."""
+"""Formats keys and values as CSV rows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vaultdb.files.records import UnreadableFile
 
 
 class CsvWriter:
-    """Gives the lines of a CSV file: the header, and one for each record."""
+    """Produces the lines of a CSV file: the header, and one for each key."""
 
     def __init__(
         self,
@@ -25,24 +25,24 @@ class CsvWriter:
         keys: Sequence[str] = ("key",),
         separator: str = "/",
     ) -> None:
-        """`columns`: the fields of values that are JSON objects, each in a column of its own. `is_one_way`: also where
-        an import would make another value of them. `keys`: the columns of the key, which is divided at `separator` if
-        there are several.
+        """`columns` names the fields of JSON values that get their own columns. `is_one_way` allows that even if
+        importing the file would give different values. `keys` names the key columns; if there are several, the key is
+        split at `separator`.
         """
         self._keys, self._separator = keys, separator
         self._names = [*keys, *(columns or [BASE64 if is_base64 else "value"])]
         self._header_names = dialect.column_names(self._names)
         self._is_one_way = is_one_way
         self.has_escaped = False
-        """Whether an apostrophe was put before any cell so far: the file must have `header` as it is then."""
+        """Whether any cell has been escaped so far. This changes `header`, so read that after all lines."""
         self._is_base64, self._fields = is_base64, columns
         self.missing = set(columns)
-        """Those that no value has had so far."""
+        """The names in `columns` that no value has had so far."""
         self._line = ""
         self._csv = csv.writer(self, delimiter=delimiter)
 
     def write(self, line: str) -> None:
-        """Called by the library."""
+        """Receive a formatted line from csv.writer."""
         self._line = line
 
     @property
@@ -51,10 +51,11 @@ class CsvWriter:
         return self._line
 
     def line(self, key: str, value: bytes) -> str:
-        """Raises Unreadable for a value that the columns cannot hold."""
+        """Return the CSV line for a key and value. Raises UnreadableFile if they do not fit the columns."""
         cells = [*self._parts(key), *self._cells(key, value)]
         escaped = [formulas.escape(cell) for cell in cells]
-        # An import would take a row with the names of all columns for a second header, unless that looks different.
+        # An import would take a row that equals the column names for a repeated header, so mark the real header to
+        # differ from it.
         self.has_escaped |= escaped != cells or dialect.is_repeated_header(cells, self._header_names)
         self._csv.writerow(escaped)
         return self._line

@@ -1,6 +1,6 @@
-"""How a CSV file is written: what divides its cells, and whether its first row names them. Pure.
+"""Detects the dialect of a CSV file: its delimiter, and whether it has a header. This module does no I/O.
 
-Where two answers are as good, nothing is guessed: the sentence names the option that decides.
+Ambiguous cases are not guessed: the error message names the option that decides them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from vaultdb.files import formulas
 from vaultdb.files.records import UnreadableFile
 
 DELIMITERS = {"\t": "tabs", ";": "semicolons", ",": "commas", "|": "bars"}
-"""The delimiters that are looked for; any other character can be told."""
+"""The delimiters that are detected, with their names for messages. Any other character can be given with
+--delimiter.
+"""
 _QUOTED = re.compile(r'(?:\A|(?<=[\t;,|\r\n])) ?"(?:[^"]|"")*(?:"|\Z)')
 _CELL = "\0"
 _DECLARED = re.compile(r'"?sep=(.)"?', re.IGNORECASE)
@@ -30,7 +32,7 @@ _LETTERS_OF_VALUES = re.compile(
 )
 _SAMPLE_ROWS = 100
 _FULL_ROWS_SHARE = 0.8
-"""Of the rows from the first full one on, if they are a table below a title."""
+"""Leading rows are taken for a title only if at least this share of the rows after them have several cells."""
 
 
 def name_of(delimiter: str) -> str:
@@ -38,13 +40,15 @@ def name_of(delimiter: str) -> str:
 
 
 def declared_delimiter(first_line: str) -> str | None:
-    """The delimiter that a first line `sep=;` tells, as Excel reads and writes it."""
+    """Return the delimiter that a first line such as `sep=;` declares (an Excel convention), or None."""
     found = _DECLARED.fullmatch(first_line.rstrip("\r\n"))
     return found[1] if found else None
 
 
 def find_delimiter(sample: str) -> str:
-    """The delimiter that divides most lines alike. `sample` has whole lines. Raises Unreadable."""
+    """Return the delimiter that splits the most lines into the same number of cells. `sample` consists of whole lines.
+    Raises UnreadableFile.
+    """
     lines = [line for line in _plain_lines(sample) if line.strip(" \t;,|")]
     scores: dict[str, float] = {}
     for delimiter in DELIMITERS:
@@ -67,31 +71,34 @@ def find_delimiter(sample: str) -> str:
 
 
 def has_spaces(sample: str, delimiter: str) -> bool:
-    """Whether each cell but the first of a row begins with a space, as in `a, b`: it belongs to the delimiter then."""
+    """Return whether every delimiter is followed by a space, as in `a, b`. That space is then not part of the cell."""
     cells = [cell for line in _plain_lines(sample) for cell in line.split(delimiter)[1:]]
     cells = [cell for cell in cells if cell and not cell.startswith(_CELL)]
     return bool(cells) and not delimiter.isspace() and all(cell.startswith(" ") for cell in cells)
 
 
 def _plain_lines(sample: str) -> list[str]:
-    """With a sign in place of each cell in quotation marks."""
+    """Split the sample into lines, with each quoted cell replaced by a placeholder."""
     return re.split(r"\r\n|\r|\n", _QUOTED.sub(_CELL, sample))
 
 
 def lines_above(rows: Sequence[tuple[int, Sequence[str]]]) -> int:
-    """How many lines stand above the table: a title, remarks. Each row comes with the number of its line."""
-    is_full = [sum(map(bool, row)) > 1 or (len(row) > 1 and all(row[1:])) for _, row in rows]  # pandas names no index
+    """Return the number of lines above the table, such as a title or remarks. Each row is paired with its line
+    number.
+    """
+    # pandas leaves the header of its index column empty
+    is_full = [sum(map(bool, row)) > 1 or (len(row) > 1 and all(row[1:])) for _, row in rows]
     if is_full[0] or sum(is_full) < 2 or sum(is_full) < _FULL_ROWS_SHARE * len(is_full[is_full.index(True) :]):
         return 0
     return rows[is_full.index(True)][0] - 1
 
 
 def has_header(rows: Sequence[list[str]], names: Sequence[str] = ()) -> bool:
-    """Whether the first row names the columns. It does if it has `key` and `value`, all `names` that the user has for
-    the columns, or words above several columns of numbers or dates.
+    """Return True if the first row is clearly a header: it has `key` and `value`, or equals the user's column `names`,
+    or has words above several columns of numbers or dates.
 
-    Less evidence is not enough: `symbol,price` above numbers is a header and `SAP,halted` is not, and `ticker,2023` is
-    one and `SAP,2023` is not. Raises Unreadable in such cases.
+    Otherwise raises UnreadableFile, because weaker evidence is ambiguous: `symbol,price` above numbers is a header but
+    `SAP,halted` is not, and `ticker,2023` is one but `SAP,2023` is not.
     """
     first = trimmed(rows[0])
     cells = [cell.strip().lower() for cell in first]
@@ -126,7 +133,7 @@ def _is_number_or_date(cell: str) -> bool:
 
 
 def sample_rows(lines: Sequence[str], delimiter: str, *, has_spaces: bool) -> list[tuple[int, list[str]]]:
-    """The first that are not empty, each with the number of its line."""
+    """Parse the first non-empty rows, and return each with its line number."""
     rows = csv.reader(lines, delimiter=delimiter, skipinitialspace=has_spaces)
     found = []
     place = 1
@@ -140,22 +147,24 @@ def sample_rows(lines: Sequence[str], delimiter: str, *, has_spaces: bool) -> li
 
 
 def is_empty(row: Sequence[str]) -> bool:
-    """No cells, or nothing in them; spaces are something where there are several cells."""
+    """Return whether a row has no content. Whitespace counts as content if the row has several cells."""
     return not any(row) or (len(row) == 1 and not row[0].strip())
 
 
 def column_names(row: list[str]) -> list[str]:
-    """To compare, without what is left where joined files meet: a byte order mark, and quotation marks behind it."""
+    """Normalize a header row for comparison. This also strips the byte order mark and quotes that remain where files
+    were concatenated.
+    """
     return [cell.strip('\ufeff" ').lower() for cell in trimmed(row)]
 
 
 def is_repeated_header(row: list[str], header: Sequence[str]) -> bool:
-    """Whether this row has just the names of `header`, in whatever order."""
+    """Return whether this row has exactly the names in `header`, in any order."""
     return row[0].strip('\ufeff" ').lower() in header and sorted(column_names(row)) == sorted(header)
 
 
 def trimmed(row: list[str], width: int = 0) -> list[str]:
-    """Without the empty cells at its end that are beyond `width`: spreadsheets leave some."""
+    """Return the row without trailing empty cells beyond `width`, which spreadsheets often add."""
     while len(row) > width and not row[-1]:
         row = row[:-1]
     return row

@@ -1,8 +1,8 @@
-"""A directory: the path of each file is its key, and its bytes are the value.
+"""The directory format: the path of each file is a key, and its contents are the value.
 
-A key that cannot be a path as it stands has some characters in percent-encoding: `%` itself, a slash that would leave a
-name empty or lead into what is a file already, NUL, and the dots of `.`, `..` and of what desktops leave behind. Only
-names that are written in just this way are decoded again; `50%.txt` and `a%20b` from elsewhere are taken as they are.
+If a key is not a valid path, some characters are percent-encoded: `%` itself, NUL, a slash that would make an empty
+name or descend into an existing file, and the dots in `.`, `..` and the names in DESKTOP_FILES. Only paths that use
+just these escapes are decoded on import, so foreign names such as `50%.txt` and `a%20b` are taken literally.
 """
 
 from __future__ import annotations
@@ -20,9 +20,11 @@ from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, mak
 from vaultdb.runtime import disks
 
 DESKTOP_FILES = {".DS_Store", "Thumbs.db", "desktop.ini"}
-"""Desktops leave these in every directory."""
+"""Files that desktop environments create in directories. An import skips them."""
 PARTIAL_NAME = "%export-{}.partial"
-"""An export into an existing directory works here. No key has such a file, because a percent sign is encoded."""
+"""The temporary subdirectory of an export into an existing directory. It cannot collide with a key, whose percent sign
+would be encoded.
+"""
 _ESCAPES = {name: name.replace(".", "%2E") for name in (".", "..", *DESKTOP_FILES)}
 _ESCAPE = re.compile("%(25|2F|2E|00)")
 
@@ -36,7 +38,9 @@ def check_complete(top: Path) -> None:
 
 
 def files(top: Path) -> Iterator[Path]:
-    """All but litter, in the order of their names. Raises OSError for a directory that cannot be read."""
+    """Yield all files below `top` except DESKTOP_FILES, sorted by name. Raises OSError for a directory that cannot be
+    read.
+    """
     for entry in sorted(os.scandir(top), key=lambda entry: entry.name):
         if entry.is_dir():
             if entry.name == disks.LOST_AND_FOUND and os.path.ismount(top.resolve()):
@@ -64,14 +68,16 @@ def read(top: Path, prefix: str = "", advance: ProgressCallback | None = None) -
 
 
 def key_of(path: str) -> str:
-    """The key that `place_of` has made this path of, or the path itself."""
+    """Return the key for a relative path. This reverses `path_of`, and leaves a path with other percent signs
+    unchanged.
+    """
     if "%" in _ESCAPE.sub("", path):
         return path
     return _ESCAPE.sub(lambda found: chr(int(found[1], 16)), path)
 
 
 def path_of(key: str) -> str:
-    """The path of a key where no other key is in the way."""
+    """Return the relative path for a key, assuming that no other key's file is in the way."""
     text = key.replace("%", "%25").replace("\0", "%00")
     names: list[str] = []
     for name in text.split("/"):
@@ -83,7 +89,9 @@ def path_of(key: str) -> str:
 
 
 def write(top: Path, key: str, value: bytes) -> None:
-    """Keys come in their order, so whatever is a file already was a key by itself. Raises Unreadable."""
+    """Write the file for one key. Keys must be written in sorted order, so that the file of `a` exists before `a/b` is
+    placed. Raises UnreadableFile.
+    """
     names = path_of(key).split("/")
     place = top
     for number, name in enumerate(names[:-1]):

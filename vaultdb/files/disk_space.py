@@ -1,4 +1,4 @@
-"""Full disks, by name: an import or export may write to several."""
+"""Reports which directory ran out of space, since an import or export may write to several disks."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 @contextlib.contextmanager
 def report_if_full(place: Path | None = None) -> Iterator[None]:
-    """The block writes to files in `place`, by default the directory for temporary files. Raises Unreadable, naming it,
-    if there is no space left.
+    """Turn a full disk or exceeded quota in the block into an UnreadableFile that names `place`, by default the
+    temporary directory.
     """
     try:
         yield

@@ -1,8 +1,8 @@
-"""Which coding a text file has, and its lines.
+"""Detects the encoding of a text file, and reads its lines.
 
-A byte order mark decides; then UTF-16 by its zeros, then UTF-8, which other text is next to never by chance. What is
-left is taken for Windows-1252. Detectors that know languages were measured on files of three lines and are worse there:
-charset-normalizer takes four of six such files for another code page.
+A byte order mark decides first. Then UTF-16 is recognized by its zero bytes, and UTF-8 by being valid, which other text
+almost never is. Anything else is assumed to be Windows-1252. Statistical detectors did worse on files of three lines:
+charset-normalizer chose the wrong code page for four of six.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from vaultdb import limits
 from vaultdb.files.records import UnreadableFile
 
 LINE_CHARACTERS_MAX = 16 * limits.MIB
-"""A value of the largest size has six times its bytes where JSON escapes all of them."""
+"""The maximum length of a line. It allows for a value of maximum size, which grows sixfold if JSON escapes every
+byte.
+"""
 FALLBACK = "windows-1252"
 _IMPLAUSIBLE_WORD = re.compile(r"[^\W\d_][¡-©«-¶¸¹»-¿×÷ƒ†‡ˆ‰‹›˜™\ufffd]+[^\W\d_]|£[^\W\d_]{2}|\ufffd")
-"""Signs within a word."""
+"""Matches symbols inside a word, which suggest that the text was decoded with the wrong code page."""
 _SAMPLE_BYTES = 64 * limits.KIB
 _BLOCK_BYTES = limits.MIB
 _BYTE_ORDER_MARKS = (
@@ -49,11 +51,11 @@ ProgressCallback = Callable[[int], None]
 class TextEncoding(NamedTuple):
     name: str
     guessed_from: str | None = None
-    """A word that shows whether a guess is right."""
+    """If the encoding is a guess, a decoded word by which the user can check it."""
 
 
 def detect(path: Path) -> TextEncoding:
-    """Raises Unreadable for what is no text."""
+    """Detect the encoding of a file. Raises UnreadableFile if it is not text."""
     with path.open("rb") as stream:
         head = stream.read(_SAMPLE_BYTES)
         for magic, message in _BINARY_FORMATS:
@@ -69,7 +71,9 @@ def detect(path: Path) -> TextEncoding:
 
 
 def _detect_utf16(head: bytes) -> str | None:
-    """UTF-16 without a mark: every other byte of most of its characters is zero."""
+    """Detect UTF-16 without a byte order mark, in which most even or most odd bytes are zero. Returns the encoding or
+    None.
+    """
     even, odd = head[0::2].count(0), head[1::2].count(0)
     pairs = len(head) // 2
     if pairs and max(even, odd) > pairs * 0.6 and min(even, odd) < pairs * 0.1:
@@ -94,7 +98,9 @@ def _detect_8_bit(stream: BinaryIO) -> TextEncoding:
 
 
 def _is_damaged_utf8(text: bytes) -> bool:
-    """It stays UTF-8 then, and its faults are named line by line. Other text has hardly a byte that fits."""
+    """Return whether the text is UTF-8 with some invalid bytes, which are then reported line by line. Other encodings
+    rarely contain valid UTF-8 sequences.
+    """
     wrong = right = 0
     for found in re.findall(r"[^\x00-\x7f]", text.decode(errors="surrogateescape")):
         is_wrong = "\udc80" <= found <= "\udcff"
@@ -103,7 +109,9 @@ def _is_damaged_utf8(text: bytes) -> bool:
 
 
 def _fallback(text: bytes, at: int) -> TextEncoding:
-    """Raises Unreadable if nobody writes so in the languages of Windows-1252."""
+    """Return Windows-1252 as the guess. Raises UnreadableFile if the decoded words are implausible in Western European
+    languages.
+    """
     word = _word(text, at)
     decoded = text[max(0, at - 30) : at + _SAMPLE_BYTES].decode(FALLBACK, errors="replace")
     words = re.findall(r"[^\s,;|\"]*[^\x00-\x7f][^\s,;|\"]*", decoded)
@@ -120,7 +128,7 @@ def _fallback(text: bytes, at: int) -> TextEncoding:
 
 
 def _word(text: bytes, at: int) -> str:
-    """Around the first character that decided."""
+    """Return the word around the byte offset `at`, decoded as Windows-1252."""
     decoded = text[max(0, at - 30) : at + 30].decode(FALLBACK, errors="replace")
     middle = min(at, 30)
     begin = end = middle
@@ -132,7 +140,7 @@ def _word(text: bytes, at: int) -> str:
 
 
 def check_name(name: str) -> str:
-    """The name, if Python knows the coding. Raises Unreadable."""
+    """Return `name` if Python knows this encoding. Raises UnreadableFile otherwise."""
     try:
         "".encode(name)
         b"".decode(name)
@@ -144,7 +152,7 @@ def check_name(name: str) -> str:
 
 
 class ProgressFile(io.FileIO):
-    """Tells how much of it was read."""
+    """A file that reports the number of bytes of each read to `advance`."""
 
     advance: ProgressCallback | None = None
 
@@ -156,8 +164,8 @@ class ProgressFile(io.FileIO):
 
 
 def lines(path: Path, coding: str, advance: ProgressCallback | None = None) -> Iterator[str]:
-    """Each with its end as it is: \\n, \\r\\n or \\r. Bytes that the coding does not have become surrogates
-    (`decoding_error`). Raises Unreadable for a line without an end.
+    """Yield the lines of a file with their original line endings. Invalid bytes become surrogates, which
+    `decoding_error` finds. Raises UnreadableFile if a line is too long.
     """
     raw = ProgressFile(path)
     raw.advance = advance
@@ -177,12 +185,12 @@ def lines(path: Path, coding: str, advance: ProgressCallback | None = None) -> I
 
 
 def _is_wide(coding: str) -> bool:
-    """Python cannot tell which bytes are wrong in these."""
+    """Return whether the encoding is UTF-16 or UTF-32, for which Python cannot preserve invalid bytes as surrogates."""
     return codecs.lookup(coding).name.startswith(("utf-16", "utf-32"))
 
 
 def decoding_error(text: str, coding: str) -> str | None:
-    """A sentence about the first byte of `text` that is no character."""
+    """Return an error message about the first byte in `text` that could not be decoded, or None."""
     if text.isascii():
         return None
     if "\ufffd" in text and _is_wide(coding):

@@ -1,4 +1,4 @@
-"""Export: everything is written beside its place, and takes it when it is whole."""
+"""Writes exports. The output goes to a temporary file or directory, which replaces the target once it is complete."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ Rows = Iterable[tuple[str, bytes]]
 
 @contextlib.contextmanager
 def atomic_file(target: Path) -> Iterator[Path]:
-    """An empty file for the block to write to, which takes the place of `target` afterwards, with the rights that the
-    old one had. An error leaves nothing. Raises Unreadable when a new `target` has come into being meanwhile.
+    """Yield a temporary path that replaces `target` when the block succeeds, keeping the old file's permissions.
+
+    After an error, nothing is left. Raises UnreadableFile if `target` was created by something else in the meantime.
     """
     is_new = not target.exists()
     partial = target.with_name(f".{target.name}.{os.getpid()}.partial")
@@ -45,20 +46,21 @@ def atomic_file(target: Path) -> Iterator[Path]:
 
 
 def _copy_permissions(partial: Path, old: os.stat_result) -> None:
-    """Nobody may read the new file who could not read the old one."""
+    """Give the new file the owner and mode of the old one, without ever widening access."""
     mode = old.st_mode & 0o777
     try:
         os.chown(partial, old.st_uid if os.geteuid() == 0 else -1, old.st_gid)
     except OSError:
-        mode &= ~stat.S_IRWXG  # it has another group
+        mode &= ~stat.S_IRWXG  # the group could not be kept, so it gets no access
     partial.chmod(mode)
 
 
 @contextlib.contextmanager
 def atomic_directory(target: Path) -> Iterator[Path]:
-    """A directory for the block to write to, whose files are in `target` afterwards. An error leaves nothing.
+    """Yield a temporary directory whose files are moved to `target` when the block succeeds. After an error, nothing is
+    left.
 
-    One that exists stays the same directory: a shell may stand in it, or a disk be mounted there.
+    An existing `target` is filled rather than replaced, because it may be a mount point or a shell's working directory.
     """
     is_new = not target.exists()
     partial = (
@@ -79,7 +81,9 @@ def atomic_directory(target: Path) -> Iterator[Path]:
 
 
 def _move_up(partial: Path, target: Path) -> None:
-    """All or nothing, unless the machine fails. Raises Unreadable."""
+    """Move the contents of `partial` into its parent `target`: all or none, unless the machine crashes. Raises
+    UnreadableFile.
+    """
     if disks.names_in(target) != {partial.name}:
         raise UnreadableFile("something else was created there in the meantime; export to another directory")
     if (partial / disks.LOST_AND_FOUND).exists() and (target / disks.LOST_AND_FOUND).exists():
@@ -88,7 +92,7 @@ def _move_up(partial: Path, target: Path) -> None:
 
 
 def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
-    """Raises Unreadable where something would be lost."""
+    """Raise UnreadableFile if the export cannot be written to `target`, or would overwrite data."""
     if not target.parent.is_dir():
         raise UnreadableFile(f"there is no directory {target.parent}")
     if is_directory and not disks.is_empty_or_missing(target):
@@ -102,7 +106,7 @@ def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
 
 
 def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:
-    """With keys that lack the `prefix` that all of them have."""
+    """Yield the rows with `prefix` removed from each key."""
     for key, value in rows:
         if key == prefix:
             raise UnreadableFile(f"the key {shown(key)} would be empty without the prefix; leave out --strip-prefix")
@@ -110,7 +114,7 @@ def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:
 
 
 def write_directory(rows: Rows, top: Path, advance: Callable[[int], None]) -> int:
-    """How many keys there were; so do the others."""
+    """Write one file per row, and return the number of rows."""
     count = 0
     for key, value in rows:
         directory.write(top, key, value)
@@ -131,7 +135,9 @@ def write_json_lines(rows: Rows, stream: BinaryIO, advance: Callable[[int], None
 def write_csv(
     rows: Rows, stream: BinaryIO, writer: CsvWriter, encoding: str, place: Path | None, advance: Callable[[int], None]
 ) -> int:
-    """The header depends on what follows it, so the rows wait in a temporary file in the directory `place`."""
+    """Write the rows as CSV, and return their number. The header depends on the rows, so they are first buffered in a
+    temporary file in the directory `place`.
+    """
     encode = codecs.getincrementalencoder(encoding)().encode
     mark = encode("")
     count = 0

@@ -1,7 +1,8 @@
-"""Text that a spreadsheet would run as a formula gets an apostrophe before it, and loses it again. Pure.
+"""Escapes CSV cells that a spreadsheet would run as formulas, by putting an apostrophe before them. This module does no
+I/O.
 
-A file in which that was done says so in its header, `'key,'value`: only there the apostrophes are taken away again.
-So a file from elsewhere is read as it stands, and every text comes back as it was.
+A file with escaped cells is marked by its header, `'key,'value`, and only such files are unescaped on import. So
+foreign files are read literally, and every exported text survives a round trip.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ MARK = "'"
 
 
 def escape(text: str) -> str:
-    """Numbers with a sign stay what they are."""
+    """Put an apostrophe before text that looks like a formula. Signed numbers are left unchanged."""
     return MARK + text if _FORMULA.match(text) and not _NUMBER.fullmatch(text) else text
 
 
@@ -24,5 +25,5 @@ def unescape(text: str) -> str:
 
 
 def is_escaped_header(header: list[str]) -> bool:
-    """Whether this header says that its file is guarded."""
+    """Return whether this header marks its file as having escaped cells."""
     return bool(header) and all(name.startswith(MARK) for name in header)

@@ -1,4 +1,4 @@
-"""Import: the whole source is checked first, then read again and written in groups."""
+"""Imports a source in two passes: the first checks all records, and the second writes them in groups."""
 
 from __future__ import annotations
 
@@ -43,21 +43,21 @@ class RecordSink(Protocol):
 
 @dataclass(frozen=True)
 class CheckResult:
-    """The contents of a source."""
+    """The result of checking a source."""
 
     records: int
     fingerprint: str
     faults: tuple[RecordError, ...]
-    """The first of them."""
+    """The first FAULTS_SHOWN errors. `faults_all` counts all of them."""
     faults_all: int
     repeated: int
-    """Of these faults, those of keys that were there before: their rows can be read."""
+    """How many of the errors are duplicate keys in otherwise valid rows."""
     notes: tuple[str, ...] = ()
-    """Sentences about keys that can be written, but are hardly meant."""
+    """Warnings about keys that are valid but probably unintended."""
 
 
 def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCallback | None = None) -> CheckResult:
-    """Read everything. A key that comes twice is a fault, unless `last_wins`."""
+    """Read and validate the whole source. A duplicate key is an error, unless `last_wins` is set."""
     fingerprint, repeated = Fingerprint(), DuplicateFinder()
     faults: list[RecordError] = []
     odd: dict[str, str] = {}
@@ -87,7 +87,9 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
 
 
 def _repetitions(source: RecordSource, pairs: list[tuple[int, int]]) -> Iterator[RecordError]:
-    """Where they are is looked up in the source again, for next to no source has any."""
+    """Yield an error for each duplicate key. Duplicates are rare, so their locations are found by reading the source
+    again.
+    """
     if not pairs:
         return
     wanted = {ordinal for pair in pairs for ordinal in pair}
@@ -113,10 +115,11 @@ def write(
     journal: ImportJournal,
     advance: Callable[[int], None],
 ) -> int | None:
-    """Write what the journal does not have yet; the last revision, or None if nothing was left to write.
+    """Write the records that the journal does not cover yet. Returns the last revision, or None if nothing was left to
+    write.
 
-    The journal is right whatever breaks this off. `advance` is told the number of records written. Raises Unreadable
-    when the source is not what was checked.
+    The journal stays correct after any interruption. `advance` is called with the size of each written group. Raises
+    UnreadableFile if the source has changed since it was checked.
     """
     fingerprint = Fingerprint()
 

@@ -1,7 +1,7 @@
-"""How far an import has come, in a file of this user: an import that was broken off goes on from there.
+"""Records the progress of an import in the user's cache directory, so that it can be resumed.
 
-It is written without a sync, so after a power cut it may be behind. That does no harm: what is sent again is sent under
-the same name, and the cluster executes it once, as long as it remembers the name.
+The file is not synced, so it may be behind after a power cut. That is harmless: a group is resent under the same
+idempotency key, and the cluster executes it only once as long as it remembers that key.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from vaultdb.runtime import clock
 _DAYS_KEPT = 7
 _HOUR_MS = 3_600_000
 _RESUMABLE_MS = limits.IDEMPOTENCY_TTL_MS - _HOUR_MS
-"""While the cluster surely knows the name of the group whose answer may have been lost; clocks differ a little."""
+"""How long an import can be resumed: the lifetime of an idempotency key, less a margin for clock differences."""
 
 
 def default_directory() -> Path:
@@ -29,27 +29,27 @@ def default_directory() -> Path:
 
 @dataclass
 class ImportJournal:
-    """Of the import of certain records into one cluster."""
+    """The progress of importing one sequence of records into one cluster."""
 
     path: Path
     name: str
-    """Drawn for each import; what it sends is named after it."""
+    """A random id of this import, from which its idempotency keys are derived."""
     written: int = 0
-    """Records that the cluster has acknowledged, from the first on."""
+    """The number of leading records that the cluster has acknowledged."""
     is_done: bool = False
     is_expired: bool = False
-    """Whether the cluster may have forgotten the names, and would write the group after these records once more."""
+    """Whether the idempotency keys may have expired, so that resuming could write the next group a second time."""
     is_saved: bool = True
-    """Whether the file says the same: its directory may be read-only or full. An older one does no harm."""
+    """Whether the last save succeeded; the directory may be read-only or full. An outdated file is harmless."""
 
     @classmethod
     def find(cls, directory: Path, cluster: str, fingerprint: str) -> Self | None:
-        """The last one of these records, if there is any."""
+        """Load the journal of the last import of these records into this cluster. Returns None if there is none."""
         path = _path(directory, cluster, fingerprint)
         try:
             found = json.loads(path.read_bytes())
             age_ms = (clock.wall_ns() - path.stat().st_mtime_ns) / clock.NS_PER_MS
-            is_late = abs(age_ms) > _RESUMABLE_MS  # a clock that was set back tells no age
+            is_late = abs(age_ms) > _RESUMABLE_MS  # if the clock was set back, the age is unknown
             return cls(path, str(found["name"]), int(found["written"]), bool(found["done"]), is_late)
         except (OSError, ValueError, KeyError, TypeError):
             return None

@@ -1,7 +1,7 @@
-"""JSON Lines: `{"key": …, "value": …}`, with `value_base64` for bytes that are no text; or any objects, of which some
-fields are the key. They may also be the elements of an array, or have several lines each.
+"""Reads and writes JSON Lines: `{"key": …, "value": …}`, with `value_base64` for bytes that are not text.
 
-What is no string stays the text that it is: 1.50 does not become 1.5.
+An import also accepts arbitrary objects, with chosen fields as the key. They may be elements of an array, or span
+several lines. Values other than strings keep their exact text: 1.50 does not become 1.5.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from vaultdb.files.encoding import ProgressCallback
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, join_key, make_record
 
 BASE64 = "value_base64"
-"""The field, or the column of a CSV file, whose values are bytes."""
+"""The name of the JSON field or CSV column that holds binary values."""
 _EXPORT_FIELDS = {"key", "value", BASE64, "revision"}
-"""Fields of a line as an export or a scan over HTTP has it."""
+"""The fields of a line in an export, or in a scan over HTTP."""
 _SCAN_FRAME_FIELDS = ({"revision"}, {"count", "more", "cursor"})
-"""The first and the last line of a scan over HTTP, which is no record."""
+"""The fields of the first and last line of a scan over HTTP, which are not records."""
 _NAMES_SHOWN = 10
 _SPACE = " \t\r\n"
 _DOCUMENT = re.compile(r"\{(.*[,\[{])?$|\[\s*([\[{\]]|$)")
@@ -43,13 +43,13 @@ def is_json(first_line: str) -> bool:
 
 
 def is_document(first_line: str) -> bool:
-    """Whether objects go over several lines, or are in an array. `first_line` has no space around it."""
+    """Return whether the stripped first line starts an array or a multi-line object, rather than JSON Lines."""
     return bool(_DOCUMENT.match(first_line))
 
 
 def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
-    """The objects of a document as JSON Lines has them, each with the number of its first line. Whatever else there is
-    between them comes by itself. Raises Unreadable if the end is missing.
+    """Split a JSON document into objects, and yield each as one line of text with its first line number. Stray text
+    between objects is yielded too. Raises UnreadableFile if the document is truncated.
     """
     arrays = depth = place = size = 0
     parts: list[str] = []
@@ -96,7 +96,9 @@ def read(
     *,
     is_document: bool = False,
 ) -> Iterator[ImportRecord | RecordError]:
-    """Every line but empty ones. `values`: the fields that are the value; by default `value`, or all but the key."""
+    """Yield a record or an error for each non-empty line. `values` names the fields that make up the value; the default
+    is `value`, or all fields except the key.
+    """
     lines = encoding.lines(path, coding, advance)
     for place, line in _objects(lines) if is_document else enumerate(lines, 1):
         if not line.strip():
@@ -105,7 +107,8 @@ def read(
             yield RecordError(place, message)
             continue
         try:
-            fields = fields_of(line.rstrip("\r\n").removeprefix("\ufeff"))  # it begins the next of joined files
+            # concatenated files may each start with a byte order mark
+            fields = fields_of(line.rstrip("\r\n").removeprefix("\ufeff"))
             if fields.keys() in _SCAN_FRAME_FIELDS:
                 continue
             names = tuple(_name_in(fields, name) for name in keys) or ("key",)
@@ -120,7 +123,7 @@ def read(
 
 
 def fields_of(line: str) -> dict[str, str]:
-    """The names of an object, each with its value as the text that stands there. Raises ValueError."""
+    """Parse a JSON object into its field names and the unparsed JSON text of each value. Raises ValueError."""
     fields: dict[str, str] = {}
     at = _after_space(line, 0)
     if line[at : at + 1] != "{":
@@ -156,12 +159,14 @@ def _after_space(line: str, at: int) -> int:
 
 
 def text_of(literal: str) -> str:
-    """A string without its quotation marks; anything else as it stands."""
+    """Return the contents of a JSON string, or any other JSON literal unchanged."""
     return str(json.loads(literal)) if literal.startswith('"') else literal
 
 
 def _name_in(fields: dict[str, str], wanted: str) -> str:
-    """In the letter case that the field has, if just one has this name."""
+    """Return the field name that matches `wanted`, ignoring case if the match is unique. Without a match, return
+    `wanted`.
+    """
     if wanted in fields:
         return wanted
     same = [name for name in fields if name.casefold() == wanted.casefold()]
@@ -201,7 +206,7 @@ def object_of(names: Sequence[str], texts: Sequence[str]) -> str:
 
 
 def from_base64(text: str) -> bytes:
-    """Raises ValueError."""
+    """Decode base64 strictly. Raises ValueError."""
     try:
         return base64.b64decode(text, validate=True)
     except ValueError as error:
@@ -209,7 +214,7 @@ def from_base64(text: str) -> bytes:
 
 
 def line_of(key: str, value: bytes) -> str:
-    """As `read` takes it back."""
+    """Format a key and value as one line of JSON that `read` can import."""
     try:
         return json.dumps({"key": key, "value": value.decode()}, ensure_ascii=False) + "\n"
     except UnicodeDecodeError:

@@ -1,4 +1,4 @@
-"""The form of a CSV file: what its user says about it, and the rest found out from its beginning."""
+"""Determines the layout of a CSV file or sheet from the user's options and a sample of its first rows."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ _SAMPLE_CHARACTERS = 1 << 18
 
 @dataclass(frozen=True)
 class ImportOptions:
-    """The user's options about a file; None: to be found out."""
+    """The user's options for an import. None means that the setting is detected."""
 
     encoding: str | None = None
     delimiter: str | None = None
     header: bool | None = None
     skip: int = 0
-    """Lines before the table."""
+    """The number of lines to skip before the table."""
     columns: tuple[str, ...] = ()
-    """Names, where there is no header, or in place of those in it."""
+    """Column names for a file without a header, or to override its header."""
     keys: tuple[str, ...] = ()
-    """Columns by name or number, whose cells are joined with `separator`."""
+    """The key columns, by name or number. Their cells are joined with `separator`."""
     separator: str = "/"
     values: tuple[str, ...] = ()
-    """Columns by name or number."""
+    """The value columns, by name or number."""
     prefix: str = ""
     sheet: str | None = None
 
 
 @dataclass(frozen=True)
 class TableLayout:
-    """The form that a file is taken to have."""
+    """Describes how the rows of a CSV file or sheet are read and mapped to keys and values."""
 
     coding: TextEncoding
     delimiter: str
@@ -50,16 +50,16 @@ class TableLayout:
     columns: tuple[str, ...]
     keys: tuple[int, ...]
     values: tuple[int, ...]
-    """Positions in a row."""
+    """The indexes of the value columns, as `keys` has those of the key columns."""
     is_object: bool
-    """Values are JSON objects of several columns."""
+    """Whether each value is a JSON object made from several columns."""
     separator: str = "/"
     has_spaces: bool = False
-    """Behind each delimiter, and not part of a cell."""
+    """Whether each delimiter is followed by a space that is not part of the cell."""
     is_escaped: bool = False
     is_base64: bool = False
     sheet: WorkbookSheet | None = None
-    """Of a workbook, whose rows have no coding and no delimiter."""
+    """The sheet, if the source is a workbook. The encoding and the delimiter are then unused."""
 
     def describe(self) -> str:
         guess = f' (a guess from "{self.coding.guessed_from}")' if self.coding.guessed_from else ""
@@ -81,7 +81,9 @@ class TableLayout:
 
 
 def detect(path: Path, coding: TextEncoding, options: ImportOptions) -> TableLayout:
-    """Find out what was not said, from the beginning of the file. Raises Unreadable."""
+    """Return the layout of a CSV file, detecting what the options leave open from its first lines. Raises
+    UnreadableFile.
+    """
     sample = _sample(path, coding.name, options.skip)
     skip = options.skip
     delimiter = options.delimiter
@@ -100,7 +102,7 @@ def detect(path: Path, coding: TextEncoding, options: ImportOptions) -> TableLay
 
 
 def detect_in_sheet(sheet: WorkbookSheet, options: ImportOptions) -> TableLayout:
-    """The same for a sheet of a workbook."""
+    """Return the layout of a workbook's sheet, like `detect`."""
     rows = ((number - options.skip, row) for number, row in sheet.rows() if number > options.skip and any(row))
     numbered = list(islice(rows, _SAMPLE_LINES))
     width = max((len(row) for _, row in numbered), default=0)
@@ -110,10 +112,12 @@ def detect_in_sheet(sheet: WorkbookSheet, options: ImportOptions) -> TableLayout
 
 
 def _layout_of_rows(
-    numbered: list[tuple[int, list[str]]], title: str, options: ImportOptions, coding: TextEncoding, delimiter: str, skip: int,
-    *, has_spaces: bool = False, sheet: WorkbookSheet | None = None,
+    numbered: list[tuple[int, list[str]]], title: str, options: ImportOptions, coding: TextEncoding,
+    delimiter: str, skip: int, *, has_spaces: bool = False, sheet: WorkbookSheet | None = None,
 ) -> TableLayout:  # fmt: skip
-    """`numbered`: the first rows with their numbers, counted from `skip`. `title`: the text of the first one."""
+    """Build the layout from sample rows. `numbered` has the rows with their line numbers, counted from `skip`, and
+    `title` is the text of the first one.
+    """
     if not numbered:
         raise UnreadableFile("there are no rows")
     if options.header is not False and not options.skip and (above := dialect.lines_above(numbered)):
@@ -122,7 +126,7 @@ def _layout_of_rows(
     has_header = options.header
     if has_header is None:
         has_header = _is_named(options) or dialect.has_header(rows, options.columns)
-    width = max(len(dialect.trimmed(row)) for row in rows)  # a delimiter at the end of every line makes no column
+    width = max(len(dialect.trimmed(row)) for row in rows)  # a trailing delimiter on every line does not add a column
     first = dialect.trimmed(rows[0]) if has_header else rows[0][:width]
     is_escaped = has_header and formulas.is_escaped_header(first)
     numbers = [f"column {number}" for number in range(1, len(first) + 1)]
@@ -146,7 +150,7 @@ def _layout_of_rows(
 
 
 def _is_named(options: ImportOptions) -> bool:
-    """Whether the user has chosen a column by a name that only a header can have given it."""
+    """Return whether the options refer to a column by a name that can only come from a header."""
     return not options.columns and any(_number(name) is None for name in (*options.keys, *options.values) if name)
 
 
@@ -163,8 +167,10 @@ def _sample(path: Path, coding: str, skip: int) -> list[str]:
 def _choose_columns(
     columns: Sequence[str], options: ImportOptions, margin: int
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """The key: the columns of these names, or that named `key`, or the first. The value: all others. `margin`: the
-    number of empty columns before the table.
+    """Return the indexes of the key columns and of the value columns.
+
+    By default the key is the column named `key`, or else the first one, and the value is all others. `margin` is the
+    number of empty columns left of the table.
     """
     if len(columns) < 2:
         raise UnreadableFile("found only one column, but a key and a value need two; is --delimiter correct?")
@@ -192,7 +198,9 @@ def _number(name: str) -> int | None:
 
 
 def _position(columns: Sequence[str], wanted: str) -> int:
-    """By the name as it is, in another letter case, or by number. Raises Unreadable where several have the name."""
+    """Return the index of a column, matched by exact name, then ignoring case, then by number. Raises UnreadableFile if
+    there is no match or several.
+    """
     for same in (str, str.casefold):
         if found := [number for number, name in enumerate(columns) if same(name) == same(wanted)]:
             if len(found) > 1:

@@ -1,4 +1,4 @@
-"""A record, as every reader gives it: a key with its value, or the fault of a place that has none. Pure."""
+"""The records and errors that all readers yield, and helpers to fingerprint and group them. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vaultdb import limits
 from vaultdb.errors import Rejected, shown
 
 Location = int | str
-"""The number of a line, or the path of a file in a directory."""
+"""The origin of a record: a line number, or the path of a file in a directory."""
 
 
 class ImportRecord(NamedTuple):
@@ -21,7 +21,7 @@ class ImportRecord(NamedTuple):
 
 
 class RecordError(NamedTuple):
-    """Why the text at `place` gives no record. Reading goes on behind it."""
+    """The reason why the input at `place` is not a valid record. Reading continues after it."""
 
     place: Location
     reason: str
@@ -31,7 +31,7 @@ class RecordError(NamedTuple):
 
 
 class UnreadableFile(Rejected):
-    """A file cannot be read at all, or only with an option that the sentence names."""
+    """An import or export cannot proceed with this file. If an option would help, the message names it."""
 
 
 def format_location(place: Location) -> str:
@@ -43,14 +43,14 @@ def pluralize(number: int, thing: str) -> str:
 
 
 def join_key(parts: Sequence[str], separator: str) -> str:
-    """The key that is made of several columns or fields. Raises ValueError."""
+    """Join several columns or fields into a key. Raises ValueError if one of them is empty."""
     if len(parts) > 1 and not all(parts):
         raise ValueError("a part of the key is empty")
     return separator.join(parts)
 
 
 def make_record(place: Location, prefix: str, key: str, value: str | bytes) -> ImportRecord | RecordError:
-    """With `prefix` before the key, if the cluster takes it."""
+    """Return a record with `prefix` before its key, or an error if the cluster would reject the key or value."""
     if not key:
         return RecordError(place, "the key is empty")
     try:
@@ -68,7 +68,7 @@ def make_record(place: Location, prefix: str, key: str, value: str | bytes) -> I
 
 
 class Fingerprint:
-    """The same for the same records in the same order, whatever file they came from."""
+    """A hash of a sequence of records, independent of the file format that they came from."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
@@ -84,7 +84,7 @@ class Fingerprint:
 
 
 class DuplicateFinder:
-    """Finds keys that come twice, with 16 bytes of memory a key."""
+    """Finds duplicate keys by their hashes, using 16 bytes of memory per key."""
 
     _PARTS = 256
 
@@ -101,7 +101,9 @@ class DuplicateFinder:
         self._count += 1
 
     def pairs(self) -> list[tuple[int, int]]:
-        """The ordinals, from 0, of each record whose key was there, and of the first that had it."""
+        """Return (index of the duplicate, index of the first occurrence) for each duplicate key, counting records from
+        0.
+        """
         found = []
         for hashes, ordinals in zip(self._hashes, self._ordinals, strict=True):
             if len(set(hashes)) == len(hashes):
@@ -114,7 +116,9 @@ class DuplicateFinder:
 
 
 def groups(records: Iterable[ImportRecord], count_max: int, bytes_max: int) -> Iterator[list[ImportRecord]]:
-    """Cut into pieces of so many records and bytes at most, in the same places wherever a piece begins."""
+    """Split records into groups of at most `count_max` records and `bytes_max` bytes. Starting again at any group
+    boundary gives the same groups, which a resumed import relies on.
+    """
     group: list[ImportRecord] = []
     size = 0
     for one in records:

@@ -22,7 +22,7 @@ _INCOMPLETE = object()
 _DEFAULT_PORT = 6379
 _FORM = "use redis://[[user]:password@]host[:port][/database], or rediss:// for TLS"
 _TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
-"""Parameters of a rediss:// URL, by the names that redis-py has for them."""
+"""The query parameters of a rediss:// URL, named as in redis-py."""
 
 
 class RedisAddress(NamedTuple):
@@ -36,13 +36,15 @@ class RedisAddress(NamedTuple):
         return hosts.with_port(self.host, self.port)
 
     def __repr__(self) -> str:
-        """Leaves out the password."""
+        """Format the address without the password."""
         return f"<Address {self}/{self.database}>"
 
 
 def address_of(url: str) -> tuple[RedisAddress, Trust | None]:
-    """redis://[[user]:password@]host[:port][/database], or the same with rediss:// for TLS, where `?ssl_ca_certs=FILE`
-    names authorities that this machine does not trust. Raises BadRequest, or ConfigInvalid for these files.
+    """Parse redis://[[user]:password@]host[:port][/database], or the same with rediss:// for TLS, where
+    `?ssl_ca_certs=FILE` names the authorities to trust.
+
+    Raises BadRequest for an invalid URL, or ConfigInvalid if a TLS file cannot be used.
     """
     try:
         parts = urlsplit(url)
@@ -61,7 +63,7 @@ def address_of(url: str) -> tuple[RedisAddress, Trust | None]:
 
 
 def _invalid(url: str, advice: str) -> BadRequest:
-    """The URL is not quoted, because there is no telling which part of an invalid one is the password."""
+    """Return the error for an invalid URL. It does not quote the URL, because any part of it might be the password."""
     escapes = "; in a password, write / ? # [ ] as %2F %3F %23 %5B %5D" if "@" in url else ""
     return BadRequest(f"the URL is not a valid Redis address: {advice}{escapes}")
 
@@ -71,7 +73,7 @@ def _text(word: bytes | str | int) -> str:
 
 
 class RedisClient:
-    """One connection. After Unknown it must be closed."""
+    """A blocking connection to a Redis server. It must be closed after it raises Unknown."""
 
     def __init__(self, address: RedisAddress, *, timeout_s: float = 30.0, trust: Trust | None = None) -> None:
         """Connect to a server. Raises Unavailable if it cannot be reached, or refuses the login."""

@@ -1,4 +1,6 @@
-"""The primaries of a Redis Cluster: each has the keys of some slots, and lists no others."""
+"""Discovers the primaries of a Redis Cluster. An import must scan all of them, because each lists only the keys of its
+own slots.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +15,8 @@ _SLOTS = 16_384
 
 
 def primaries(client: RedisClient) -> list[RedisAddress]:
-    """All of them in a fixed order, or only the address of `client` if it is no node of a cluster. Raises Unavailable
-    if some keys would be missing.
+    """Return the sorted addresses of all primaries, or just that of `client` if it is a standalone server. Raises
+    Unavailable if some keys would be missed.
     """
     (slots,) = client.pipeline([["CLUSTER", "SLOTS"]])
     if isinstance(slots, hiredis.ReplyError):
@@ -31,7 +33,7 @@ def primaries(client: RedisClient) -> list[RedisAddress]:
 
 
 def _addresses(asked: RedisAddress, slots: list[list[object]]) -> Iterator[RedisAddress]:
-    """A node that does not know its own address gives none."""
+    """Yield the primary of each slot range. If a node reports no host, that of the queried node is used."""
     for _, _, primary, *_ in slots:
         assert isinstance(primary, list)
         host = (primary[0] or b"").decode()

@@ -1,7 +1,7 @@
-"""Copies the keys of a Redis into a cluster, with what is left of their ttl.
+"""Copies the keys of a Redis server into a cluster, with their remaining time to live.
 
-Each key is set as a whole, so a part that is copied twice does no harm: an import that was interrupted goes on from the
-cursor of its last step.
+Each key is set as a whole, so copying it twice is harmless. An interrupted import can therefore resume from its last
+cursor.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ STEP_KEYS = 500
 _VALUES_AT_ONCE = 64
 """The number of values fetched together. With the largest values that a key can have here, that is as many MiB."""
 _RETRY_TIMEOUT_MS = 30_000
-"""How long to tolerate that the cluster accepts no writes."""
+"""How long writes are retried while the cluster is unavailable."""
 _PAUSE_MS = 100
 _GONE = (-2, 0)
-"""What PTTL answers for a key that does not exist, or has no whole millisecond left."""
+"""The PTTL replies for a key that does not exist, or has less than a millisecond left."""
 EXISTS = "a key that has another value here"
 EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
@@ -52,8 +52,8 @@ class ImportTarget:
         self._client: RedisClient | None = None
 
     def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
-        """Carry out the commands, which may be repeated. Returns their answers; one that is a hiredis.ReplyError would
-        come again. Raises Unavailable if the cluster has not accepted them for half a minute.
+        """Execute commands that are safe to repeat, and return their replies. Temporary errors are retried, and
+        permanent ones are returned as hiredis.ReplyError. Raises Unavailable after half a minute of retries.
         """
         deadline_ns = deadline_after_ms(_RETRY_TIMEOUT_MS)
         while True:
@@ -82,10 +82,10 @@ class ImportTarget:
 
 class _Entry(NamedTuple):
     key: bytes
-    """With its prefix."""
+    """The key in the target, including the prefix."""
     value: bytes
     left_ms: int
-    """-1: without an end."""
+    """The remaining time to live, or -1 if the key does not expire."""
 
 
 def copy(
@@ -98,9 +98,12 @@ def copy(
     overwrite: bool = False,
     persist_fields: bool = False,
 ) -> Iterator[CopyProgress]:
-    """Copy all keys that match, from `cursor` on, with `prefix` before each. A key that has another value in the target
-    is left out, unless `overwrite`. So is a hash with fields that expire, unless `persist_fields`: only whole keys can
-    expire here. Raises Unavailable, or Unknown when the source does not answer.
+    """Copy all keys that match `pattern`, starting at `cursor` and prepending `prefix`. Yields the progress after each
+    SCAN.
+
+    A key that has a different value in the target is skipped, unless `overwrite` is set. So is a hash with expiring
+    fields, unless `persist_fields` is set, because only whole keys can expire here. Raises Unavailable, or Unknown if
+    the source does not respond.
     """
     while True:
         after, keys = source.execute("SCAN", cursor, "MATCH", pattern, "COUNT", STEP_KEYS)
@@ -127,13 +130,14 @@ def copy(
 
 
 def _write(target: ImportTarget, entries: Sequence[_Entry], *, overwrite: bool) -> list[str | None]:
-    """The reason for each that was not written, or None."""
+    """Write the entries. Returns, for each, None if it was written or else the reason why not."""
     only_new: list[str] = [] if overwrite else ["NX"]
     requests: list[RedisRequest] = []
     for key, value, left_ms in entries:
         requests.append(["SET", key, value, *only_new, *_ttl("PX", left_ms)])
     replies = target.pipeline(requests)
-    # A key that has the same value was copied before: by an import that was interrupted, or whose answer was lost.
+    # An existing key with the same value counts as copied: an interrupted import, or a write whose reply was lost, put
+    # it there.
     there = [number for number, reply in enumerate(replies) if reply is None]
     requests = []
     for key, value, left_ms in (entries[number] for number in there):
@@ -151,7 +155,9 @@ class _Fetched(NamedTuple):
     kind: Any
     left_ms: Any
     value: Any
-    """bytes, the flat fields of a hash, or None. Each may be a hiredis.ReplyError."""
+    """The bytes of a string, the flat field list of a hash, or None. Like the other fields, it may be a
+    hiredis.ReplyError.
+    """
     field_ttls: Any = None
     """The reply to HPTTL for all fields of a hash, or None if they cannot expire."""
 
@@ -171,7 +177,7 @@ def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
     for reply in (*metadata, *answers):
         if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
             raise Unavailable(f"{source.address} does not return its keys: {reply}")
-    # A string whose length is not told was not asked for, and the reason is the error.
+    # If STRLEN failed, the string was not fetched, so report that error in place of its value.
     values = [
         length if kind == b"string" and isinstance(length, hiredis.ReplyError) else answer
         for kind, length, answer in zip(metadata[::3], metadata[2::3], answers, strict=True)
@@ -180,7 +186,9 @@ def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
 
 
 def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> dict[bytes, _Fetched]:
-    """The hashes among `found`, with the ttls of their fields. These exist since Redis 7.4 and Valkey 9."""
+    """Return the hashes in `found` with the ttls of their fields added. Field ttls exist since Redis 7.4 and
+    Valkey 9.
+    """
     fields = {key: one.value[::2] for key, one in found.items() if _is_small_hash(one.value)}
     replies = source.pipeline([["HPTTL", key, "FIELDS", len(names), *names] for key, names in fields.items()])
     for reply in replies:
@@ -199,12 +207,16 @@ def _is_small_hash(value: Any) -> bool:
 
 
 def _concerns_key(error: str) -> bool:
-    """Whether others may be returned: this one is moving, has changed its type, or is closed to this user."""
+    """Return whether an error affects only one key: it is moving, has changed its type, or is forbidden to this
+    user.
+    """
     return error.startswith((*_MOVED, "WRONGTYPE ")) or (error.startswith("NOPERM ") and " key" in error)
 
 
 def _entry(key: bytes, fetched: _Fetched) -> _Entry | None:
-    """None if the key has been deleted meanwhile. Raises ValueError, with the reason, if it cannot be copied."""
+    """Convert a fetched key to an entry, or return None if it has been deleted meanwhile. Raises ValueError with the
+    reason if it cannot be copied.
+    """
     for part in fetched:
         if isinstance(part, hiredis.ReplyError):
             raise ValueError(_MOVING if str(part).startswith(_MOVED) else str(part))

@@ -1,4 +1,4 @@
-"""Opens what is to be imported, whatever it is, and says what it is taken for."""
+"""Opens the source of an import, and detects its format."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SUFFIXES: dict[str, FileFormat] = {".csv": "csv", ".tsv": "csv", ".jsonl": "jso
 
 @dataclass(frozen=True)
 class ImportSource:
-    """May be read as often as one likes."""
+    """A file or directory with its detected format. It can be read repeatedly."""
 
     path: Path
     kind: FileFormat
@@ -31,7 +31,7 @@ class ImportSource:
     layout: TableLayout | None = None
     coding: TextEncoding | None = None
     is_document: bool = False
-    """JSON of another form than one object in each line."""
+    """Whether the JSON is an array or has multi-line objects, rather than one object per line."""
 
     def records(self, advance: ProgressCallback | None = None) -> Iterator[ImportRecord | RecordError]:
         options, prefix = self.options, self.options.prefix
@@ -55,7 +55,7 @@ class ImportSource:
         return f"{form} in {self.coding.name}; key: {key}; value: {value}"
 
     def document(self) -> dict[str, Any]:
-        """The same for programs."""
+        """Return the detected format as fields for --json."""
         coding = self.layout.coding if self.layout is not None else self.coding
         fields: dict[str, Any] = {"format": self.kind, "encoding": coding.name if coding else None}
         if self.layout is not None and self.layout.sheet is not None:
@@ -72,7 +72,7 @@ class ImportSource:
 
 
 def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> ImportSource:
-    """Raises Unreadable, or OSError."""
+    """Detect the format of a file or directory, and return it as a source. Raises UnreadableFile or OSError."""
     if path.is_dir():
         if kind not in (None, "directory") or options != ImportOptions(prefix=options.prefix):
             raise UnreadableFile("this is a directory; the only format option for directories is --prefix")
@@ -102,8 +102,8 @@ def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> Impo
 
 @contextlib.contextmanager
 def open_source(file: str, stdin: BinaryIO, kind: FileFormat | None, options: ImportOptions) -> Iterator[ImportSource]:
-    """Also what comes through a pipe: it is copied to a temporary file, which can be read twice. Raises Unreadable, or
-    OSError.
+    """Open a file, a directory or a pipe as a source. A pipe is copied to a temporary file, because an import reads it
+    twice. Raises UnreadableFile or OSError.
     """
     path = Path(file)
     if file != "-" and (path.is_file() or path.is_dir() or not path.exists()):
@@ -121,5 +121,5 @@ def open_source(file: str, stdin: BinaryIO, kind: FileFormat | None, options: Im
 
 
 def format_of_target(path: str) -> FileFormat | None:
-    """By its name; None where it tells nothing."""
+    """Return the export format that a path implies, or None if it implies none."""
     return "directory" if path.endswith("/") or Path(path).is_dir() else _SUFFIXES.get(Path(path).suffix.lower())

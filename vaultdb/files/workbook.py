@@ -1,7 +1,7 @@
-"""Excel workbooks (.xlsx): the rows of a sheet, as text with exact numbers and dates in ISO 8601.
+"""Reads the sheets of Excel workbooks (.xlsx) as rows of text, with exact numbers and ISO 8601 dates.
 
-Formulas have the results that were saved with them. What a number format hides is not lost: 5 % is 0.05. But a number
-that is shown as 0070 is an identifier, and stays 0070.
+Formulas yield their saved results. Number formats are ignored, so 5 % becomes 0.05. The exception is zero padding: a
+number that is shown as 0070 is an identifier, and stays 0070.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ class WorkbookSheet:
         self.name: str = sheet.title
         self._file, self._sheet = file, sheet
         self.merged: list[tuple[str, tuple[int, int, int, int]]] = []
-        """Merged cells by their name, such as B1:C1, and their first column, first row, last column and last row. Known
-        once all `rows` were read.
+        """The merged ranges, each as its name, such as B1:C1, and its first column, first row, last column and last
+        row. It is filled once `rows` is exhausted.
         """
 
     def rows(self, advance: ProgressCallback | None = None) -> Iterator[tuple[int, list[str]]]:
-        """Each with its number; empty ones may be missing, and so may empty cells at the end."""
+        """Yield each row with its number. Empty rows and trailing empty cells may be omitted."""
         self._file.advance = advance
         with _translate_errors():
             parser = _parser(self._sheet)
@@ -51,7 +51,7 @@ class WorkbookSheet:
                     row[cell["column"] - 1] = _text(cell, self._sheet)
                 yield number, row
             merged = parser.merged_cells.mergeCell if parser.merged_cells else []
-            self.merged = [(found.coord, found.body_limit) for found in merged]
+            self.merged = [(found.coord, found.bounds) for found in merged]
 
 
 def is_workbook(path: Path) -> bool:
@@ -62,7 +62,7 @@ def is_workbook(path: Path) -> bool:
 
 
 def find_sheet(path: Path, wanted: str | None) -> WorkbookSheet:
-    """The one of that name, or the only visible one with anything in it. Raises Unreadable."""
+    """Return the sheet named `wanted`, or else the only visible sheet that is not empty. Raises UnreadableFile."""
     file = ProgressFile(path)
     found = _open_workbook(file).worksheets
     sheets = [WorkbookSheet(file, sheet) for sheet in found]
@@ -89,14 +89,15 @@ def _open_workbook(file: ProgressFile) -> Any:
             "this is an Excel workbook, and the extra xlsx is missing: install it with"
             f" `{sys.executable} -m pip install openpyxl`, or save the sheet as CSV"
         ) from None
-    warnings.filterwarnings("ignore", category=UserWarning, module="openpyxl")  # about colours, and what it cannot save
+    # they concern styles, and features that openpyxl could not save
+    warnings.filterwarnings("ignore", category=UserWarning, module="openpyxl")
     with _translate_errors():
         return openpyxl.load_workbook(io.BufferedReader(file), read_only=True, data_only=True)
 
 
 @contextlib.contextmanager
 def _translate_errors() -> Iterator[None]:
-    """Raises Unreadable for whatever the libraries raise about a file that breaks the format."""
+    """Convert the exceptions that openpyxl and zipfile raise for a malformed workbook to UnreadableFile."""
     try:
         yield
     except (ValueError, LookupError, TypeError, SyntaxError, EOFError, zlib.error, zipfile.BadZipFile) as error:
@@ -104,7 +105,9 @@ def _translate_errors() -> Iterator[None]:
 
 
 def _parser(sheet: Any) -> Any:
-    """That of openpyxl's read-only sheets, which do not tell of merged cells, nor of formulas without a result."""
+    """Return openpyxl's low-level parser for a sheet. Its read-only sheets would hide merged cells, and formulas
+    without a saved result.
+    """
     from openpyxl.worksheet._reader import FORMULA_TAG, WorkSheetParser
 
     class Parser(WorkSheetParser):  # type: ignore[misc]

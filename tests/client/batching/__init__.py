@@ -1,0 +1,1 @@
+"""The automatic batching of concurrent calls."""

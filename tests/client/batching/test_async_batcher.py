@@ -40,9 +40,9 @@ class Counting(AsyncConnectionPool):
         super().__init__()
         self.sent: list[Request] = []
 
-    async def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    async def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         self.sent.append(request)
-        return await super().ask(port, request, name, timeout_s)
+        return await super().send(port, request, name, timeout_s)
 
 
 def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]]) -> tuple[list[Any], int]:
@@ -117,13 +117,13 @@ def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
             Increment("n", 5, max=9),
             Delete("gone"),
         ]
-        batch = await transport.ask(http, Batch(writes), WriteId(session.id, 100, 100), 5)
+        batch = await transport.send(http, Batch(writes), WriteId(session.id, 100, 100), 5)
         told: Any = batch.result
         assert told[2:] == [6, True]
         for place, write in enumerate(writes):
-            again = await transport.ask(http, write, WriteId(session.id, 100 + place, 100), 5)
+            again = await transport.send(http, write, WriteId(session.id, 100 + place, 100), 5)
             assert again.result == told[place]
-        assert (await transport.ask(http, Get("n"), None, 5)).result == (b"6", batch.revision - 1)
+        assert (await transport.send(http, Get("n"), None, 5)).result == (b"6", batch.revision - 1)
         await transport.close()
 
     asyncio.run(main())
@@ -137,7 +137,7 @@ class Slow(AsyncConnectionPool):
         self.asked: list[Request] = []
         self.go = asyncio.Event()
 
-    async def ask(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
+    async def send(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
         if isinstance(request, OpenSession):
             return NodeReply("s", 0)
         self.asked.append(request)
@@ -206,7 +206,7 @@ def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None
         async with AsyncClient(address) as client:
             for number in range(2 * QUEUES_MAX):
                 await client.using(timeout_s=30 + number).get("k")
-            assert client._batcher._places.here().cache_info().currsize <= QUEUES_MAX
+            assert client._batcher._queues.get().cache_info().currsize <= QUEUES_MAX
 
     asyncio.run(main())
 
@@ -220,7 +220,7 @@ def test_stale_reads_share_requests_only_where_a_request_takes_many(is_open: boo
             super().__init__()
             self.asked = 0
 
-        async def ask(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
+        async def send(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
             assert isinstance(request, GetMany)
             assert request.level == STALE
             self.asked += 1

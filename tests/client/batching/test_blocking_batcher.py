@@ -33,7 +33,7 @@ class Slow(BlockingConnectionPool):
         self._timeout_s = client._calls.timeout_s
         self.gathering = carry(client, self)
 
-    def ask(self, _port: NodePort, request: Request, name: WriteId | None, _timeout_s: float) -> NodeReply:
+    def send(self, _port: NodePort, request: Request, name: WriteId | None, _timeout_s: float) -> NodeReply:
         if isinstance(request, OpenSession):
             return NodeReply("s", 0)
         if name is None:
@@ -50,7 +50,7 @@ class Slow(BlockingConnectionPool):
 
     @property
     def waiting(self) -> int:
-        return len(self.gathering._state.places(WRITES, self._timeout_s).waiting)
+        return len(self.gathering._state.queues(WRITES, self._timeout_s).waiting)
 
 
 def begun(client: Client[bytes], slow: Slow, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
@@ -162,4 +162,4 @@ def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None
     with Client(address) as client:
         for number in range(2 * QUEUES_MAX):
             client.using(timeout_s=30 + number).get("k")
-        assert client._batcher._state.places.cache_info().currsize <= QUEUES_MAX
+        assert client._batcher._state.queues.cache_info().currsize <= QUEUES_MAX

@@ -67,7 +67,7 @@ class World:
             else:
                 steps[writer] = write, write.send(came)
         except StopIteration as end:
-            self.sums.append(end.value.told)
+            self.sums.append(end.value.result)
         except Undecided:
             self.undecided += 1
         except Unavailable:

@@ -72,7 +72,7 @@ def names(cluster: Cluster) -> list[WriteId]:
 def test_a_write_is_sent_again_under_its_name_until_a_node_tells_how_it_ended() -> None:
     """Planted: a name for each try. Then a lost answer makes two increments."""
     cluster = Cluster(answering(Unknown("lost"), Unavailable("no leader"), Unknown("lost"), NodeReply(1, 7)))
-    assert cluster.run(cluster.core.write(WRITE, 30)).told == 1
+    assert cluster.run(cluster.core.write(WRITE, 30)).result == 1
     assert names(cluster) == [WriteId("s1", 1, 1)] * 4
     asked = [node for node, request, _ in cluster.asked if request is WRITE]
     assert len(set(asked[:3])) == 3, "each node is tried before one is tried again"
@@ -162,7 +162,7 @@ def test_a_session_that_has_ended_is_replaced() -> None:
     """It lives for its ttl after the last write, so nothing of this one was done, whatever was lost before."""
     cluster = Cluster(answering(NodeReply(1, 1), Unknown("lost"), SessionNotFound("ended"), NodeReply(2, 2)))
     cluster.run(cluster.core.write(WRITE, 30))
-    assert cluster.run(cluster.core.write(WRITE, 30)).told == 2
+    assert cluster.run(cluster.core.write(WRITE, 30)).result == 2
     assert names(cluster)[1:] == [WriteId("s1", 2, 2), WriteId("s1", 2, 2), WriteId("s2", 1, 1)]
 
 
@@ -186,7 +186,7 @@ def test_a_machine_that_was_suspended_does_not_know() -> None:
 
 def test_a_batch_is_sent_again_while_something_in_it_may_end_otherwise() -> None:
     cluster = Cluster(answering(NodeReply([1, Busy("later")], 1), NodeReply([1, 2], 2), NodeReply(1, 1)), nodes=1)
-    assert cluster.run(cluster.core.write(Batch([WRITE, WRITE]), 30)).told == [1, 2]
+    assert cluster.run(cluster.core.write(Batch([WRITE, WRITE]), 30)).result == [1, 2]
     cluster.run(cluster.core.write(WRITE, 30))
     assert names(cluster) == [WriteId("s1", 1, 1), WriteId("s1", 1, 1), WriteId("s1", 3, 3)]
 
@@ -258,15 +258,15 @@ def test_the_question_for_the_leader_leaves_a_call_time() -> None:
     """Planted: it takes as long for a call with less time. Then this one fails, although other nodes would answer."""
 
     class Hanging(Cluster):
-        def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
             if isinstance(request, ListMembers):
                 self.pause(timeout_s)
                 raise Unknown("silent")
-            return super().ask(port, request, name, timeout_s)
+            return super().send(port, request, name, timeout_s)
 
     cluster = Hanging(answering(NodeReply(KeyState(b"", 1), 1)))
     for _ in range(20):
-        assert cluster.run(cluster.core.read(Get("k"), 0.2)).told == KeyState(b"", 1)
+        assert cluster.run(cluster.core.read(Get("k"), 0.2)).result == KeyState(b"", 1)
     assert cluster.now_ns > 0, "it was asked"
 
 

@@ -44,14 +44,14 @@ OVER_HTTP = b"over HTTP"
 class Blocking(BlockingConnectionPool):
     """Needs no node to answer over HTTP."""
 
-    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
-        return super().ask(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
+    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        return super().send(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
 
 
 class Asynchronous(AsyncConnectionPool):
-    async def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    async def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         return (
-            await super().ask(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
+            await super().send(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
         )
 
 
@@ -92,7 +92,7 @@ def way(request: pytest.FixtureRequest) -> Any:
 def test_a_silent_port_keeps_no_call_waiting(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
     """As behind a firewall. Planted: the first call opens the connection by itself, and waits for ever."""
     for module in (async_connections, blocking_connections):
-        monkeypatch.setattr(module, "CONNECTING_S", 1_000_000.0)
+        monkeypatch.setattr(module, "CONNECT_TIMEOUT_S", 1_000_000.0)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         node = NodeEndpoint("127.0.0.1", 1, 0)
         node.native = NodePort(node, listener.getsockname()[1], "c1")

@@ -77,7 +77,7 @@ def test_both_ports_give_the_first_answer(address: str, name: str, is_http_first
         def ask(way: int, request: WriteRequest, once: WriteId | None = None) -> Any:
             transport, port = ways[way]
             try:
-                return transport.ask(port, request, once, PATIENCE_S).told
+                return transport.send(port, request, once, PATIENCE_S).result
             except PreconditionFailed as error:
                 return str(error), error.key_revision, error.about
 

@@ -47,7 +47,7 @@ class Held:
 
 
 def value(answer: Any) -> bytes:
-    found: bytes = answer.told.value
+    found: bytes = answer.result.value
     return found
 
 
@@ -120,8 +120,8 @@ def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
 
 def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
     async def main(server: NativeNode) -> None:
-        answer: Any = await AsyncNatively().ask(server.native(), WatchRequest(KeyRange("")), None, 30)
-        line = answer.told._connection
+        answer: Any = await AsyncNatively().send(server.native(), WatchRequest(KeyRange("")), None, 30)
+        line = answer.result._connection
         del answer
         while line.is_usable:
             await asyncio.sleep(0)
@@ -136,8 +136,8 @@ def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
 
     async def main(server: NativeNode) -> None:
         native, port = AsyncNatively(), server.native()
-        write = asyncio.create_task(native.ask(port, Increment("n"), None, 30))
-        assert value(await native.ask(port, Get("k"), None, 30)) == b"k"
+        write = asyncio.create_task(native.send(port, Increment("n"), None, 30))
+        assert value(await native.send(port, Get("k"), None, 30)) == b"k"
         assert not write.done()
         held.go.set()
         await write
@@ -156,7 +156,7 @@ def test_a_connection_that_breaks_leaves_doubt_for_each_call_on_it() -> None:
     async def main(server: NativeNode) -> None:
         native, port = AsyncNatively(), server.native()
         line = await native.line(port, Get("k"))
-        calls = [asyncio.create_task(native.ask(port, Get(f"k{number}"), None, 30)) for number in range(5)]
+        calls = [asyncio.create_task(native.send(port, Get(f"k{number}"), None, 30)) for number in range(5)]
         while not server.asked:
             await asyncio.sleep(0.001)
         server.hang_up()
@@ -164,7 +164,7 @@ def test_a_connection_that_breaks_leaves_doubt_for_each_call_on_it() -> None:
         assert {type(one) for one in told} == {Unknown}
         assert not line.is_usable
         held.go.set()
-        assert value(await native.ask(port, Get("k"), None, 30)) == b"k"
+        assert value(await native.send(port, Get("k"), None, 30)) == b"k"
         await native.close()
 
     with NativeNode(held) as server:
@@ -176,9 +176,9 @@ def test_a_thread_that_gives_up_leaves_no_reply_to_the_next_call() -> None:
     with NativeNode(held) as server:
         native, port = Natively(), server.native()
         with pytest.raises(Unknown):
-            native.ask(port, Get("early"), None, 0.05)
+            native.send(port, Get("early"), None, 0.05)
         held.go.set()
-        assert value(native.ask(port, Get("later"), None, 30)) == b"later"
+        assert value(native.send(port, Get("later"), None, 30)) == b"later"
         assert server.accepted == 2
         native.close()
 
@@ -187,15 +187,15 @@ def test_another_cluster_is_told_nothing() -> None:
     """It may listen there behind a tunnel. Planted: the greeting is not compared."""
     with NativeNode(echo, "c2") as server:
         with pytest.raises(NotNative, match="belongs to another cluster"):
-            Natively().ask(server.native(), Increment("n"), None, 30)
+            Natively().send(server.native(), Increment("n"), None, 30)
         with pytest.raises(NotNative, match="belongs to another cluster"):
-            asyncio.run(AsyncNatively().ask(server.native(), Increment("n"), None, 30))
+            asyncio.run(AsyncNatively().send(server.native(), Increment("n"), None, 30))
         assert server.asked == []
 
 
 def test_what_speaks_another_protocol_is_no_node() -> None:
     with NativeNode(echo, "x\r\nSSH-2.0") as server, pytest.raises(Unavailable):
-        Natively().ask(server.native(), Increment("n"), None, 30)
+        Natively().send(server.native(), Increment("n"), None, 30)
 
 
 # The format.

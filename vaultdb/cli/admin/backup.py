@@ -1,4 +1,4 @@
-"""Commands for data at rest: backup, restore, rebuild; recover is next door."""
+"""The commands `backup`, `restore` and `rebuild`."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def create_backup(
 
 
 def _back_up_one_node(configuration: Config, directory: Path, name: str | None, source: Path | None) -> None:
-    """Ask a node that runs for what it has; read the data of one that does not."""
+    """Back up one node without a quorum: over HTTP if it is running, and otherwise from its data directory."""
     if source is None:
         node = stopped_node.most_up_to_date(configuration) if name is None else find_node(configuration, name)
         if lock_holder(node.lock_path) is not None or not node.log_dir.is_dir():
@@ -109,7 +109,7 @@ def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
 
 
 def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPResponse]) -> int:
-    """The log index that the backup stands for."""
+    """Download a backup into `directory`, verify it, and return its log index. A damaged backup is deleted."""
     begun_ns, existed = clock.monotonic_ns(), directory.exists()
     with contextlib.closing(begin()) as stream:
         size_bytes = stream.length or 0
@@ -118,14 +118,14 @@ def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPRes
     try:
         keys = verify.verify_and_describe(directory, manifest, configuration.backup.target_dir)
     except CorruptData as error:
-        try:  # Has it come so, or is it the disk here?
+        try:  # A checksum error here means that the local disk is at fault, and not the node's.
             verify.check_files(directory, manifest, lambda _bytes: None)
         finally:
             backup.discard(directory, manifest, keep_directory=existed)
         source_name = next((node.name for node in configuration.nodes if node.id == manifest.node), str(manifest.node))
         raise CorruptData(
-            f"the data on the disk of {source_name} is damaged, so the backup was deleted: {error}. Rebuild {source_name}, and"
-            " back up another node (--node)"
+            f"the data on the disk of {source_name} is damaged, so the backup was deleted: {error}. Rebuild"
+            f" {source_name}, and back up another node (--node)"
         ) from error
     click.echo(backup.summary(directory, manifest, keys, begun_ns))
     return manifest.index
@@ -140,7 +140,7 @@ def verify_backup(options: ClusterOptions, directory: Path) -> None:
     with progress.display("checksums", manifest.total_bytes) as advance:
         verify.check_files(directory, manifest, advance)
     found = verify.read_all(directory, manifest)
-    with contextlib.suppress(ConfigInvalid):  # a backup can be verified without any
+    with contextlib.suppress(ConfigInvalid):  # verifying a backup does not require a configuration
         verify.mark_verified(directory, manifest, options.load()[0].backup.target_dir)
     click.echo(
         f"{directory} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, of"

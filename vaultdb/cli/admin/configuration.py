@@ -1,4 +1,4 @@
-"""Commands that write configurations, certificates and keys."""
+"""The commands `config init` and `config keys`, which write configurations, certificates and keys."""
 
 from __future__ import annotations
 
@@ -106,7 +106,11 @@ def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None,
 
 
 def _print_copy_instructions(loaded: Config, names: tuple[str, ...] = (), host: str | None = None) -> None:
-    """Every secret goes to its own host only. New keys of some nodes get to the others by the membership."""
+    """Print which files to copy to which host.
+
+    Each private key goes only to its own host. If just some nodes got new keys, the others learn them through the
+    membership.
+    """
     security = loaded.security
     shared = [security.ca_file, security.peers_file]
     if not names:
@@ -127,7 +131,7 @@ def _print_copy_instructions(loaded: Config, names: tuple[str, ...] = (), host: 
 
 
 def _display_path(file: str) -> str:
-    """As it is seen from the working directory, if it lies below it."""
+    """Return the shell-quoted path, relative to the working directory if it is inside it."""
     path, here = Path(file), Path.cwd()
     return shlex.quote(str(path.relative_to(here) if path.is_relative_to(here) else path))
 

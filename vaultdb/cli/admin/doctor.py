@@ -1,4 +1,4 @@
-"""The command that checks a machine before it serves: doctor."""
+"""The command `doctor`, which checks whether a machine is fit to run nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that run the cluster of this machine, or break it: start, stop, kill, restart, demo."""
+"""The commands that control the cluster on this machine: start, stop, kill, restart and demo."""
 
 from __future__ import annotations
 
@@ -83,8 +83,8 @@ def runner_of(
 
 
 def start_detached(configuration: Config, source: config_reload.ConfigSource, parts: EntryPoints) -> bool:
-    """Start a cluster in a daemon; whether it serves. Raises VaultError when it could not be started."""
-    preflight.check(configuration)  # before there is a log file
+    """Start a cluster as a daemon, and return whether it serves. Raises VaultError if it could not be started."""
+    preflight.check(configuration)  # report problems now, before output goes to a log file
 
     def background(report: daemon.StartupPipe) -> int:
         runner = runner_of(configuration, source, parts, logs.logger("launcher").info)
@@ -94,7 +94,7 @@ def start_detached(configuration: Config, source: config_reload.ConfigSource, pa
 
 
 def announce(configuration: Config, serves: bool, hint: str) -> None:
-    with contextlib.suppress(OSError):  # as in say_if_possible
+    with contextlib.suppress(OSError):  # a failure to print must not stop the cluster
         Console().print(tables.endpoints(configuration))
         click.echo(f"The data is stored in {configuration.data_path}.")
     if not serves:
@@ -149,20 +149,24 @@ def _running_elsewhere(cluster: record.RunningCluster) -> list[str]:
 
 
 def _other_data_hint(options: ClusterOptions, configuration: Config) -> str:
-    """Say where the cluster of this file runs, if it was started with --data or before `data_dir` was changed."""
+    """Return a hint if a cluster with this configuration file is running on another data directory, or else "". That
+    happens after `start --data`, or a change of `data_dir`.
+    """
     path = options.file()
     found = record.data_dirs_started_with(configuration, path) if path and options.data_dir is None else []
     return f"that was started with {path} is running on other data; use --data {shlex.quote(found[0])}" if found else ""
 
 
 def stop_cluster(cluster: record.RunningCluster) -> None:
-    """Return when nothing runs on its data any more. Raises Unavailable when something would not stop."""
+    """Stop the launcher and all nodes that use the cluster's data directory, and wait for them. Raises Unavailable if a
+    process does not stop.
+    """
     nodes = processes.nodes_with_data(cluster.config)
     living = {node.name: processes.of_node(node) for node in nodes}
     launched = record.launched_node_names(cluster.config)
     try:
         control.send_command(cluster.config, "stop", timeout_ms=node_control.STOP_GRACE_MS)
-    except Unavailable:  # no launcher, or one that hangs: its nodes take the order themselves
+    except Unavailable:  # the launcher is missing or hangs, so signal its nodes directly
         launched = set()
         if cluster.launcher is not None:
             cluster.launcher.signal(signal.SIGTERM)

@@ -1,4 +1,4 @@
-"""Commands for who belongs to the cluster, and for the formats that its members share."""
+"""The commands that show and change the cluster's membership, leader and format versions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from vaultdb.errors import Unavailable
 
 
 def find_member(document: Document, wanted: str) -> dict[str, Any]:
-    """By name or by id: members that joined are in no configuration. Raises Unavailable."""
+    """Find a member by name or id in the cluster's member list, which also has nodes that are not in the configuration.
+    Raises Unavailable.
+    """
     for row in document["members"]:
         if wanted in (row["name"], str(row["id"])):
             return dict(row)

@@ -1,4 +1,4 @@
-"""Asks the monitor which alerts are silenced, and changes that."""
+"""A client for the monitor's API that lists, creates and ends alert silences."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from vaultdb.net.tls import trust_of
 _PATH = "/api/silences"
 _TIMEOUT_S = 5.0
 _SHORT_TIMEOUT_S = 1.0
-"""For a command that does not depend on the answer."""
+"""The timeout for commands that can do without the monitor's answer."""
 _LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-"""Where a monitor that listens everywhere is reached on its machine."""
+"""The loopback address to connect to if the monitor listens on a wildcard address."""
 
 
 class MonitorAdmin(ClusterAdmin):
-    """The monitor of a configuration. Every method returns what is silenced then, and raises a VaultError."""
+    """A client for the configured monitor. Every method returns the current silences, or raises a VaultError."""
 
     def __init__(self, config: Config, timeout_s: float = _TIMEOUT_S) -> None:
         host = _LOOPBACK_OF_WILDCARD.get(config.monitor.host, config.monitor.host)
@@ -28,7 +28,7 @@ class MonitorAdmin(ClusterAdmin):
             trust=trust_of(security),
             token=tokens.find(security.token_file),
         )
-        self._headers["Content-Type"] = "application/json"
+        self._headers.append(("Content-Type", "application/json"))
         self._config = config
 
     def silences(self) -> Document:
@@ -57,7 +57,7 @@ class MonitorAdmin(ClusterAdmin):
 
 
 def silence_messages(config: Config) -> list[str]:
-    """What is silenced; nothing if the monitor does not tell."""
+    """Return a line of text for each active silence, or none if the monitor does not respond."""
     try:
         return [str(silence["sentence"]) for silence in MonitorAdmin(config, _SHORT_TIMEOUT_S).silences()["silences"]]
     except VaultError:

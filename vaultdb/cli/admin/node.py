@@ -1,4 +1,4 @@
-"""Commands for one process in the foreground, as a service manager runs it."""
+"""The commands `node` and `monitor`, which run in the foreground, as under a service manager."""
 
 from __future__ import annotations
 
@@ -56,21 +56,21 @@ def node(
     configuration = memory.fit_to_memory(given, nodes=1)
     try:
         if seed is not None and name is not None:
-            node_config = joining.join(configuration, name, wanted, admin_of(configuration, [address_of(seed)]), listen)
+            this_node = joining.join(configuration, name, wanted, admin_of(configuration, [address_of(seed)]), listen)
             echo_if_possible(
-                f"{node_config.name} is member {node_config.id} of the cluster, and will serve at {node_config.http_url}."
+                f"{this_node.name} is member {this_node.id} of the cluster, and will serve at {this_node.http_url}."
             )
         else:
             assert node_id is not None
-            node_config = configuration.node(node_id)
+            this_node = configuration.node(node_id)
         parts = setting.parts()
-        logs.configure(node_config.config.logging, node=node_config.name, process="supervisor")
+        logs.configure(this_node.config.logging, node=this_node.name, process="supervisor")
         if configuration != memory.with_api_cache_share(given, nodes=1):
             logs.logger("supervisor").info(
                 "the caches are smaller than configured, to fit into the cgroup's memory",
                 cache_bytes=configuration.storage.cache_bytes,
             )
-        code = supervisor.run(node_config, parts.mains)
+        code = supervisor.run(this_node, parts.mains)
     except Fatal as error:
         click.echo(f"Error: {error}", err=True)
         code = error.exit_code
@@ -91,7 +91,7 @@ def run_monitor(options: ClusterOptions, test_alert: bool) -> None:
     configuration, _ = options.load()
     if test_alert:
         sys.exit(_test_alerts(configuration))
-    from monitor.server import run as monitor  # the other commands do without it
+    from monitor.server import run as monitor  # imported late, to keep other commands fast
 
     logs.configure(configuration.logging, process="monitor")
     try:
@@ -103,7 +103,9 @@ def run_monitor(options: ClusterOptions, test_alert: bool) -> None:
 
 
 def _test_alerts(configuration: Config) -> int:
-    """The exit status: 1 unless every receiver has the message."""
+    """Send a test alert to every receiver. Returns the exit status: 0 if there are receivers and all got it, otherwise
+    1.
+    """
     from monitor.alerts.selftest import try_all
 
     outcomes = []

@@ -1,4 +1,4 @@
-"""The command for a cluster whose majority is lost."""
+"""The command `recover`, for a cluster that has permanently lost its majority."""
 
 from __future__ import annotations
 
@@ -79,7 +79,9 @@ def recover_cluster(
 
 
 def _compare(configuration: Config, source: Path, end: LogEnd, directories: tuple[Path, ...]) -> None:
-    """Tell of the other survivors. Raises Unavailable if one of them is to be preferred, or a cluster is there."""
+    """Print where the logs of the other survivors end. Raises Unavailable if one of them is more complete, or if a
+    cluster still serves.
+    """
     here, faults = recover.local_survivors(configuration, source)
     running = recover.running_survivors(configuration, end)
     given = [recover.Survivor(str(directory), stopped_node.read_log_end(directory)) for directory in directories]

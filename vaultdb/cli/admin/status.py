@@ -1,4 +1,4 @@
-"""Commands that look at the nodes: status, health, logs."""
+"""The commands that inspect running nodes: status, health, logs and log-level."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vaultdb.config import LogLevel
 from vaultdb.errors import Unavailable, VaultError
 
 WAIT_S = 60
-"""`status --wait` without a number."""
+"""The timeout of `status --wait` if no number is given."""
 
 
 @click.command()

@@ -1,4 +1,4 @@
-"""Commands for who may ask the cluster, and for what."""
+"""The `token` and `role` commands, which manage access control."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from vaultdb.runtime import clock
 
 _RIGHTS = ("members", "backup", "tokens", "metrics")
 _JOIN = "join"
-"""A right of tokens alone: they are good for one time then."""
+"""A right that only tokens can have, not roles. It makes the token valid for a single use."""
 
 _read = click.option(
     "--read",
@@ -73,7 +73,7 @@ def create(
     if file is None:
         click.echo(admin.create_token(wanted)["token"])
         return
-    with tokens.new_file(file) as kept:  # before there is a token that could not be written
+    with tokens.new_file(file) as kept:  # open the file first, so that no token is created that cannot be saved
         kept.write(admin.create_token(wanted)["token"] + "\n")
     click.echo(f"Wrote the token {name} to {file}. To let programs use it, set VAULTDB_TOKEN_FILE={file}.")
 

@@ -1,4 +1,4 @@
-"""Commands that look into a write-ahead log."""
+"""The commands `log dump` and `log verify`, which inspect a write-ahead log."""
 
 from __future__ import annotations
 

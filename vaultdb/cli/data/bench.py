@@ -1,4 +1,4 @@
-"""`vaultdb bench`."""
+"""The command `bench`: its options and its report."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 _PERCENTILES = (50, 90, 99, 99.9)
 _BYTES_MAX = 1 << 30
 _CPU_BOUND_SHARE = 0.9
-"""The share of a processor from which on this program is what is measured."""
+"""Above this share of one CPU, the benchmark is limited by this program rather than by the cluster."""
 _HEADINGS = ("", "calls/s", *(f"p{percent}" for percent in _PERCENTILES), "longest", "failed")
 
 
@@ -112,7 +112,7 @@ def bench(
 
 
 def _figures(durations: CallLatencies, seconds: float) -> dict[str, Any]:
-    """In the order of _HEADINGS."""
+    """Return the figures of one report row, in the order of _HEADINGS."""
     found = {f"p{percent:g}_ms": durations.percentile_ms(percent) for percent in _PERCENTILES}
     return {
         "calls_per_s": round(durations.answered / seconds),
@@ -123,7 +123,7 @@ def _figures(durations: CallLatencies, seconds: float) -> dict[str, Any]:
 
 
 def _finite(figures: dict[str, Any]) -> dict[str, Any]:
-    """JSON knows no others."""
+    """Replace NaN and infinity with None, because JSON cannot represent them."""
     return {name: figure if math.isfinite(figure) else None for name, figure in figures.items()}
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from vaultdb.client.values import Difference, Entry, Purge
 
 _KEYS_MAX = limits.COMMAND_OPERATIONS_MAX // 2
-"""Each takes a comparison and an operation."""
+"""The maximum number of keys in a revert. Each needs one comparison and one operation in the transaction."""
 
 
 @click.command(cls=DataCommand)
@@ -142,7 +142,7 @@ def revert(client: Client[bytes], prefix: str, moment: Moment, yes: bool) -> Non
 
 
 def _check_revertible(found: list[Difference[bytes]]) -> None:
-    """Raises the reason why the revert is not possible."""
+    """Raise an error with the reason if these differences cannot be reverted."""
     if len(found) > _KEYS_MAX:
         raise TooLarge(f"{len(found)} keys differ; one step can change {_KEYS_MAX}. Choose a longer prefix")
     for one in found:
@@ -161,7 +161,7 @@ def _undo_operation(one: Difference[bytes]) -> Operation:
 
 
 def _document(state: Entry[bytes] | None) -> dict[str, object] | None:
-    """None: there was no such key. Empty: it is no longer kept."""
+    """Return the JSON for one side of a diff: None if the key did not exist, and {} if its state is no longer kept."""
     if state is None:
         return {}
     if state.value is None:

@@ -142,12 +142,12 @@ def delete(
 
 
 def is_interactive() -> bool:
-    """Whether somebody can answer a question."""
+    """Return whether standard input is a terminal, so that the user can be prompted."""
     return sys.stdin.isatty()
 
 
 def _confirm(client: Client[bytes], prefix: str | None, yes: bool) -> None:
-    """Ends the program without a yes."""
+    """Ask for confirmation before a range is deleted, and exit unless the user confirms or passed --yes."""
     if yes:
         return
     if not is_interactive():

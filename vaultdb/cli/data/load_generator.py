@@ -1,9 +1,8 @@
-"""Measures for `vaultdb bench`: calls of one client, and how long each took as a program sees it, with its retries.
+"""The load generator of `vaultdb bench`. It measures the latency of one client's calls, including retries.
 
-In a closed loop a number of callers have one call open each, and the next begins when the one before has ended. While
-the cluster is slow it is asked less, and the calls that would have waited are missing from the figures. In an open loop
-calls come at a fixed rate, as from users who know nothing of each other, and each is counted from the moment at which
-it was due: nothing is missing.
+In a closed loop, a fixed number of callers each start a call when their previous one ends. A slow cluster then gets
+fewer calls, and the waiting time of the omitted ones is missing from the figures. In an open loop, calls start at a
+fixed rate, as from independent users, and each is timed from when it was due, so no waiting time is missed.
 """
 
 from __future__ import annotations
@@ -25,20 +24,20 @@ from vaultdb.errors import Rejected, VaultError
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 STALENESS_MS = 500
-"""Of `get-bounded`."""
+"""The staleness bound of the workload `get-bounded`."""
 IN_FLIGHT_MAX = 900
-"""In an open loop: a selector that is exact takes 1,024 connections. Calls beyond wait, and are counted from when they
-were due all the same.
+"""The maximum number of concurrent calls in an open loop, because select() handles only 1,024 sockets. Further calls
+wait, but are still timed from when they were due.
 """
 _WARM_UP_SHARE = 0.2
 _WARM_UP_S_MAX = 1.0
 OVERLOAD = "overload"
-"""Of calls that never began, for so many were under way."""
+"""The failure code for calls that never started because too many were in flight."""
 _LATE_NS_MAX = NS_PER_S
-"""So long behind time this program itself may be with the last calls."""
+"""How long after the end of a run the generator may still start overdue calls."""
 _STARTS_PER_YIELD = 64
 _BUCKETS_PER_LOG_UNIT = 100
-"""Durations are kept by the hundredth of their logarithm, which is 1 %."""
+"""The resolution of the latency histogram: 100 buckets per unit of the natural logarithm, so each is 1 % wide."""
 _LOAD_BATCH_KEYS = 1_000
 _LOAD_BATCH_BYTES = 1 << 20
 
@@ -54,26 +53,26 @@ WORKLOADS = ("put", *LEVELS, "mixed")
 class BenchSettings(NamedTuple):
     seconds: float
     calls: int
-    """Open at a time, in a closed loop."""
+    """The number of concurrent calls in a closed loop."""
     rate: float | None
-    """Calls a second, in an open loop; None: it is closed."""
+    """The calls per second in an open loop, or None for a closed loop."""
     keys: int
     size: int
-    """Of a value, in bytes."""
+    """The size of a value in bytes."""
     reads: float
-    """Their share of `mixed`."""
+    """The share of reads in the workload `mixed`, from 0 to 1."""
     distribution: str = "uniform"
-    """Of the keys."""
+    """The distribution from which keys are drawn."""
 
 
 class CallLatencies:
-    """Of the calls of one kind. One that failed was not answered within any time."""
+    """A latency histogram for one kind of call. A failed call counts as infinitely slow."""
 
     def __init__(self) -> None:
         self.answered = 0
         self.longest_ns = 0
         self.failed: Counter[str] = Counter()
-        """By code."""
+        """The number of failed calls by error code."""
         self._buckets: Counter[int] = Counter()
 
     def add(self, duration_ns: int) -> None:
@@ -82,9 +81,7 @@ class CallLatencies:
         self._buckets[int(_BUCKETS_PER_LOG_UNIT * math.log(max(duration_ns, 1)))] += 1
 
     def percentile_ms(self, percent: float) -> float:
-        """Within so long that many were answered; infinite where too many failed, and not a number where there were too
-        few calls to tell.
-        """
+        """Return a latency percentile. It is infinite if too many calls failed, and NaN if there were too few calls."""
         failed = self.failed.total()
         beyond = round((self.answered + failed) * (100 - percent) / 100, 6)
         if beyond < 1:
@@ -101,25 +98,25 @@ class CallLatencies:
 
 class BenchResult(NamedTuple):
     kinds: dict[str, CallLatencies]
-    """By name; a workload that mixes operations has one for each kind."""
+    """The latencies by row name. A mixed workload has one row for each kind of operation."""
     seconds: float
     processor: float
-    """The share of one that this program used."""
+    """The share of one CPU that this program used."""
 
 
 class OperationMix(NamedTuple):
-    """Calls without end."""
+    """An endless sequence of operations for one workload, and their measured latencies."""
 
     level: Any
     kinds: Iterator[str]
     choose: Callable[[int], int]
-    """One of so many keys."""
+    """Returns the number of the key to use, given the number of keys."""
     durations: dict[str, CallLatencies]
-    """By kind."""
+    """The latencies by kind of operation."""
 
 
 class BenchRunner:
-    """Calls to keys of its own, which all begin with `prefix` and are deleted at the end of the `with`."""
+    """Runs workloads on keys that begin with `prefix`, and deletes those keys at the end of the `with`."""
 
     def __init__(self, client: AsyncClient[bytes], prefix: str, plan: BenchSettings) -> None:
         self._client = client
@@ -127,19 +124,21 @@ class BenchRunner:
         self._plan = plan
         self._value = "".join(random.choices("0123456789", k=plan.size)).encode()
         self._keys = self._inserted = plan.keys
-        """That are there, one behind the other; and those that were begun as well."""
+        """`_keys` counts the keys that exist without a gap, and `_inserted` also those whose insert has only
+        started.
+        """
         self._out_of_order = set[int]()
-        """Inserted before one that has a lower number."""
-        # The timers of the usual event loop are exact to a millisecond, which is more than a read takes.
+        """The numbers of keys whose insert finished before that of a lower number."""
+        # The timers of the default event loop have a resolution of a millisecond, which is longer than a read takes.
         precise = partial(asyncio.SelectorEventLoop, selectors.SelectSelector())
         self.has_written = False
-        """Whether keys of it may be there."""
+        """Whether keys of this run may exist in the cluster."""
         self._main: asyncio.Task[Any] | None = None
         self._in_flight = set[asyncio.Task[Any]]()
         self._runner = asyncio.Runner(loop_factory=None if plan.rate is None else precise)
 
     def __enter__(self) -> Self:
-        """Writes every key once. Raises VaultError."""
+        """Write every key once. Raises VaultError."""
         try:
             self._runner.run(self._load())
         except BaseException:
@@ -151,7 +150,7 @@ class BenchRunner:
         self.close()
 
     def close(self) -> None:
-        """Raises VaultError when keys may be left."""
+        """Delete the keys and close the event loop. Raises VaultError if keys may be left."""
         try:
             if self.has_written:
                 self._runner.run(self._clean())
@@ -174,8 +173,10 @@ class BenchRunner:
                 raise
 
     async def _clean(self) -> None:
-        """By the client that wrote the keys: a write of it that is still on its way is refused then."""
-        if self._main is not None:  # a signal may have broken it off
+        """Delete the keys with the client that wrote them, so that the cluster rejects any of its writes that arrive
+        later.
+        """
+        if self._main is not None:  # a signal may have interrupted the run
             tasks = {self._main, *self._in_flight}
             for task in tasks:
                 task.cancel()
@@ -202,7 +203,7 @@ class BenchRunner:
         return BenchResult(kinds, took_s, (_cpu_time_s() - used_s) / took_s)
 
     def _mix(self, name: str) -> tuple[dict[str, str], OperationMix]:
-        """And how its kinds of operations are shown."""
+        """Return the row name for each kind of operation in a workload, and the workload's mix."""
         if name in workloads.WORKLOADS:
             workload = workloads.WORKLOADS[name]
             names = {kind: f"{name}-{kind}" for kind in workload.shares}
@@ -239,7 +240,7 @@ class BenchRunner:
                 await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
                 gives_up_ns = ends_ns
             elif number % _STARTS_PER_YIELD == 0:
-                await asyncio.sleep(0)  # answers are taken also while there is much to begin
+                await asyncio.sleep(0)  # let the loop handle replies during a burst
             if monotonic_ns() > gives_up_ns:
                 next(iter(mix.durations.values())).failed[OVERLOAD] += calls - number
                 break
@@ -282,6 +283,6 @@ class BenchRunner:
 
 
 def _cpu_time_s() -> float:
-    """The time of a processor that this process has had."""
+    """Return the CPU time that this process has used."""
     times = os.times()
     return times.user + times.system

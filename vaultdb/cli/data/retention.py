@@ -1,4 +1,4 @@
-"""Commands for how much of the past is kept."""
+"""The `retention` commands, which control how much history is kept."""
 
 from __future__ import annotations
 

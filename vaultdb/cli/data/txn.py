@@ -1,4 +1,4 @@
-"""`vaultdb txn`."""
+"""The command `txn`."""
 
 from __future__ import annotations
 

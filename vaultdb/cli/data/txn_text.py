@@ -1,14 +1,14 @@
-"""Transactions as people write them for `vaultdb txn`.
+"""Parses the text syntax of `vaultdb txn`.
 
     if missing fills/8812           every `if` must hold
-    then                            may be left out
+    then                            optional
       put fills/8812 100
       incr positions/AAPL 100 --max 300
     else
       get positions/AAPL
 
-A line is split as a shell does it, so quotes hold spaces together. What is done is written as the command of that name
-is.
+Lines are split into words as in a shell, so quotes protect spaces. Each operation has the syntax of the command of the
+same name.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class ParsedTxn(NamedTuple):
 
 
 def parse(text: str) -> ParsedTxn:
-    """Raises UsageError, which names the line."""
+    """Parse a transaction. Raises UsageError with the number of the invalid line."""
     transaction = ParsedTxn([], [], [])
     actions = transaction.then
     for number, line in enumerate(text.splitlines(), 1):
@@ -77,7 +77,7 @@ def _comparison(words: list[str]) -> Comparison:
 
 
 def make_comparison(name: str, what: str, relation: str, operand: int | bytes | str) -> Comparison:
-    """Raises BadRequest or UsageError."""
+    """Validate the key and the relation, and return the comparison. Raises BadRequest or UsageError."""
     if relation not in RELATIONS:
         raise click.UsageError(f"{relation!r} is not one of {' '.join(RELATIONS)}")
     return Comparison(key_of(name), what, relation, operand)

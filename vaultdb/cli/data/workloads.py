@@ -1,7 +1,6 @@
-"""The core workloads of YCSB, the Yahoo! Cloud Serving Benchmark: what is done how often, and to which record.
+"""The core workloads of YCSB, the Yahoo! Cloud Serving Benchmark: the mix of operations, and the choice of records.
 
-Records are numbered from 0. Pure: nothing here knows a clock or a cluster. `vaultdb bench` and `make bench` both draw
-from it.
+Records are numbered from 0. This module does no I/O. Both `vaultdb bench` and `make bench` use it.
 """
 
 from __future__ import annotations
@@ -14,12 +13,12 @@ from typing import NamedTuple
 READ, UPDATE, INSERT, SCAN, MODIFY = "read", "update", "insert", "scan", "modify"
 """MODIFY reads a record and then writes it."""
 SCANNED_MAX = 100
-"""Records of one scan; as many as that, or fewer, are equally likely."""
+"""The maximum number of records in a scan. All lengths up to it are equally likely."""
 
 
 class YcsbWorkload(NamedTuple):
     shares: dict[str, float]
-    """Of the operations, by kind."""
+    """The share of each kind of operation."""
     prefers_newest: bool = False
 
 
@@ -37,27 +36,29 @@ _SKEW = 0.99
 _POWER = 1 / (1 - _SKEW)
 _ZETA_OF_TWO = 1 + 0.5**_SKEW
 _RANKS, _RANKS_ZETA = 10_000_000_000, 26.46902820178302
-"""Many more than there are records, so that each record has some."""
+"""The number of ranks that are hashed onto the records, and its precomputed zeta. It far exceeds the number of records,
+so that every record gets some.
+"""
 
 
 class Zipfian:
-    """Ranks from 0, of which each is drawn in proportion to 1 / (rank + 1) ** 0.99: "Quickly Generating Billion-Record
-    Synthetic Databases", Gray et al., 1994.
+    """Draws ranks from 0 on, each with a probability proportional to 1 / (rank + 1) ** 0.99. See "Quickly Generating
+    Billion-Record Synthetic Databases", Gray et al., 1994.
     """
 
     def __init__(self, random: Random, ranks: int, zeta: float = 0.0) -> None:
-        """`zeta`: the sum of all 1 / (rank + 1) ** 0.99, where it is known."""
+        """`zeta` is the sum of 1 / (rank + 1) ** 0.99 over all ranks. If it is 0, it is computed."""
         self._random = random
         self._ranks = ranks if zeta else 0
         self._zeta = zeta
         self.grow(ranks)
 
     def grow(self, ranks: int) -> None:
-        """From now on there are so many."""
+        """Increase the number of ranks to `ranks`."""
         for rank in range(self._ranks + 1, ranks + 1):
             self._zeta += rank**-_SKEW
         self._ranks = ranks
-        if ranks > 2:  # else no draw uses it
+        if ranks > 2:  # with fewer ranks, `draw` does not use eta
             self._eta = (1 - (2 / ranks) ** (1 - _SKEW)) / (1 - _ZETA_OF_TWO / self._zeta)
 
     def draw(self) -> int:
@@ -68,7 +69,7 @@ class Zipfian:
 
 
 def scrambled(number: int) -> int:
-    """The FNV-1a hash of 64 bits that YCSB takes, so that neighbours are not equally popular."""
+    """Return the 64-bit FNV-1a hash of a number. YCSB uses it to scatter the popular records over the key space."""
     found = 0xCBF29CE484222325
     for byte in number.to_bytes(8, "little"):
         found = (found ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF
@@ -76,8 +77,8 @@ def scrambled(number: int) -> int:
 
 
 def record_chooser(workload: YcsbWorkload, distribution: str, random: Random) -> Callable[[int], int]:
-    """Chooses one of so many records, which may become more. A workload that prefers the newest does so whatever the
-    distribution.
+    """Return a function that picks a record, given the current number of records. A workload that prefers the newest
+    records ignores `distribution`.
     """
     if workload.prefers_newest:
         newest = Zipfian(random, 1)
@@ -94,7 +95,7 @@ def record_chooser(workload: YcsbWorkload, distribution: str, random: Random) ->
 
 
 def operation_kinds(workload: YcsbWorkload, random: Random) -> Iterator[str]:
-    """The kinds of operations to carry out, one after another, without end."""
+    """Yield an endless random sequence of operation kinds, in the workload's proportions."""
     names, bounds = list(workload.shares), list(accumulate(workload.shares.values()))
     while True:
         yield from random.choices(names, cum_weights=bounds, k=100)

@@ -1,4 +1,4 @@
-"""What import and export have in common: the cluster, the progress, and how they end."""
+"""Helpers that the import and export commands share: connecting, progress bars and error reports."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ if TYPE_CHECKING:
     from vaultdb.config import Config
 
 RETRY_TIMEOUT_S = 30.0
-"""So long a write is tried again while the cluster does not take it."""
+"""How long a write is retried while the cluster is unavailable."""
 PROGRESS_ROWS_MIN = 10_000
-"""Less is done before anybody could read a line about it."""
+"""Fewer rows are transferred too quickly to need a progress bar."""
 
 
 @contextlib.contextmanager
 def json_report_on_error(report: dict[str, Any], *, as_json: bool, err: bool = False) -> Iterator[None]:
-    """However the block ends, it cleans up. When it fails, a program that asked for JSON gets what is `report` so far
-    and the reason.
+    """Let the block clean up on SIGTERM and SIGHUP. If it fails and `as_json` is set, print `report` with the error
+    added.
     """
     try:
         with exit_on_termination():
@@ -50,7 +50,7 @@ def json_report_on_error(report: dict[str, Any], *, as_json: bool, err: bool = F
 
 @contextlib.contextmanager
 def errors_prefixed_with(file: str) -> Iterator[None]:
-    """Faults of a file begin with its name."""
+    """Prefix the message of an UnreadableFile from the block with the file name."""
     try:
         yield
     except UnreadableFile as error:
@@ -58,7 +58,7 @@ def errors_prefixed_with(file: str) -> Iterator[None]:
 
 
 class ClusterAccess(NamedTuple):
-    """How the nodes of a cluster are asked."""
+    """The addresses, credentials and admin client for a cluster."""
 
     admin: ClusterAdmin
     addresses: list[tuple[str, int]]
@@ -66,11 +66,11 @@ class ClusterAccess(NamedTuple):
     trust: Trust | None
     token: str
     configuration: Config | None
-    """With all members. None: the nodes were named."""
+    """The configuration with all current members, or None if the nodes were given explicitly."""
 
 
 def find_cluster(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClusterAccess:
-    """The cluster that every other command finds. Raises Unavailable if none is running."""
+    """Find the cluster from the explicit nodes or the configuration. Raises Unavailable if it is not running."""
     if wanted := explicit_client_args(options, nodes, cacert):
         addresses, trust = nodes_or_default(**wanted)
         token = tokens.find()
@@ -84,7 +84,7 @@ def find_cluster(options: ClusterOptions, nodes: str | None, cacert: str | None)
 
 @contextlib.contextmanager
 def open_store(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Iterator[tuple[TransferStore, str]]:
-    """The cluster, and its id."""
+    """Connect to the cluster, and yield its TransferStore and its id."""
     found = find_cluster(options, nodes, cacert)
     cluster_id = found.admin.members(stale=True)["cluster_id"]
     store = TransferStore(

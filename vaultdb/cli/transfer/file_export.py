@@ -1,4 +1,4 @@
-"""What `vaultdb export` does."""
+"""The implementation of `vaultdb export`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ from vaultdb.files.sources import FileFormat
 
 
 def target_format(file: str, report: str | None) -> FileFormat:
-    """Raises UsageError."""
+    """Return the export format: the one that was requested, or else the one that the file name implies. Raises
+    UsageError.
+    """
     kind = report or sources.format_of_target(file) or ("jsonl" if file == "-" else None)
     if kind is None:
         raise click.UsageError(f"Cannot tell the format from the name {file}: use --format csv, jsonl or directory.")
@@ -73,12 +75,14 @@ def run(
 
 @contextlib.contextmanager
 def _open_output(file: str, target: Path | None) -> Iterator[BinaryIO]:
-    """A file that takes the place of `target` when it is whole; without one, the stream that `file` names."""
+    """Open the output. `target` is replaced atomically when the block ends. If it is None, the data goes to the stream
+    that `file` names.
+    """
     if target is not None:
         with exporter.atomic_file(target) as place, place.open("wb") as stream:
             yield stream
     else:
-        # The cluster ends a stream that is not taken for ten seconds, as by a pager.
+        # Buffer in a file: the node aborts a scan that is not read for ten seconds, as happens with a pager.
         with tempfile.TemporaryFile() as whole:
             with disk_space.report_if_full():
                 yield whole

@@ -1,4 +1,4 @@
-"""What `vaultdb import` does."""
+"""The implementation of `vaultdb import`."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ from vaultdb.files.sources import ImportSource
 from vaultdb.files.store import TransferStore
 
 _PROGRESS_BYTES_MIN = limits.MIB
-"""Less is done before anybody could read a line about it."""
+"""Smaller files are checked too quickly to need a progress bar."""
 
 
 def run(
-    options: ClusterOptions, nodes: str | None, cacert: str | None, file: str, kind: str | None, import_options: ImportOptions,
+    options: ClusterOptions, nodes: str | None, cacert: str | None, file: str, kind: str | None,
+    import_options: ImportOptions,
     *, last_wins: bool, skip_bad: bool, only_check: bool, resume: bool, restart: bool, as_json: bool,
 ) -> None:  # fmt: skip
     report: dict[str, Any] = {"file": file, "rows": 0, "written": 0, "revision": None, "faults_all": 0, "faults": []}
@@ -35,7 +36,7 @@ def run(
         common.errors_prefixed_with(file),
         contextlib.ExitStack() as stack,
     ):
-        # First: a large file would take minutes before it turns out that there is no cluster.
+        # Connect first, so that a missing cluster is reported before a large file is checked for minutes.
         cluster = None if only_check else stack.enter_context(common.open_store(options, nodes, cacert))
         source = stack.enter_context(
             sources.open_source(file, sys.stdin.buffer, cast("sources.FileFormat | None", kind), import_options)
@@ -74,7 +75,9 @@ def _write(
     resume: bool,
     restart: bool,
 ) -> None:
-    """`report` says afterwards how much was written, also when it was broken off."""
+    """Write the records, starting or resuming a journal. `report` gets the number of written records, even after an
+    interruption.
+    """
     place = journal.default_directory()
     before = None if restart else ImportJournal.find(place, cluster_id, checked.fingerprint)
     if before is not None and not before.is_done and (before.is_expired or not resume):
@@ -113,7 +116,7 @@ def _resume_advice(current: ImportJournal, error: BaseException) -> str:
 
 
 def _refusal(checked: CheckResult, *, skip_bad: bool) -> str:
-    """Why nothing can be written, and which options would change that; or nothing."""
+    """Return why the import is refused and which options would allow it, or "" if it can proceed."""
     reasons = []
     if (unreadable := checked.faults_all - checked.repeated) and not skip_bad:
         reasons.append(f"{pluralize(unreadable, 'invalid row')} (leave them out with --skip-bad)")

@@ -1,4 +1,4 @@
-"""Commands between files and the cluster: import, export."""
+"""The commands `import` and `export`. Their implementations are imported on demand."""
 
 from __future__ import annotations
 
@@ -93,8 +93,8 @@ def import_file(
 
     import_options = ImportOptions(coding, delimiter, header, skip, columns, keys, separator, values, prefix, sheet)
     file_import.run(
-        options, nodes, cacert, file, kind, import_options, last_wins=last_wins, skip_bad=skip_bad, only_check=only_check,
-        resume=resume, restart=restart, as_json=as_json,
+        options, nodes, cacert, file, kind, import_options, last_wins=last_wins, skip_bad=skip_bad,
+        only_check=only_check, resume=resume, restart=restart, as_json=as_json,
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""What `vaultdb import-redis` does."""
+"""The implementation of `vaultdb import-redis`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from vaultdb.net.tls import Trust
 
 @contextlib.contextmanager
 def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Iterator[ImportTarget]:
-    """The cluster, by its port for the Redis protocol. Raises Unavailable."""
+    """Connect to the cluster through its Redis protocol ports. Raises Unavailable."""
     reach = common.find_cluster(options, nodes, cacert)
     if reach.configuration is not None:
         found = [(node.host, node.native_port) for node in reach.configuration.nodes]
@@ -34,7 +34,9 @@ def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> It
 
 
 def _native_port(host: str, http_port: int, members: list[dict[str, Any]]) -> int:
-    """The cluster may know the node by another name."""
+    """Return the native port of a node. If the cluster knows the node under another host name, it is matched by its
+    HTTP port.
+    """
     same = [one for one in members if one["http_port"] == http_port]
     return int(next((one for one in same if one["host"] == host), (same or members)[0])["native_port"])
 
@@ -42,7 +44,9 @@ def _native_port(host: str, http_port: int, members: list[dict[str, Any]]) -> in
 def run(
     url: str, cluster: ImportTarget, begin: str, *, pattern: str, prefix: str, overwrite: bool, persist_fields: bool
 ) -> bool:
-    """Whether everything was copied. `begin` is `0`, or what an import that was interrupted has said."""
+    """Copy the keys, and return whether none was skipped. `begin` is "0", or the cursor that an interrupted import
+    printed.
+    """
     address, trust = address_of(url)
     with RedisClient(address, trust=trust) as source:
         addresses = redis_cluster.primaries(source)
@@ -82,7 +86,7 @@ def run(
 
 
 def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAddress], int]:
-    """The nodes from which keys are still to be copied, and the cursor of the first. Raises UsageError."""
+    """Return the Redis nodes that remain to be copied, and the cursor for the first one. Raises UsageError."""
     name, _, cursor = begin.rpartition("/")
     names = [str(one) for one in addresses]
     if cursor.isdecimal() and name in names:
@@ -93,7 +97,7 @@ def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAdd
 
 
 def _count(addresses: list[RedisAddress], trust: Trust | None) -> int | None:
-    """None if one of them does not say."""
+    """Return the total number of keys on these Redis nodes, or None if one of them refuses DBSIZE."""
     total = 0
     for one in addresses:
         with RedisClient(one, trust=trust) as source:

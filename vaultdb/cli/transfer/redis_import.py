@@ -1,4 +1,4 @@
-"""`import-redis`: the keys of a Redis."""
+"""The command `import-redis`. Its implementation is imported on demand."""
 
 from __future__ import annotations
 

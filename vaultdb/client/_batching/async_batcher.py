@@ -1,4 +1,4 @@
-"""Sends calls that tasks make at the same time together. Programs need not ask for it (batch_queue.py)."""
+"""Batches the concurrent calls of asyncio tasks automatically. batch_queue.py describes the policy."""
 
 from __future__ import annotations
 
@@ -28,26 +28,26 @@ class _AsyncCall(NamedTuple):
 class _AsyncQueue(BatchQueue[_AsyncCall]):
     in_flight = 0
     started = 0
-    """The number of requests begun so far."""
+    """The number of requests started so far. The timer uses it to detect a stalled queue."""
     recent_batch_size = 1
-    """The number of calls that were recently sent together. If it is 1, a call does not wait for others."""
+    """The size of recent batches. If it is 1, a call is sent without waiting for others."""
     is_flush_scheduled = False
-    """Whether the waiting calls will be sent at the end of this turn of the loop."""
+    """Whether a flush is scheduled for the next iteration of the event loop."""
     timer: asyncio.TimerHandle | None = None
 
 
 class AsyncBatcher:
-    """Carries out calls over a transport."""
+    """Executes the calls of an AsyncClient, batching those that are concurrent."""
 
     def __init__(self, core: RequestExecutor, transport: Any, *, joint_puts: bool = False) -> None:
-        """With `joint_puts`, plain puts that are made at the same time may share one revision."""
+        """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
         self._core = core
         self._transport = transport
         self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, core, joint_puts=joint_puts)))
         self._tasks: set[asyncio.Task[None]] = set()
 
     def join(self, request: SingleRequest, timeout_s: float) -> Awaitable[Any]:
-        """Carry out one call, alone or together with others, and return its result."""
+        """Execute a request, possibly batched with others, and return an awaitable of its result."""
         kind = kind_of(request, self._core.nodes)
         if kind is None:
             return self._execute_one(request, timeout_s)
@@ -56,7 +56,7 @@ class AsyncBatcher:
         if queue.in_flight < IN_FLIGHT_MAX:
             if queue.recent_batch_size == 1:
                 return self._execute_unbatched(queue, request)
-            if not queue.is_flush_scheduled:  # others may come in the same turn
+            if not queue.is_flush_scheduled:  # more calls may arrive in this iteration of the loop
                 queue.is_flush_scheduled = True
                 loop.call_soon(self._flush, queue)
         future: asyncio.Future[Any] = loop.create_future()
@@ -69,7 +69,7 @@ class AsyncBatcher:
         return (await run_async(execute_one(self._core, request, timeout_s), self._transport)).result
 
     async def _execute_unbatched(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
-        """Send a call by itself, as is done while there are few calls."""
+        """Send a call directly from the caller's task. This is the fast path under low load."""
         queue.in_flight += 1
         queue.started += 1
         try:
@@ -79,7 +79,7 @@ class AsyncBatcher:
             self._flush(queue)
 
     def _flush(self, queue: _AsyncQueue) -> None:
-        """Send the calls that wait, while there is room."""
+        """Send queued calls until the queue is empty or IN_FLIGHT_MAX is reached."""
         queue.is_flush_scheduled = False
         while queue.waiting and queue.in_flight < IN_FLIGHT_MAX:
             self._start_batch(queue)
@@ -99,7 +99,7 @@ class AsyncBatcher:
         queue.timer = loop.call_later(queue.delay_s_max, self._on_timer, queue, queue.started)
 
     def _on_timer(self, queue: _AsyncQueue, started: int) -> None:
-        """Send the waiting calls if no request has begun since the last look."""
+        """Send a batch despite IN_FLIGHT_MAX if no request has started since the timer was set."""
         queue.timer = None
         if queue.waiting:
             if queue.started == started:

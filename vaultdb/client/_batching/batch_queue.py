@@ -1,12 +1,11 @@
-"""Combines calls that can be sent together into one request, and splits its answer. Pure.
+"""Combines concurrent calls into one request, and splits its reply. This module does no I/O.
 
-While few requests of a kind are under way, each call is a request of its own and does not wait for others. Further
-calls wait until one of these requests is answered, and are then sent together. So the higher the load, the more calls
-each request carries.
+While few requests of a kind are in flight, each call is sent immediately. Further calls queue until one of those
+requests finishes, and are then sent together. So batches grow with the load.
 
-Writes go as a batch, each with an outcome and a revision of its own. If the program allows it (`joint_puts`), plain
-puts of different keys become one transaction instead. That costs the cluster a sixth, because they share one name, one
-stored answer and one revision.
+Writes are sent as a Batch, in which each has its own outcome and revision. With `joint_puts`, plain puts of different
+keys become one transaction instead. That costs the cluster a sixth as much, because they share one WriteId, one stored
+result and one revision.
 """
 
 from __future__ import annotations
@@ -25,41 +24,43 @@ from vaultdb.client._core.steps import Steps
 from vaultdb.errors import Forbidden
 
 IN_FLIGHT_MAX = 2
-"""While this many requests of a kind are under way, further calls wait to be sent together."""
+"""While this many requests of a kind are in flight, further calls are queued."""
 DELAY_S_MAX = 0.2
-"""The longest time that calls wait if no request ends. After that they are sent in any case."""
+"""The longest time that queued calls wait for a request to finish. After that, they are sent anyway."""
 _DELAY_DIVISOR = 20
-"""The part of a call's timeout that it may spend on waiting is one in this many."""
+"""A call spends at most its timeout divided by this number in the queue."""
 QUEUES_MAX = 100
-"""The most places that are remembered, since a program may give each call another timeout. Calls that wait in a
-forgotten place are still carried out.
+"""The maximum number of cached queues. There is one per kind and timeout, and a program may use a different timeout for
+every call. Calls in an evicted queue are still executed.
 """
 _BATCH_CALLS_MAX = 500
 _BYTES_MAX = 1 << 20
 _READ_BYTES = _BYTES_MAX // limits.BATCH_OPERATIONS_MAX + 1
-"""The size that each key of a read counts for, so that an answer has room for all values."""
+"""The size that each key of a read is charged against _BYTES_MAX, which keeps a batch within the limit on
+operations.
+"""
 PUTS, WRITES, READS, STALE_READS, ENTRIES = "puts", "writes", "reads", "stale reads", "entries"
 
 
 class QueuedCall(Protocol):
-    """A call that waits."""
+    """A call that waits in a BatchQueue."""
 
     @property
     def request(self) -> Any: ...
 
     @property
     def is_over(self) -> bool:
-        """Whether nobody waits for the answer any more."""
+        """Whether the caller has stopped waiting for the result."""
 
 
 C = TypeVar("C", bound=QueuedCall)
 
 
 class BatchQueue(Generic[C]):
-    """The waiting calls of one kind that have the same timeout."""
+    """A queue of calls that have the same kind and timeout, and so can be sent in one request."""
 
     def __init__(self, core: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
-        """With `joint_puts`, plain puts that are made at the same time may share one revision."""
+        """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
         self.timeout_s = timeout_s
         self.delay_s_max = min(DELAY_S_MAX, timeout_s / _DELAY_DIVISOR)
         self.waiting: deque[C] = deque()
@@ -67,7 +68,9 @@ class BatchQueue(Generic[C]):
         self._joint_puts = joint_puts and kind == PUTS
 
     def next_batch(self) -> tuple[Sequence[C], Steps[Sequence[Any]]]:
-        """The calls to send next, and the steps that carry them out and return the result or error of each."""
+        """Dequeue the next batch. Returns its calls, and the steps that execute them and return a result or error for
+        each.
+        """
         calls = self._take()
         if self._joint_puts:
             calls = self._first_of_each_key(calls)
@@ -90,8 +93,8 @@ class BatchQueue(Generic[C]):
         return calls
 
     def _first_of_each_key(self, calls: list[C]) -> list[C]:
-        """Choose the first put of each key, and let the others go next. If most puts are for the same few keys, choose
-        all.
+        """Keep the first put of each key, and requeue the others at the front. If duplicates are the majority, keep all
+        puts.
         """
         first: dict[str, C] = {}
         others = [call for call in calls if first.setdefault(call.request.key, call) is not call]
@@ -102,7 +105,7 @@ class BatchQueue(Generic[C]):
 
 
 def kind_of(request: SingleRequest, nodes: NodeSelector) -> str | None:
-    """The kind of a call. Calls of the same kind can be sent together. None if the call must be sent by itself."""
+    """Return the kind of a request, or None if it cannot be batched. Only requests of the same kind share a batch."""
     if type(request) is Put:
         _, value, ttl_ms, lease, if_revision = request
         if len(value) >= _BYTES_MAX // 16:
@@ -117,7 +120,7 @@ def kind_of(request: SingleRequest, nodes: NodeSelector) -> str | None:
 
 
 def execute_one(core: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
-    """Carries out one call."""
+    """Execute one request without batching."""
     if not isinstance(request, GetMany):
         return core.write(request, timeout_s)
     return _read_many(core, request, timeout_s) if len(request.keys) > 1 else core.read(request, timeout_s)
@@ -126,21 +129,23 @@ def execute_one(core: RequestExecutor, request: SingleRequest, timeout_s: float)
 def execute_batch(
     core: RequestExecutor, requests: Sequence[Any], timeout_s: float, *, joint_puts: bool = False
 ) -> Steps[Sequence[Any]]:
-    """Carry out all requests, which are of one kind, and return the result or error of each. Raises errors that concern
-    all of them.
+    """Execute requests of one kind together, and return the result or error of each. An error that affects all of them
+    is raised.
     """
     if len(requests) == 1:
         return [(yield from execute_one(core, requests[0], timeout_s)).result]
     if isinstance(requests[0], GetMany):
         return (yield from _read_batch(core, requests, timeout_s))
     if joint_puts and len(keys := {request.key: request.value for request in requests}) == len(requests):
-        with contextlib.suppress(Forbidden):  # perhaps only one of them
+        with contextlib.suppress(Forbidden):  # perhaps only one key is forbidden, so fall back to a Batch
             return [(yield from core.write(PutMany([*keys], [*keys.values()]), timeout_s)).revision] * len(keys)
     return (yield from core.write(Batch(requests), timeout_s)).result  # type: ignore[return-value]
 
 
 def _read_batch(core: RequestExecutor, requests: Sequence[GetMany], timeout_s: float) -> Steps[Sequence[Any]]:
-    """A node refuses all of them for one key that the token may not read: then each half goes by itself."""
+    """Execute reads in one request. A node refuses it entirely if the token may not read one key, so on Forbidden each
+    half is retried separately.
+    """
     keys = [key for request in requests for key in request.keys]
     try:
         answer = yield from _read_many(core, requests[0]._replace(keys=keys), timeout_s)
@@ -155,7 +160,7 @@ def _read_batch(core: RequestExecutor, requests: Sequence[GetMany], timeout_s: f
 
 
 def _read_many(core: RequestExecutor, request: GetMany, timeout_s: float) -> Steps[NodeReply]:
-    """Read many keys, with further requests if there is too much for one answer."""
+    """Read many keys, in several requests if they do not fit into one reply."""
     found: list[Any] = []
     while True:
         part = request.keys[len(found) : len(found) + limits.BATCH_OPERATIONS_MAX]

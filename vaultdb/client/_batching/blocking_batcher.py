@@ -1,8 +1,8 @@
-"""Sends calls that threads make at the same time together. Programs need not ask for it (batch_queue.py).
+"""Batches the concurrent calls of threads automatically. batch_queue.py describes the policy.
 
-This needs no thread of its own: the thread of one waiting call sends all calls that can go together, and gives the
-others their answers. If it is interrupted, the thread of another call continues. A call from a signal handler or
-finalizer that interrupts a call goes by itself, because the interrupted thread cannot do anything for it.
+There is no sender thread: one of the waiting threads sends a batch and hands out the results. If that thread is
+interrupted, another one resumes the batch. A call from a signal handler or finalizer that interrupts another call
+bypasses the queue, because the interrupted thread cannot serve it.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from vaultdb.errors import Undecided, Unknown, VaultError
 from vaultdb.runtime import clock
 
 _GRACE_S = 1.0
-"""A call gets its answer within its timeout. Only if an interruption came at the worst moment does its thread wait for
-twice as long and this time, and then give up.
+"""A queued call gives up after twice its timeout plus this time. It waits that long only if an interrupt at the worst
+moment lost its batch.
 """
 
 
 class _BlockingCall:
-    """A call that waits until it is `result` its result or error. Its thread is woken for that, and to send
-    requests.
+    """A queued call. Its thread is woken when `result` is set to a value or an error, or when it should send a
+    batch.
     """
 
     __slots__ = ("is_over", "request", "result", "wakeup")
@@ -40,17 +40,17 @@ class _BlockingCall:
         self.request = request
         self.result: Any = None
         self.is_over = False
-        """Set when nobody waits for the answer any more."""
+        """True once the caller has stopped waiting for the result."""
         self.wakeup = threading.Lock()
         self.wakeup.acquire()
 
     def wake(self) -> None:
-        with contextlib.suppress(RuntimeError):  # it has been woken
+        with contextlib.suppress(RuntimeError):  # already woken
             self.wakeup.release()
 
 
 class _RunningBatch:
-    """Calls that are sent together, and the progress of their steps."""
+    """A batch of calls, and the steps that execute it."""
 
     def __init__(self, calls: Sequence[_BlockingCall], steps: Steps[Sequence[Any]]) -> None:
         self.calls = calls
@@ -58,7 +58,9 @@ class _RunningBatch:
         self._is_started = False
 
     def execute(self, transport: Transport) -> None:
-        """Tell each call its result or error. After an interruption, another thread can call this again."""
+        """Execute the batch, and give each call its result or error. After an interrupt, another thread can call this
+        again to resume.
+        """
         interruption = Unknown("the thread that asked was interrupted") if self._is_started else None
         self._is_started = True
         try:
@@ -71,25 +73,28 @@ class _RunningBatch:
 
 
 def _undecided(error: VaultError) -> VaultError:
-    return Undecided(str(error)) if type(error) is Unknown else copy(error)  # an interruption has ended the steps
+    # a plain Unknown means that an interrupt ended the steps
+    return Undecided(str(error)) if type(error) is Unknown else copy(error)
 
 
 class _BlockingQueue(BatchQueue[_BlockingCall]):
-    """Its lock is held only for moments. No thread needs it twice, because a call that interrupts its own thread does
-    not use the place.
+    """A thread-safe BatchQueue. Its lock is held only briefly, and need not be reentrant because nested calls bypass
+    the queue.
     """
 
     def __init__(self, core: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
         super().__init__(core, kind, timeout_s, joint_puts=joint_puts)
         self.in_flight: dict[int, _RunningBatch | None] = {}
-        """The threads that have a request under way. The value is None for a call that is sent by itself."""
+        """The batch that each sending thread has in flight, by thread id. The value is None for an unbatched call."""
         self._interrupted: list[_RunningBatch] = []
         self._lock = threading.Lock()
 
     def enqueue(self, request: SingleRequest, thread: int) -> _BlockingCall | None:
-        """Add a call to those that wait. None if there are no others, and room for a request of this thread."""
+        """Queue a call and return it. Returns None instead if the queue is empty and the thread may send its request
+        immediately.
+        """
         with self._lock:
-            self.in_flight.pop(thread, None)  # an interrupt may have left it there
+            self.in_flight.pop(thread, None)  # an interrupt may have left a stale entry
             if len(self.in_flight) < IN_FLIGHT_MAX and not self.waiting:
                 self.in_flight[thread] = None
                 return None
@@ -98,7 +103,7 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             return call
 
     def claim_batch(self, call: _BlockingCall, thread: int, *, is_late: bool) -> _RunningBatch | None:
-        """The calls that the thread of `call` is to send now, if there is room or it has waited for long."""
+        """Return the batch that this thread should send now, or None. With `is_late`, IN_FLIGHT_MAX is ignored."""
         with self._lock:
             self.in_flight.pop(thread, None)
             if len(self.in_flight) >= IN_FLIGHT_MAX and not is_late:
@@ -113,7 +118,7 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             return batch
 
     def finish(self, thread: int) -> None:
-        """End a request of this thread, and wake one that can take its room."""
+        """Release this thread's in-flight slot, and wake a waiting thread to take it."""
         with self._lock:
             batch = self.in_flight.pop(thread, None)
             if batch is not None:
@@ -121,7 +126,7 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
                     self._interrupted.append(batch)
                 else:
                     batch.steps.close()
-            if self.waiting or self._interrupted:  # rarely: most calls are alone
+            if self.waiting or self._interrupted:  # rare: most calls are not batched
                 for call in chain(*(batch.calls for batch in self._interrupted), self.waiting):
                     if not call.is_over:
                         call.wake()
@@ -129,27 +134,27 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
 
 
 class _BatcherState:
-    """The part that a forked child must not share with its parent."""
+    """The batcher's state that a forked child must not share with its parent."""
 
     def __init__(self, make: Callable[[str, float], _BlockingQueue]) -> None:
         self.generation = forks.generation
         self.queues = lru_cache(QUEUES_MAX)(make)
         self.calling_threads: set[int] = set()
-        """The threads that are making a call."""
+        """The ids of the threads that are inside a call, used to detect nested calls."""
 
 
 class BlockingBatcher:
-    """Carries out calls over a transport."""
+    """Executes the calls of a Client, batching those that are concurrent."""
 
     def __init__(self, core: RequestExecutor, transport: Transport, *, joint_puts: bool = False) -> None:
-        """With `joint_puts`, plain puts that are made at the same time may share one revision."""
+        """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
         self._core = core
         self._transport = transport
         self._new_queue = partial(_BlockingQueue, core, joint_puts=joint_puts)
         self._state = _BatcherState(self._new_queue)
 
     def join(self, request: SingleRequest, timeout_s: float) -> Any:
-        """Carry out one call, alone or together with others, and return its result."""
+        """Execute a request, possibly batched with others, and return its result."""
         state = self._state
         if state.generation != forks.generation:
             state = self._state = _BatcherState(self._new_queue)

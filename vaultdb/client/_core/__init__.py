@@ -1,0 +1,12 @@
+"""The logic that Client and AsyncClient share. It yields steps, and leaves all I/O to `_transport`.
+
+calls.py                   turns the arguments of a call into a request, and the reply into a result
+executor.py                sends a request with retries; nodes.py and ports.py choose where to
+sessions.py                the ids that make a retried write happen only once
+requests.py, steps.py      the requests and replies, and the interface to the transport
+ranges.py                  scans and watches
+history.py, retention.py   reads of earlier revisions, and the rules for keeping them
+decoder.py, callbacks.py   calls into the program's codec and callbacks
+retry_log.py               warnings about long waits
+background.py, event_loops.py, forks.py   support for threads, asyncio and fork
+"""

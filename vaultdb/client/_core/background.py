@@ -1,4 +1,4 @@
-"""Runs steps in a thread beside the program, to keep a lease or follow a watch."""
+"""Runs steps in a background thread, to renew a lease or update a mirror."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb.errors import VaultError
 
 
 class BackgroundRunner:
-    """Runs steps in a thread, which begins at once. The program can exit without waiting for the thread."""
+    """Runs steps in a daemon thread, which starts immediately."""
 
     def __init__(self, steps: Steps[None], transport: Transport, name: str) -> None:
         self._transport = transport
@@ -22,8 +22,8 @@ class BackgroundRunner:
         threading.Thread(target=self._run, args=(steps,), name=name, daemon=True).start()
 
     def stop(self) -> None:
-        """Stop the steps, without waiting for anything. The garbage collector may call this, and could be blocked for
-        good by a lock.
+        """Stop the steps without blocking. This takes no lock, because the garbage collector may call it and could
+        deadlock.
         """
         self._is_stopped = True
         self._wake.put(None)
@@ -31,7 +31,7 @@ class BackgroundRunner:
             self._stream.abort()
 
     def _run(self, steps: Steps[None]) -> None:
-        """Like steps.run, but until `stop`."""
+        """Execute the steps like `steps.run`, until they finish or `stop` is called."""
         with closing(steps), suppress(StopIteration):
             step = next(steps)
             while not self._is_stopped:

@@ -1,4 +1,4 @@
-"""Checks and calls the callbacks of a program: `on_change` and `on_lost`."""
+"""Validates and calls the user's callbacks `on_change` and `on_lost`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ Callback = Callable[..., object]
 
 
 def for_async(name: str, callback: Callback | None) -> Callback | None:
-    """The callback of an AsyncClient. Raises BadRequest if calling it would not execute it."""
+    """Validate and return a callback for AsyncClient. Raises BadRequest if it is not callable or is a generator
+    function.
+    """
     if callback is not None and not callable(callback):
         if isinstance(callback, Coroutine):
             callback.close()
@@ -24,9 +26,10 @@ def for_async(name: str, callback: Callback | None) -> Callback | None:
 
 
 def for_blocking(name: str, callback: Callback | None) -> Callback | None:
-    """The callback of a Client. Raises BadRequest if calling it would not execute it.
+    """Validate a callback for Client, and return a wrapper. Raises BadRequest like `for_async`, and also if it is
+    asynchronous.
 
-    A plain function that returns a coroutine cannot be recognized in advance, so it fails when it is called.
+    A plain function that returns a coroutine cannot be recognized in advance, so the wrapper raises when it is called.
     """
     if (function := for_async(name, callback)) is None:
         return None
@@ -52,4 +55,5 @@ def call(callback: Callback | None, *arguments: Any) -> Steps[None]:
 
 
 def _matches(test: Callable[[object], bool], callback: object) -> bool:
+    """Apply `test` to a function, or to the `__call__` method of a callable object."""
     return test(callback) or test(type(callback).__call__)

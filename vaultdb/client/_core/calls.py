@@ -1,4 +1,6 @@
-"""The methods of the clients, as steps: values and options become requests, and answers become values."""
+"""The implementation of the client's methods, shared by Client and AsyncClient: turns arguments into requests, and
+replies into results.
+"""
 
 from __future__ import annotations
 
@@ -50,12 +52,12 @@ _NOW: Mapping[str, str | int] = {}
 
 
 class ClientCalls(Generic[V]):
-    """The options of a client, and its calls."""
+    """Builds requests and decodes results with one set of options: codec, read level and timeout."""
 
     def __init__(
         self, core: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: float = 30.0
     ) -> None:
-        """Raises BadRequest."""
+        """Raises BadRequest if an option is invalid."""
         if not isinstance(codec, Codec):
             raise BadRequest(f"a codec is BYTES, TEXT, JSON, MSGPACK or a Codec of your own, not {codec!r}")
         if codec is MSGPACK:
@@ -66,7 +68,7 @@ class ClientCalls(Generic[V]):
         self.timeout_s = seconds_of("timeout_s", timeout_s)
 
     def encode(self, value: V) -> bytes:
-        """Raises BadRequest or TooLarge."""
+        """Encode a value with the codec. Raises BadRequest or TooLarge."""
         codec = self.codec
         if codec is BYTES and isinstance(value, bytes) and len(value) <= limits.VALUE_BYTES_MAX:
             return value
@@ -84,7 +86,7 @@ class ClientCalls(Generic[V]):
         return encoded
 
     def _encode_all(self, values: Collection[V]) -> list[bytes]:
-        """Raises BadRequest or TooLarge."""
+        """Encode many values, with a fast path for plain bytes. Raises BadRequest or TooLarge."""
         found = list(values)
         if self.codec is BYTES and set(map(type, found)) == {bytes}:
             largest: int = max(map(len, found))  # type: ignore[arg-type]
@@ -93,7 +95,7 @@ class ClientCalls(Generic[V]):
         return [self.encode(value) for value in found]
 
     def decode(self, key: str, value: bytes) -> V:
-        """Raises Unreadable."""
+        """Decode the value of `key` with the codec. Raises Unreadable."""
         try:
             return self.codec.decode(value)
         except Exception as error:
@@ -102,14 +104,13 @@ class ClientCalls(Generic[V]):
     def entry(self, key: str, found: KeyState) -> Entry[V]:
         return _entry(self.decode, key, found)
 
-    # Calls that may be sent together with others (client/_batching/batch_queue.py): the request, and the result for the
-    # program.
+    # Calls that can be batched (see `_batching`). These methods only build the request or decode its result.
 
     def get(self, key: str, read: Read | None, *, with_revision: bool = False) -> GetMany:
         return GetMany((key_of(key),), self._level(read), with_revision)
 
     def value(self, request: GetMany, found: Sequence[bytes | None]) -> V | None:
-        """The value of the only key."""
+        """Decode the result of a single-key get. Returns None if the key does not exist."""
         value = found[0]
         return None if value is None else self.decode(request.keys[0], value)
 
@@ -117,7 +118,7 @@ class ClientCalls(Generic[V]):
         return GetMany([*dict.fromkeys(keys_of(keys))], self._level(read))
 
     def values(self, request: GetMany, found: Sequence[bytes | None]) -> dict[str, V]:
-        """The values of the keys that exist."""
+        """Decode the result of `get_many`, leaving out the keys that do not exist."""
         values = dict(zip(request.keys, found, strict=True))
         if self.codec is BYTES and _NONE_TYPE not in {*map(type, found)}:
             return values  # type: ignore[return-value]
@@ -128,7 +129,9 @@ class ClientCalls(Generic[V]):
         return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
 
     def increment(self, key: str, by: int, min: int | None, max: int | None) -> Increment:
-        """Raises BadRequest, also if the codec would misread the sum."""
+        """Build an increment. Raises BadRequest for invalid arguments, or if the codec could not read the decimal
+        result.
+        """
         if not reads_decimal_text(self.codec):
             raise BadRequest(
                 f"an increment stores decimal text, which the codec {self.codec.name} would misread:"
@@ -136,7 +139,7 @@ class ClientCalls(Generic[V]):
             )
         return increment_of(key, by, min, max)
 
-    # Calls that are sent by themselves.
+    # Calls that are never batched.
 
     def read(self, request: ReadRequest) -> Steps[NodeReply]:
         return self.core.read(request, self.timeout_s)
@@ -184,7 +187,7 @@ class ClientCalls(Generic[V]):
         return decoder.checked(Outcome(answer.result.succeeded, results, answer.revision))
 
     def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
-        """The operations with encoded values. Raises BadRequest."""
+        """Return the operations as a list, with their values encoded. Raises BadRequest."""
         listed = list(given) if isinstance(given, Iterable) and not isinstance(given, Operation) else [given]
         return [self._operation(one) for one in listed]
 
@@ -222,24 +225,24 @@ class ClientCalls(Generic[V]):
         return decoder.checked(Snapshot(revision, {key: decoder.decode(key, value) for key, value, _ in rows}))
 
     def follower(self, span: KeyRange, key: str | None, from_revision: int | None, conflate: bool) -> ResumingWatcher:
-        """A follower of a range, or of one key."""
+        """Create a watcher for `key` or, if that is None, for the range."""
         span = span if key is None else KeyRange.of_key(key_of(key))
         if from_revision is not None:
             from_revision = integer_of("from_revision is the revision to begin with", from_revision)
         return ResumingWatcher(self.core, WatchRequest(span, from_revision, conflate), self.timeout_s)
 
     def event(self, result: RawEvent) -> Event[V]:
-        """The event of a watch. The keys whose values cannot be decoded are in its `unreadable_error`."""
+        """Decode a watch event. Keys whose values cannot be decoded go into its `unreadable`."""
         decoder = ValueDecoder(self.codec)
         changes = {key: None if value is None else decoder.decode(key, value) for key, value in result.changes}
         deleted = frozenset(key for key, value in result.changes if value is None)
         event = Event(result.revision, changes, deleted, result.time_ms)
-        if result.by or result.cause:  # without them, it is pickled as in earlier releases
+        if result.by or result.cause:  # an event without these attributes pickles as in earlier releases
             event.by, event.cause = result.by, result.cause
         return separate_unreadable(event) if decoder.errors else event
 
     def _level(self, read: Read | None) -> ReadLevel:
-        """Raises BadRequest."""
+        """Return the level for a read; None selects the client's default. Raises BadRequest."""
         return self.core.level(self.read_level if read is None else read_of(read))
 
 
@@ -248,7 +251,7 @@ def _entry(decode: Callable[[str, bytes], V], key: str, found: Any) -> Entry[V]:
 
 
 def revision_of(if_revision: int | None) -> int | None:
-    """Raises BadRequest."""
+    """Validate and return an `if_revision` argument. Raises BadRequest."""
     message = "if_revision is the revision of the key's value, or 0 for no such key"
     if if_revision is True:
         raise BadRequest(f"{message}, not True")
@@ -259,7 +262,7 @@ ALL_KEYS = KeyRange("")
 
 
 def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
-    """Raises BadRequest."""
+    """Validate the range arguments of a call, and return the range. Raises BadRequest."""
     if prefix and (start or end):
         raise BadRequest("a range has a prefix, or a start and an end, not both")
     for bound in (prefix, start, end):

@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def combined_error(errors: Sequence[Unreadable], result: object = None) -> Unreadable:
-    """A new error that describes the first of `errors`, counts the rest, and carries the result of the call."""
+    """Return one error that describes the first of `errors`, counts the rest, and carries the call's partial result."""
     first = errors[0]
     error = Unreadable(f"{first} (and {len(errors) - 1:,} more)" if len(errors) > 1 else str(first))
     error.about, error.result, error.__cause__ = first.about, result, first.__cause__
@@ -29,7 +29,9 @@ class ValueDecoder(Generic[V]):
         self.errors: list[Unreadable] = []
 
     def decode(self, key: str, value: bytes) -> V:
-        """The decoded value, or an Unreadable in its place. Pass the result that contains it through `checked`."""
+        """Return the decoded value, or an Unreadable in its place. Pass the result that contains it through
+        `checked`.
+        """
         try:
             return self._codec.decode(value)
         except Exception as cause:  # noqa: BLE001 - A codec of the program may raise anything.
@@ -44,7 +46,7 @@ class ValueDecoder(Generic[V]):
 
 
 def separate_unreadable(event: Event[V]) -> Event[V]:
-    """The event, with the errors that a Decoder left in its `changes` moved to `unreadable_error`."""
+    """Return the event with the errors that a ValueDecoder left in its `changes` moved to `unreadable`."""
     errors = {key: value for key, value in event.changes.items() if isinstance(value, Unreadable)}
     if errors:
         event = event._replace(changes={key: value for key, value in event.changes.items() if key not in errors})
@@ -53,7 +55,7 @@ def separate_unreadable(event: Event[V]) -> Event[V]:
 
 
 def unreadable_error(codec: Codec[V], key: str, cause: Exception) -> Unreadable:
-    """The error for a value that made the codec raise `cause`."""
+    """Return the error for a value whose decoding raised `cause`."""
     error = Unreadable(f"the value of {key!r} is nothing that {codec.name} can read: {type(cause).__name__}: {cause}")
     error.__cause__ = cause
     return error.naming(key=key)

@@ -1,4 +1,4 @@
-"""Support for clients that outlive an event loop, and for threads that each have a loop."""
+"""Helpers for asyncio: per-loop state, background tasks, and failing a future."""
 
 from __future__ import annotations
 
@@ -11,18 +11,20 @@ from vaultdb.errors import VaultError
 T = TypeVar("T")
 
 _tasks: set[asyncio.Task[None]] = set()
-"""An event loop has only weak references to its tasks."""
+"""Strong references to background tasks, because an event loop keeps only weak ones."""
 
 
 class LoopLocal(Generic[T]):
-    """An object for each event loop in which a client is used. Notebooks and asyncio.run start new loops."""
+    """Holds one object per event loop, as threading.local does per thread. A client can outlive its loop, because
+    notebooks and asyncio.run start new ones.
+    """
 
     def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
         self._all: dict[asyncio.AbstractEventLoop, T] = {}
 
     def get(self) -> T:
-        """The object for the running loop, which is created if there is none."""
+        """Return the object for the running loop, creating it if necessary."""
         loop = asyncio.get_running_loop()
         found = self._all.get(loop)
         if found is None:
@@ -32,9 +34,7 @@ class LoopLocal(Generic[T]):
         return found
 
     def pop(self) -> T | None:
-        """Remove and return the object for the running loop, or None if there is none. The next call of `get` creates
-        a new one.
-        """
+        """Remove and return the object for the running loop, or None if there is none."""
         return self._all.pop(asyncio.get_running_loop(), None)
 
 
@@ -53,8 +53,8 @@ def _finished(task: asyncio.Task[None]) -> None:
 
 
 def fail(future: asyncio.Future[Any] | None, error: VaultError) -> None:
-    """End a future with an error, unless it is done. If nobody waits for it any more, asyncio does not log
-    the error.
+    """Set an exception on a future unless it is done. The exception is marked as retrieved, so asyncio does not log it
+    if the waiter is gone.
     """
     if future is not None and not future.done():
         future.set_exception(error)

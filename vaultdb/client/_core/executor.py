@@ -1,7 +1,7 @@
-"""Carries requests through to a result: decides which node to ask, how often, and under which name. Without I/O.
+"""Executes requests: chooses a node, and retries on others until there is a result. This module does no I/O.
 
-A write is sent under the same name until a node reports its outcome, so it happens only once. It ends with `Undecided`
-only if time runs out while it may have happened.
+A write is retried under the same WriteId until a node reports its outcome, so it happens at most once. It raises
+`Undecided` only if the timeout expires while the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -44,18 +44,20 @@ from vaultdb.runtime import clock
 BACKOFF_S_MIN = 0.01
 BACKOFF_S_MAX = 0.5
 ATTEMPT_TIMEOUT_S_MIN = 1.0
-"""After this time without an answer, another node is tried. That is safe for writes too, because they have a name."""
+"""The timeout of the first attempt, after which another node is tried. That is safe for writes too, because they carry
+a WriteId.
+"""
 ATTEMPT_TIMEOUT_S_MAX = 8.0
-"""The longest time for one try. It is longer than a node needs by itself (`api.request_timeout_ms`)."""
+"""The timeout doubles with each attempt up to this limit, which exceeds the node's own `api.request_timeout_ms`."""
 SESSION_TTL_MS = 300_000
 DISCOVERY_INTERVAL_S = 30.0
-"""How often a client asks for the leader and the native ports."""
+"""How often a client refreshes its knowledge of the leader and the native ports."""
 _CALLS_BEFORE_DISCOVERY = 10
-"""A program that makes no more calls than this does not ask."""
+"""The number of calls before the first discovery, so that short-lived programs skip it."""
 _LEADER_READS_MAX = 2
 _LEADER_WRITES_MAX = 4
-"""The number of writes under way at the leader before other nodes get any. Those would only pass writes on to the
-leader, and ask it about linearizable reads. Reads of other levels are spread at once, and so continue while one node
+"""The number of writes in flight at the leader before other nodes get any. Followers only forward writes to the leader,
+and consult it for linearizable reads. Reads at other levels are spread immediately, so they continue while one node
 hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
@@ -63,16 +65,18 @@ _TIMEOUT_S_MIN = 0.001
 
 
 class _ProcessState:
-    """The part that a forked child must not share with its parent."""
+    """The executor's state that a forked child must not share with its parent."""
 
     def __init__(self) -> None:
         self.generation = forks.generation
         self.sessions = SessionPool(uuid.uuid4().hex)
-        self.lock = threading.RLock()  # a signal handler may come in between
+        self.lock = threading.RLock()  # reentrant, because a signal handler may make a call
 
 
 class RequestExecutor:
-    """The state shared by a client and all others that use its connections. Several threads may use it."""
+    """Routes and retries the requests of a client, and of all clients derived from it with `using`. It is
+    thread-safe.
+    """
 
     def __init__(
         self,
@@ -87,7 +91,7 @@ class RequestExecutor:
         self.now_ns = now_ns
         self.ports = PortSelector(now_ns, login)
         self.revision = 0
-        """The highest revision in any answer. Reads at the level `session` have reached at least this one."""
+        """The highest revision seen in any reply. It is the minimum revision for reads at the level `session`."""
         self.retry_log = RetryLog()
         self._calls = 0
         self._next_discovery_ns = 0
@@ -99,8 +103,8 @@ class RequestExecutor:
         return ReadLevel(read, self.revision if read == "session" else 0)
 
     def read(self, request: ReadRequest | KeepLease | RevokeLease, timeout_s: float) -> Steps[NodeReply]:
-        """Carry out a read, or a write that does no harm if it happens twice. If no node answers in time, raises
-        Unavailable or the last error that a node answered with.
+        """Execute a read, or a write that is safe to repeat. On timeout, raises the last error that a node returned, or
+        else Unavailable.
         """
         return self._send_with_retries(request, None, RetryBudget(self, timeout_s))
 
@@ -111,10 +115,10 @@ class RequestExecutor:
         return answer, budget.node
 
     def write(self, request: WriteRequest, timeout_s: float, *, once: bool = True) -> Steps[NodeReply]:
-        """Carry out a write. Raises Undecided if time runs out and the write may have happened. After any other error
-        it has not happened.
+        """Execute a write. Raises Undecided if the timeout expires and the write may have happened. After any other
+        error, it has not happened.
 
-        Without `once` the write has no name, and so is not sent again if it may have happened.
+        With `once=False` the write gets no WriteId, so it is not retried if it may have happened.
         """
         budget = RetryBudget(self, timeout_s)
         if not once:
@@ -133,7 +137,7 @@ class RequestExecutor:
                 sessions.forget(write_id.session)
                 if self.now_ns() - started_ns > SESSION_TTL_MS * clock.NS_PER_MS // 2:
                     raise Undecided(f"the session ended while it was not known how the write did: {error}") from error
-                # If any try had been carried out, the session would exist. So none was, and no late one will be.
+                # If any attempt had been executed, the session would exist. So none was, and no delayed one will be.
                 if budget.backoff_s() is None:
                     raise Unavailable(f"the time was over before it could be sent again: {error}") from error
             finally:
@@ -142,8 +146,8 @@ class RequestExecutor:
     def _send_with_retries(
         self, request: Request, write_id: WriteId | None, budget: RetryBudget, *, is_final: bool = False
     ) -> Steps[NodeReply]:
-        """The first answer that a node gives. With `is_final`, the request is not sent again if it may have
-        happened.
+        """Send the request to one node after another until it succeeds, fails permanently, or time runs out. With
+        `is_final`, it is not retried once it may have happened.
         """
         now_ns = self.now_ns
         started_ns = now_ns()
@@ -200,7 +204,7 @@ class RequestExecutor:
             started_ns = now_ns()
 
     def _discover_members(self, budget: RetryBudget) -> Steps[None]:
-        """Ask for the leader and the native ports, in half of the time that is left at most."""
+        """Ask a node for the leader and the native ports, using at most half of the call's remaining time."""
         now_ns = self.now_ns()
         self._next_discovery_ns = now_ns + int(DISCOVERY_INTERVAL_S * clock.NS_PER_S)
         node = self.nodes.choose(now_ns)
@@ -218,15 +222,16 @@ class RequestExecutor:
             self.revision = max(self.revision, revision)
 
     def _process_state(self) -> _ProcessState:
+        """Return the state of this process, which is reset after a fork."""
         if self._state.generation != forks.generation:
             self._state = _ProcessState()
             for node in self.nodes.all:
-                node.in_flight.clear()  # the parent's threads wait for these
+                node.in_flight.clear()  # those calls belong to the parent's threads
         return self._state
 
 
 def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
-    """The `calls_before` for `NodeSelector.choose`."""
+    """Return how many calls like this may be in flight at one node before the next node is used."""
     if write_id is not None:
         return _LEADER_WRITES_MAX
     if isinstance(request, Get | GetMany | ScanPage) and request.level != LINEARIZABLE:
@@ -235,15 +240,15 @@ def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
 
 
 def _sequence_count(request: WriteRequest) -> int:
-    """The number of sequence numbers that a write takes in its session."""
+    """Return how many sequence numbers a write uses in its session."""
     return len(request.operations) if isinstance(request, Batch) else 1
 
 
 def _raise_if_retryable(answer: NodeReply) -> None:
-    """Raises an error that may not occur again if the batch is sent once more. Operations that were done are not
-    repeated then.
+    """Raise the first retryable error among the results of a batch, so that the batch is resent. The node does not
+    repeat the operations that succeeded.
 
-    The session exists for the whole batch or for none of it, as for a single write.
+    SessionNotFound is raised too: the session exists either for the whole batch or for none of it.
     """
     results: Any = answer.result
     for one in results:
@@ -252,18 +257,20 @@ def _raise_if_retryable(answer: NodeReply) -> None:
 
 
 def _undecided_message(message: str, unknown: Unknown, node_error: VaultError | None) -> str:
-    """Add the last error that a node answered with, which may explain why another node is silent."""
+    """Build the message for Undecided. It includes the last error that a node returned, which may explain why another
+    one timed out.
+    """
     return f"{message}: {unknown}" + ("" if node_error in (None, unknown) else f"; {node_error}")
 
 
 class RetryBudget:
-    """Divides the time of a call between its tries and the pauses between them."""
+    """Tracks the deadline of one call, and the growing timeouts and backoffs of its attempts."""
 
     __slots__ = ("_attempt_s", "_backoff_s", "_begun_ns", "_core", "deadline_ns", "node")
 
     def __init__(self, core: RequestExecutor, timeout_s: float) -> None:
         self.node: NodeEndpoint | None = None
-        """The node that was asked last."""
+        """The node of the latest attempt."""
         self._core = core
         self._begun_ns = core.now_ns()
         self.deadline_ns = self._begun_ns + int(timeout_s * clock.NS_PER_S)
@@ -271,14 +278,14 @@ class RetryBudget:
         self._backoff_s = BACKOFF_S_MIN
 
     def timeout_s(self, now_ns: int) -> float:
-        """The timeout of the next try."""
+        """Return the timeout for the next attempt."""
         left_s = (self.deadline_ns - now_ns) / clock.NS_PER_S
         timeout_s, self._attempt_s = self._attempt_s, min(2 * self._attempt_s, ATTEMPT_TIMEOUT_S_MAX)
         return max(min(timeout_s, left_s), _TIMEOUT_S_MIN)
 
     def backoff_s(self) -> float | None:
-        """The pause before the next try, or None if there is no time left. It is random, so that clients that failed
-        together do not return together.
+        """Return the delay before the next attempt, or None if no time is left. It has jitter, so that clients that
+        failed together do not retry together.
         """
         pause_s = self._backoff_s * self._core.generator.uniform(0.5, 1.5)
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
@@ -287,5 +294,5 @@ class RetryBudget:
         return pause_s
 
     def log_retry(self, reason: VaultError) -> None:
-        """Note the reason for another try."""
+        """Report the reason for a retry to the RetryLog."""
         self._core.retry_log.report(reason, self._begun_ns, self._core.now_ns(), self.deadline_ns)

@@ -1,6 +1,4 @@
-"""Detects whether this process has been forked. A child must not use its parent's sockets, session numbers
-and locks.
-"""
+"""Counts forks in `generation`, so that a child process can avoid using its parent's sockets, sessions and locks."""
 
 from __future__ import annotations
 

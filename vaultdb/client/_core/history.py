@@ -1,4 +1,4 @@
-"""Reads of earlier revisions, as steps."""
+"""The client's reads of history: the changes of a key, earlier values, and diffs. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from vaultdb.errors import Compacted
 V = TypeVar("V")
 
 Moment = int | datetime
-"""A revision, or the time of day at which it was the last one. A time without a zone is local."""
+"""A revision, or a time, which selects the latest revision at or before it. A time without a zone is local."""
 _PAGE_ROWS = 1_000
-"""The most rows that a node returns at once."""
+"""The maximum number of rows that a node returns in one page."""
 
 
 class HistoryCalls(Generic[V]):
-    """Serves one call of a client."""
+    """Executes one history call. An instance collects decoding errors, so it must not be reused."""
 
     def __init__(self, calls: ClientCalls[V], read: Read | None = None) -> None:
         self._calls = calls
@@ -33,7 +33,7 @@ class HistoryCalls(Generic[V]):
         self._level = calls.core.level(calls.read_level if read is None else read)
 
     def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
-        """The changes up to `moment`, the last one first."""
+        """Return the changes of a key up to `moment`, newest first."""
         if limit is not None:
             limit = integer_of("limit is a number of changes above 0", limit, least=1)
         query: dict[str, str | int] = {"key": key_of(key)}
@@ -66,10 +66,10 @@ class HistoryCalls(Generic[V]):
         return self._calls.pages(span, limit, keys_only=keys_only, at=moment_parameter(moment, "at_revision", "at"))
 
     def values(self, keys: Iterable[str], moment: Moment) -> Steps[dict[str, V]]:
-        """The values of those keys that existed, all at one revision. Each key takes a request of its own.
+        """Return the values of those keys that existed, all at one revision. This takes one request per key.
 
         A node may resolve one time to different revisions for different keys, since it only guarantees the state of the
-        key that was asked for. The latest of these revisions is right for all keys.
+        requested key. The latest of these revisions is correct for all keys.
         """
         states = {}
         for key in dict.fromkeys(keys_of(keys)):
@@ -83,7 +83,9 @@ class HistoryCalls(Generic[V]):
         return self._decoder.checked(found)
 
     def _state(self, key: str, moment: Moment) -> Steps[tuple[int, list[Any]]]:
-        """The revision that `moment` stands for, and a list with the key's value if it existed then."""
+        """Return the revision that `moment` resolves to, and a list that has the key's value if the key existed
+        then.
+        """
         pages = self.pages(KeyRange.of_key(key), moment, 1, keys_only=False)
         rows = (yield from pages.next()).rows
         return pages.revision, [value for _, value, _ in rows]
@@ -129,7 +131,9 @@ class HistoryCalls(Generic[V]):
 
 
 def moment_parameter(moment: Moment, revision: str, time: str) -> dict[str, str | int]:
-    """One of these two parameters. Raises BadRequest."""
+    """Return the query parameter for `moment`, which is named `revision` for a number and `time` for a datetime. Raises
+    BadRequest.
+    """
     if isinstance(moment, datetime):
         return {time: utc_of(moment, trusts_fold=moment.tzinfo is not None).isoformat()}
     return {revision: integer_of("a revision is a number from 0 on, and a time a datetime", moment, least=0)}
@@ -140,6 +144,6 @@ def _time_in(row: dict[str, Any]) -> datetime | None:
 
 
 def _bytes_in(row: dict[str, Any], name: str) -> bytes:
-    """The text or the bytes of this name in JSON."""
+    """Return the bytes in the JSON field `name`, or in its `_base64` variant."""
     text: str | None = row.get(name)
     return b64decode(row[f"{name}_base64"]) if text is None else text.encode()

@@ -1,7 +1,7 @@
-"""Chooses the node to ask. Pure.
+"""Parses node addresses, and chooses the node for each request. This module does no I/O.
 
-It must be one that answers, and preferably the leader, which can read without asking another node and sends writes to
-the others at once. While several calls of this client wait for the leader, further calls go to other nodes.
+The leader is preferred, because it needs no extra hop for reads or writes. While several calls of this client are in
+flight at the leader, further calls go to other nodes. Nodes that failed recently are avoided.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ LOCAL_NODES = tuple(f"127.0.0.1:{port}" for port in range(DEFAULT_PORT, DEFAULT_
 _BACKOFF_MS_MIN = 50
 _BACKOFF_MS_MAX = 10_000
 _BACKOFF_FACTOR = 5
-"""A node that made a call wait in vain is not asked again for this many times as long, if there is another node."""
+"""After a failed call, the node is avoided for this many times the duration of that call, if there is another node."""
 
 
 _PORT_BACKOFF_S_MIN = 1
@@ -31,7 +31,7 @@ _PORT_BACKOFF_S_MAX = 60
 
 
 class NodePort:
-    """One port of a node, which speaks HTTP or, as a native port, Redis' protocol."""
+    """The HTTP port or the native (Redis protocol) port of a node."""
 
     __slots__ = ("_backoff_s", "_retry_at_ns", "cluster", "is_open", "node", "number")
 
@@ -39,7 +39,7 @@ class NodePort:
         self.node = node
         self.number = number
         self.cluster = cluster
-        """The id of the cluster that must answer at a native port. Empty for HTTP."""
+        """The id of the cluster that a native port must belong to. It is empty for an HTTP port."""
         self.is_open = False
         """Whether the last attempt to connect to this native port succeeded."""
         self._backoff_s = 0
@@ -49,7 +49,7 @@ class NodePort:
         self.is_open, self._backoff_s, self._retry_at_ns = True, 0, 0
 
     def failed(self, now_ns: int) -> None:
-        """Do not use the port for a while. That time doubles with each failure."""
+        """Record a failure, and avoid the port for a time that doubles with each consecutive failure."""
         self.is_open = False
         self._backoff_s = min(max(2 * self._backoff_s, _PORT_BACKOFF_S_MIN), _PORT_BACKOFF_S_MAX)
         self._retry_at_ns = now_ns + self._backoff_s * NS_PER_S
@@ -59,20 +59,24 @@ class NodePort:
 
 
 class NodeEndpoint:
-    """A node at one address. `in_flight` has one element for each call that waits for the node."""
+    """A node's address and ports, and the client's record of its load and failures. `in_flight` has one element for
+    each call that waits for the node. Nodes with a lower `rank` are preferred; the leader has -1.
+    """
 
     __slots__ = ("backoff_ms", "dns_name", "host", "http", "in_flight", "name", "native", "port", "rank", "retry_at_ns")
 
     def __init__(self, host: str, port: int, rank: int) -> None:
         self.dns_name = host
-        """The host as the program gave it. A final dot says that the name is complete, which only DNS wants to know."""
+        """The host as the program gave it, for DNS lookups. Unlike `host`, it keeps the final dot of a fully qualified
+        name.
+        """
         self.host = host.removesuffix(".")
         self.port = port
         self.name = hosts.with_port(self.host, port)
         self.rank = rank
         self.http = NodePort(self, port)
         self.native: NodePort | None = None
-        """None if the node can only be asked over HTTP."""
+        """The native port, or None if only HTTP is known to be available."""
         self.in_flight: set[object] = set()
         self.backoff_ms = 0
         self.retry_at_ns = 0
@@ -86,7 +90,7 @@ class NodeEndpoint:
         return self.native is not None and self.native.is_open
 
     def set_native_port(self, number: int, cluster: str) -> None:
-        """Set the number of the node's native port and the id of its cluster. They are 0 and empty if unknown."""
+        """Set the number of the native port and the id of its cluster. Pass 0 or "" if one is unknown."""
         native = self.native
         if not number or not cluster:
             self.native = None
@@ -95,9 +99,10 @@ class NodeEndpoint:
 
 
 class NodeSelector:
-    """Distributes calls over the nodes. Successive calls go to the leader or, while it is not known, to one node chosen
-    at random. Simultaneous calls are spread over the nodes. A node that failed is not asked for a time that doubles
-    with each failure.
+    """Distributes calls over the nodes.
+
+    Sequential calls go to the leader or, while it is unknown, to one node chosen at random. Concurrent calls are spread
+    over the nodes. A node that failed is avoided for a time that doubles with each failure.
     """
 
     def __init__(self, addresses: Sequence[tuple[str, int]], generator: random.Random) -> None:
@@ -112,7 +117,7 @@ class NodeSelector:
         return all(node.is_open for node in self.all)
 
     def update(self, members: MemberList) -> None:
-        """Learn the leader and the native ports. Members that are not among these nodes are ignored."""
+        """Update the leader and the native ports. Members that the program did not list as nodes are ignored."""
         leader = members.leader and (members.leader.host, members.leader.http_port)
         for node, rank in zip(self.all, self._ranks, strict=True):
             node.rank = -1 if (node.host, node.port) == leader else rank
@@ -120,8 +125,8 @@ class NodeSelector:
         self._by_rank = sorted(self.all, key=attrgetter("rank"))
 
     def choose(self, now_ns: int, avoid: NodeEndpoint | None = None, *, spill_at: int = 1) -> NodeEndpoint:
-        """The node to ask next. It is not `avoid`, if there is any other. `spill_at` is the number of calls that the
-        first node gets before the next one gets any.
+        """Return the node for the next attempt, other than `avoid` if possible. A node gets `spill_at` concurrent calls
+        before the next one gets any.
         """
         for node in self._by_rank:
             if len(node.in_flight) < spill_at and node.retry_at_ns <= now_ns and node is not avoid:
@@ -132,15 +137,15 @@ class NodeSelector:
         )
 
     def failed(self, node: NodeEndpoint, now_ns: int, begun_ns: int | None = None) -> None:
-        """Do not ask the node for a while. `begun_ns` is the time at which the failed call began."""
+        """Record a failure, and avoid the node for a while. `begun_ns` is the start time of the failed call."""
         waited_ms = 0 if begun_ns is None else (now_ns - begun_ns) // NS_PER_MS
         node.backoff_ms = min(max(2 * node.backoff_ms, _BACKOFF_FACTOR * waited_ms, _BACKOFF_MS_MIN), _BACKOFF_MS_MAX)
         node.retry_at_ns = now_ns + node.backoff_ms * NS_PER_MS
 
 
 def _native_port(node: NodeEndpoint, members: MemberList) -> int:
-    """The native port of a node, or 0 if it is unknown. The cluster may know the node by another name than
-    this client.
+    """Return the native port of a node, or 0 if it is unknown. If the cluster knows the node under another host name,
+    it is matched by its HTTP port.
     """
     same = [one for one in members.all if (one.host, one.http_port) == (node.host, node.port)]
     ports = {one.native_port for one in same or members.all if one.http_port == node.port}
@@ -148,8 +153,8 @@ def _native_port(node: NodeEndpoint, members: MemberList) -> int:
 
 
 def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
-    """The hosts and ports in "host:port,host,…", or in a list of such addresses. Raises ConfigInvalid, naming every
-    fault.
+    """Parse "host:port,host,…", or a list of such addresses, into hosts and ports. Raises ConfigInvalid, listing every
+    invalid address.
     """
     found: list[tuple[str, int]] = []
     faults: list[str] = []
@@ -159,7 +164,7 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
         except ValueError as error:
             faults.append(f"{text!r}: {error}")
     if faults and any("@" in text for text in _texts_of(nodes)):
-        # The other faults would quote the password.
+        # The specific messages would quote the password.
         faults = ["an address must not contain a user name or password; use a token (VAULTDB_TOKEN)"]
     if not found and not faults:
         faults.append("at least one host is needed, such as 127.0.0.1:11000")
@@ -169,7 +174,9 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
 
 
 def scheme_of(nodes: str | Sequence[str]) -> str:
-    """The scheme of the addresses, http or https, or "" if none has one. Raises ConfigInvalid if they differ."""
+    """Return the scheme of the addresses, "http" or "https", or "" if none has one. Raises ConfigInvalid if they
+    differ.
+    """
     found = {text.lower().partition("://")[0] for text in _texts_of(nodes) if "://" in text}
     if len(found) > 1:
         raise ConfigInvalid("the nodes of a client", [f"some are called {' and some '.join(sorted(found))}"])
@@ -182,7 +189,7 @@ def _texts_of(nodes: str | Sequence[str]) -> list[str]:
 
 
 def _address_of(text: str) -> tuple[str, int]:
-    """Raises ValueError."""
+    """Parse one address into host and port. Raises ValueError."""
     location = text.rpartition("://")[2]
     if location.count(":") > 1 and "[" not in location:
         raise ValueError("an IPv6 address stands in brackets, [::1]:11000")

@@ -1,7 +1,8 @@
-"""Chooses the port at which a node is asked: HTTP or native. Without I/O.
+"""Chooses between a node's HTTP port and its native port. This module does no I/O.
 
-HTTP is used from the first call on. The native port is faster, and replaces it once there is a connection to that port.
-The connection is made in the background, so a port that is closed, filtered or used by another cluster delays no call.
+HTTP is used from the first call on. The native port is faster, and takes over once a connection to it exists. That
+connection is opened in the background, so no call is delayed by a port that is closed, filtered, or used by another
+cluster.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Callable
 
 from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import (
+    NATIVE_CURSOR,
     HistoryRequest,
     ListMembers,
     NodeReply,
@@ -19,7 +21,6 @@ from vaultdb.client._core.requests import (
     WriteId,
 )
 from vaultdb.client._core.steps import SendStep, Steps
-from vaultdb.client._transport.native_format import NATIVE_CURSOR
 from vaultdb.errors import BadRequest, Unauthorized, Unavailable
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 
@@ -28,18 +29,20 @@ CONNECT_TIMEOUT_S = 5.0
 
 
 class NotConnected(Unavailable):
-    """No connection to the native port is free. One is being made for later calls."""
+    """No connection to the native port is free, so this call should use HTTP. A connection is being opened for later
+    calls.
+    """
 
 
 def must_be_native(request: Request) -> bool:
-    """Whether a request must use the native port. A scan must continue at the port where it began, because the node's
-    other port does not know its cursor.
+    """Return whether the request continues a scan that started on the native port. The HTTP port does not know that
+    cursor.
     """
     return type(request) is ScanPage and request.cursor.startswith(NATIVE_CURSOR)
 
 
 def must_be_http(request: Request) -> bool:
-    """Whether the native port does not have the request."""
+    """Return whether the request exists only in the HTTP API."""
     return (
         type(request) is ListMembers
         or type(request) is HistoryRequest
@@ -48,7 +51,7 @@ def must_be_http(request: Request) -> bool:
 
 
 class PortSelector:
-    """Sends requests to nodes, at the ports that it chooses."""
+    """Sends a request to a node's native port if possible, and otherwise to its HTTP port."""
 
     def __init__(self, now_ns: Callable[[], int], login: TokenSource = NO_TOKEN) -> None:
         self._now_ns = now_ns
@@ -57,7 +60,7 @@ class PortSelector:
     def send(
         self, node: NodeEndpoint, request: Request, write_id: WriteId | None, timeout_s: float
     ) -> Steps[NodeReply]:
-        """Send a request to a port of the node. Raises the same errors as Transport.ask."""
+        """Send a request to the node, and return its reply. Raises the same errors as `Transport.send`."""
         native = node.native
         if native is not None and self._should_try(native, request):
             try:
@@ -68,7 +71,7 @@ class PortSelector:
             except BadRequest:
                 if (
                     type(request) is not WatchRequest
-                ):  # older nodes do not know AUTHORS; over HTTP, there is no need to ask
+                ):  # older nodes reject the AUTHORS option of a watch, which HTTP does not need
                     raise
             except (Unavailable, Unauthorized) as error:
                 if must_be_native(request) or (error.is_answer and not isinstance(error, Unauthorized)):
@@ -84,7 +87,7 @@ class PortSelector:
         return answer
 
     def _should_try(self, native: NodePort, request: Request) -> bool:
-        if type(request) is WatchRequest:  # it would wait for its connection
+        if type(request) is WatchRequest:  # a watch opens its own connection, so try only a port that is known to work
             return native.is_open and not native.is_backing_off(self._now_ns)
         if type(request) is ScanPage and request.cursor:
             return must_be_native(request)

@@ -1,4 +1,4 @@
-"""Scans and watches as steps. They continue over many pages, and when nodes fail."""
+"""Reads of key ranges: paginated scans, and watches that resume when a node fails. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -13,23 +13,24 @@ from vaultdb.errors import CursorExpired, Unavailable, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
 _PAGE_KEYS_MAX = 10_000
-"""The most keys that a node returns at once."""
+"""The maximum number of keys that a node returns in one page."""
 _RESTARTS_MAX = 10
-"""So often a range is read again from its beginning."""
+"""How many times `read_range` starts over before it gives up."""
 _PAGE_TIMEOUT_S = 10.0
 _PAGE_ATTEMPTS = 3
 _IDLE_TIMEOUT_S = 15.0
-"""A node that is silent for this long is left. It should send something at least every 5 s."""
+"""A watch moves to another node after this long without an event. Nodes send a progress event at least every 5 s."""
 _LAG_S_MAX = 12.0
-"""A node that does not reach the others' revision in this time is cut off from them."""
+"""A node that does not reach the cluster's revision within this time is considered cut off."""
 _PROBE_TIMEOUT_S = 1.0
 _REVISION_PROBE = Get("vaultdb:none")
-"""A read that only serves to learn the current revision. Any key would do."""
+"""A read whose only purpose is to learn the current revision. Any key would do."""
 
 
 class Paginator:
-    """The pages of a range at one revision. All of them come from the node that made the first one, unless it is an
-    earlier revision, which all nodes have.
+    """Fetches the pages of a range at one revision.
+
+    All pages come from the node that served the first one, except in a historical scan, which any node can continue.
     """
 
     def __init__(self, core: RequestExecutor, first: ScanPage, timeout_s: float) -> None:
@@ -43,7 +44,7 @@ class Paginator:
         self.is_over = False
 
     def next(self) -> Steps[PageRows]:
-        """The next page. Raises CursorExpired if the node or its view is gone. The pages read so far are then
+        """Fetch the next page. Raises CursorExpired if the node or its view of the store is gone, which leaves the scan
         incomplete.
         """
         if self._node is None or self._page.at:
@@ -79,11 +80,13 @@ class Paginator:
 
 
 class ResumingWatcher:
-    """Returns every change in a range, in order and without a gap, switching between nodes if necessary."""
+    """A watch that delivers every change in a range in order and without gaps, and resumes on another node if
+    necessary.
+    """
 
     def __init__(self, core: RequestExecutor, watch: WatchRequest, timeout_s: float, check_s: float = 5.0) -> None:
-        """`timeout_s` is how long the follower tolerates that no node serves. `check_s` is how often it asks for the
-        revision of the other nodes.
+        """`timeout_s` is how long to keep trying while no node serves. `check_s` is the interval between checks that
+        the watched node keeps up with the cluster.
         """
         self._core = core
         self._generation = forks.generation
@@ -99,18 +102,18 @@ class ResumingWatcher:
         self._last_event_ns = 0
         self._probed_ns = 0
         self._probed_revision: int | None = None
-        """The revision that the other nodes had at `_probed_ns`, until the watch has reached it."""
+        """The cluster's revision at `_probed_ns`, or None once the watch has reached it."""
         self.stream: EventStream | None = None
         self._is_reading = False
         self.is_ended = False
-        """Set when nobody reads the events any more."""
+        """True after `end` has been called."""
         self.fresh_ns = 0
-        """All writes that were acknowledged before this time have been returned."""
+        """The watch has delivered all writes that were acknowledged before this time."""
 
     def open(self) -> Steps[None]:
-        """Begin the watch. Raises Unavailable if no node serves it in time, or a refusal that is final."""
+        """Start the watch on some node. Raises Unavailable if none accepts it in time, or a node's permanent error."""
         self._budget = RetryBudget(self._core, self._timeout_s)
-        self._check_ended()  # not before: `end` takes their time from these tries
+        self._check_ended()  # after creating the budget, because `end` cancels the retries by expiring it
         from_revision = self._watch.from_revision
         while True:
             answer, self._node = yield from self._core.read_with_node(self._watch, self._budget)
@@ -119,14 +122,14 @@ class ResumingWatcher:
             self._previous = None if from_revision is None else from_revision - 1
             if (
                 from_revision is None
-            ):  # the first event tells the current revision, from which another node can continue
+            ):  # the first event has the current revision, which is needed to resume on another node
                 yield from self._receive()
             if from_revision is not None or self._buffered:
                 return
             self._abandon_node()
 
     def next(self) -> Steps[Sequence[RawEvent]]:
-        """The events that have come, including marks of progress, or none after `check_s` without any. Raises
+        """Return the events that have arrived, including progress events, or none after `check_s` without any. Raises
         Compacted, and the same errors as `open`.
         """
         if self._generation != forks.generation:  # the parent still reads from the same connection
@@ -156,7 +159,7 @@ class ResumingWatcher:
             self._abandon_node()
 
     def changes(self) -> Steps[Sequence[RawEvent]]:
-        """The next events that have changes, or none after `end`."""
+        """Wait for events that contain changes, and return them. Returns no events once `end` has been called."""
         self._is_reading = True
         try:
             while not self.is_ended:
@@ -175,7 +178,7 @@ class ResumingWatcher:
                 self.close()
 
     def end(self) -> None:
-        """End the watch. This may be called from another thread than the one that reads `changes`."""
+        """End the watch. This may be called while another thread is waiting in `changes`."""
         self.is_ended = True
         self._budget.deadline_ns = 0
         stream = self.stream
@@ -194,14 +197,14 @@ class ResumingWatcher:
             self.stream = None
 
     def _abandon_node(self) -> None:
-        """Leave this node, to continue with another one."""
+        """Close the stream and mark its node as failed, so that the watch resumes on another one."""
         if self.stream is not None and self._node is not None:
             self.close()
             self._core.nodes.failed(self._node, self._core.now_ns())
             self._probed_revision = None
 
     def _until_gap(self, events: Sequence[RawEvent]) -> Sequence[RawEvent]:
-        """The events up to the first gap. The rest is asked for again."""
+        """Return the events before the first gap. If there is a gap, the watch is reopened from there."""
         self._last_event_ns = self._core.now_ns()
         self._backoff_s = BACKOFF_S_MIN
         for count, one in enumerate(events):
@@ -215,8 +218,8 @@ class ResumingWatcher:
         return events
 
     def _check_lag(self) -> Steps[None]:
-        """Ask for the revision of the other nodes now and then, because a node that is cut off keeps reporting that
-        nothing happens.
+        """Periodically read the cluster's revision, and abandon the node if it lags. A node that is cut off would keep
+        reporting that nothing changes.
         """
         now_ns = self._core.now_ns()
         if self._probed_revision is not None:
@@ -227,7 +230,7 @@ class ResumingWatcher:
             try:
                 answer = yield from self._core.read(_REVISION_PROBE, _PROBE_TIMEOUT_S)
             except VaultError:
-                return  # the revision is unknown
+                return  # try again at the next check
             self._probed_revision = answer.revision
             if self._watch.from_revision is not None and self._watch.from_revision > answer.revision:
                 self.fresh_ns, self._probed_revision = now_ns, None
@@ -236,9 +239,9 @@ class ResumingWatcher:
 def read_range(
     core: RequestExecutor, span: KeyRange, timeout_s: float
 ) -> Steps[tuple[int, list[tuple[str, bytes, int]]]]:
-    """The revision of a range, and all its rows at that revision. Begins again if a node fails in between.
+    """Read a whole range, and return the revision and the rows. Starts over if the node fails between pages.
 
-    Raises CursorExpired if that does not help, as behind a proxy that sends each page to another node.
+    Raises CursorExpired if that keeps happening, as behind a proxy that sends each page to a different node.
     """
     restarts = 0
     while True:

@@ -1,8 +1,8 @@
-"""The requests of a client to a node, and their answers, independent of the transport, which defines their format.
-Pure.
+"""The client's requests and replies, independent of the wire format, and the validation of their arguments. This module
+does no I/O.
 
-Values are bytes here. Arguments that no node would accept are refused when a request is created. So the error is about
-the argument, and nothing has been sent.
+Values are bytes here. Arguments that no node would accept are rejected before anything is sent, with an error that
+names the argument.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ class Bounded(NamedTuple):
 
 
 Read = Literal["linearizable", "session", "stale"] | Bounded
-"""The guarantee of a read (docs/reads.md). A read with `session` includes everything that this client wrote or saw, on
-any node.
+"""The consistency level of a read (docs/reads.md). A read with `session` includes everything that this client wrote or
+saw, on any node.
 """
 
 LEVELS = ("linearizable", "session", "stale")
 
 
 class ReadLevel(NamedTuple):
-    """A read level, with the revision that the answer must have reached."""
+    """A consistency level, with the minimum revision that the reply must reflect."""
 
     read: Read = "linearizable"
     min_revision: int = 0
@@ -53,8 +53,8 @@ class KeyRange(NamedTuple):
 
     @staticmethod
     def of_key(key: str) -> KeyRange:
-        """The range that has only this key. Nodes refuse an end that is longer than a key may be, so a key of the
-        greatest length is named as a prefix.
+        """Return the range that contains only this key. A key of maximum length is given as a prefix, because nodes
+        reject an `end` that is longer than a key may be.
         """
         return KeyRange(key) if len(key.encode()) == limits.KEY_BYTES_MAX else KeyRange(None, key, key + "\0")
 
@@ -68,8 +68,8 @@ class Get(NamedTuple):
 
 
 class GetMany(NamedTuple):
-    """Reads values, each key by itself. The answer has at least the first value, and as many more as there is room
-    for. It is quicker without the revisions.
+    """Reads several keys independently. The reply has at least the first value, and as many more as fit. It is faster
+    without the revisions.
     """
 
     keys: Sequence[str]
@@ -78,7 +78,7 @@ class GetMany(NamedTuple):
 
 
 class ScanPage(NamedTuple):
-    """The first keys of a range, or with a `cursor` the next ones of the same state. Only HTTP has earlier states."""
+    """Reads the first page of a range or, with `cursor`, the next page at the same revision."""
 
     range: KeyRange
     level: ReadLevel = LINEARIZABLE
@@ -87,11 +87,17 @@ class ScanPage(NamedTuple):
     keys_only: bool = False
     cursor: str = ""
     at: Mapping[str, str | int] = MappingProxyType({})
-    """The parameter that names an earlier state. Every node can then go on with its cursor."""
+    """The query parameter that selects an earlier revision or time, if any. Such a scan needs HTTP, and any node can
+    continue it.
+    """
+
+
+NATIVE_CURSOR = "native:"
+"""The prefix of scan cursors that come from a native port, where the scan must also continue."""
 
 
 class WatchRequest(NamedTuple):
-    """Changes in a range from `from_revision` on, or from now on if that is None."""
+    """Watches a range from `from_revision` on, or from now on if that is None."""
 
     range: KeyRange
     from_revision: int | None = None
@@ -99,13 +105,11 @@ class WatchRequest(NamedTuple):
 
 
 class ListMembers(NamedTuple):
-    """Asks for the members, as the node that answers knows them."""
+    """Lists the members, as the responding node knows them."""
 
 
 class HistoryRequest(NamedTuple):
-    """A request about earlier revisions, which only HTTP has. Those that change what is kept do no harm if they happen
-    twice.
-    """
+    """An HTTP-only request that reads history or changes its retention. All such requests are safe to repeat."""
 
     route: str
     query: Mapping[str, str | int]
@@ -113,17 +117,19 @@ class HistoryRequest(NamedTuple):
     method: str = "GET"
 
 
-# Requests that write. Each is one atomic step, except for Batch.
+# Requests that write. Each is atomic, except for Batch.
 
 
 class Put(NamedTuple):
     key: str
     value: bytes
-    """In a transaction that the client has not encoded yet, as the program gave it."""
+    """The encoded value. `Key.put` stores the program's value here, and the client encodes it when it builds the
+    transaction.
+    """
     ttl_ms: int | None = None
     lease: str | None = None
     if_revision: int | None = None
-    """0: there is no such key."""
+    """Write only if the key has this revision; 0 means only if the key does not exist."""
 
 
 class Delete(NamedTuple):
@@ -144,13 +150,15 @@ class DeleteRange(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """`what` is "revision", "value", "number" or "exists"."""
+    """A condition of a transaction. `what` is "revision", "value", "number" or "exists"."""
 
     key: str
     what: str
     relation: str
     operand: Any
-    """An int, bytes, a number as str, or a bool. Before the client encodes it, a value is as the program gave it."""
+    """An int, bytes, a number as str, or a bool, depending on `what`. A value is the program's own object until the
+    client encodes it.
+    """
 
     def __bool__(self) -> bool:
         raise BadRequest("a comparison is made by the server: give txn each one by itself, not joined by `and` or `or`")
@@ -179,7 +187,7 @@ class PutMany(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """Independent operations, each with an outcome of its own."""
+    """Independent operations, each of which succeeds or fails by itself."""
 
     operations: Sequence[Operation]
 
@@ -197,7 +205,7 @@ class RevokeLease(NamedTuple):
 
 
 class OpenSession(NamedTuple):
-    """Opens a session. All requests with the same `key` get the same session."""
+    """Opens a write session. `key` is an idempotency key: all requests with the same key get the same session."""
 
     key: str
     ttl_ms: int
@@ -208,51 +216,49 @@ WriteRequest = (
     Put | Delete | Increment | DeleteRange | Txn | PutMany | Batch | GrantLease | KeepLease | RevokeLease | OpenSession
 )
 SingleRequest = Put | Delete | Increment | GetMany
-"""The requests that a program makes with a single call."""
+"""The requests that can be batched automatically."""
 Request = ReadRequest | WriteRequest
 
 
 class WriteId(NamedTuple):
-    """The name of a write, which stays the same however often it is sent: the number `sequence` in a session
-    (docs/data-model.md). A batch has as many numbers as operations, beginning with `sequence`.
+    """Identifies a write across retries by its session and sequence number (docs/data-model.md). A batch uses one
+    number per operation, starting at `sequence`.
     """
 
     session: str
     sequence: int
     lowest: int
-    """All answers to lower numbers have arrived."""
+    """The lowest sequence number for which the client still awaits a reply."""
 
 
-# Answers.
+# Replies.
 
 
 class KeyState(NamedTuple):
-    """The value of a key. If the key does not exist, there is no value and the revision is 0."""
+    """The value and revision of a key. If the key does not exist, they are None and 0."""
 
     value: bytes | None
     revision: int
 
 
 class PageRows(NamedTuple):
-    """A page."""
+    """One page of a scan."""
 
     rows: Sequence[tuple[str, bytes, int]]
-    """Key, value, revision."""
+    """Each row is (key, value, revision)."""
     cursor: str
-    """Empty after the last page."""
+    """The cursor for the next page, or "" after the last page."""
 
 
 class TxnReply(NamedTuple):
-    """The result of a transaction: whether all comparisons held, and a result for each operation that was
-    carried out.
-    """
+    """The result of a transaction: whether all comparisons held, and a result for each executed operation."""
 
     succeeded: bool
     results: Sequence[Result]
 
 
 Result = KeyState | int | bool
-"""The result of one operation: Found for a get, the revision for a put, the sum for an increment, and for a delete
+"""The result of one operation: a KeyState for a get, the revision for a put, the sum for an increment, and for a delete
 whether the key existed.
 """
 
@@ -272,12 +278,19 @@ class MemberList(NamedTuple):
 
 
 class NodeReply(NamedTuple):
-    """`result` depends on the request:
+    """A node's decoded reply. The type of `result` depends on the request:
 
-    Get: Found. GetMany: a value or None for each, or with revisions Found. Page: Rows. Past: the JSON document.
-    Put, Delete, Increment: a Result. Txn, PutMany: Decided. Batch: a Result or an error for each.
-    DeleteRange: the number of keys, and whether some are left. Grant, OpenSession: the name. ListMembers: Members.
-    Watch: the Stream of its events (steps.py).
+    Get                      KeyState
+    GetMany                  for each key, its value or None; with revisions, its KeyState
+    ScanPage                 PageRows
+    HistoryRequest           the JSON document
+    Put, Delete, Increment   Result
+    Txn, PutMany             TxnReply
+    Batch                    for each operation, a Result or an error
+    DeleteRange              the number of deleted keys, and whether more remain
+    GrantLease, OpenSession  the id
+    ListMembers              MemberList
+    WatchRequest             EventStream
     """
 
     result: object
@@ -286,25 +299,25 @@ class NodeReply(NamedTuple):
 
 
 class RawEvent(NamedTuple):
-    """One event of a watch."""
+    """A watch event whose values have not been decoded yet."""
 
     revision: int
     previous: int
     """The revision of the previous event with changes in this watch, or the position at which the watch began."""
     changes: Sequence[tuple[str, bytes | None]]
-    """The value None means that the key was deleted. Without changes, the event says that everything up to `revision`
-    has been sent.
+    """The changed keys with their new values, None for a deletion. An event without changes reports progress:
+    everything up to `revision` has been sent.
     """
     time_ms: int = 0
     by: str | None = None
     cause: str | None = None
 
 
-# Checks that are made before anything is sent.
+# Validation of arguments.
 
 
 def key_of(key: object) -> str:
-    """Raises BadRequest or TooLarge."""
+    """Validate and return a key. Raises BadRequest or TooLarge."""
     if not isinstance(key, str):
         raise BadRequest(f"a key is a str, not {type(key).__name__}: {str(key)[:60]}")
     if not key:
@@ -320,15 +333,15 @@ def key_of(key: object) -> str:
 
 
 def keys_of(keys: Iterable[object]) -> list[str]:
-    """Like `key_of`, for many keys. Raises BadRequest or TooLarge."""
+    """Validate many keys, and return them as a list. Raises BadRequest or TooLarge."""
     if isinstance(keys, str | bytes):
         raise BadRequest(f"many keys are a list or another collection, not one {type(keys).__name__}: {keys[:60]!r}")
     found = list(keys)
-    try:  # all at once
+    try:  # fast path: check all keys at once
         if "".join(found).isascii() and min(map(len, found)) and max(map(len, found)) <= limits.KEY_BYTES_MAX:  # type: ignore[arg-type]
             return found  # type: ignore[return-value]
     except (TypeError, ValueError):
-        pass  # find the wrong one below
+        pass  # the slow path finds the invalid key
     return [key_of(key) for key in found]
 
 
@@ -342,7 +355,7 @@ def value_of(value: object) -> bytes:
 
 
 def increment_of(key: object, by: SupportsIndex, min: SupportsIndex | None, max: SupportsIndex | None) -> Increment:
-    """An increment by any integers, including those of numpy. Raises BadRequest or TooLarge."""
+    """Build an increment from any integer types, including NumPy's. Raises BadRequest or TooLarge."""
     try:
         return Increment(
             key_of(key), index(by), None if min is None else index(min), None if max is None else index(max)
@@ -352,7 +365,9 @@ def increment_of(key: object, by: SupportsIndex, min: SupportsIndex | None, max:
 
 
 def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int:
-    """Check an integer, which can be one of numpy. `what` begins the sentence of the error. Raises BadRequest."""
+    """Validate and return an integer, which may be a NumPy one. Raises BadRequest with a message that begins with
+    `what`.
+    """
     try:
         number = index(given)
     except TypeError as error:
@@ -363,7 +378,9 @@ def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int
 
 
 def seconds_of(what: str, seconds: object, *, least: str = "above 0") -> float:
-    """Check a number of seconds, which can be one of numpy. `least` is "above 0" or "from 0 on". Raises BadRequest."""
+    """Validate and return a number of seconds, which may be a NumPy one. `least` is "above 0" or "from 0 on". Raises
+    BadRequest.
+    """
     number = seconds if isinstance(seconds, int | float) else float(seconds) if isinstance(seconds, Real) else -1
     if 0 <= number < float("inf") and (number or least != "above 0"):
         return number
@@ -371,7 +388,7 @@ def seconds_of(what: str, seconds: object, *, least: str = "above 0") -> float:
 
 
 def read_of(read: Read) -> Read:
-    """Raises BadRequest."""
+    """Validate and return a read level. Raises BadRequest."""
     if isinstance(read, Bounded) or read in LEVELS:
         return read
     raise BadRequest(f"there is no read level {read!r}: it is one of {', '.join(LEVELS)}, or Bounded(max_staleness_ms)")

@@ -1,4 +1,4 @@
-"""Changes what is kept of the past, as steps. Any of it may happen twice without harm."""
+"""The client's calls for retention rules and purges. All are safe to repeat. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ def set_rule(calls: ClientCalls[Any], prefix: str, age_s: float | None, count: i
 
 
 def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
-    """If the answer to one attempt is lost, the next one finds no rule. That is not an error if the rule existed."""
+    """Remove the rule for `prefix`. Raises NotFound only if it did not exist beforehand, because a retry after a lost
+    reply also finds no rule.
+    """
     removal, budget = (
         HistoryRequest(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"),
         RetryBudget(calls.core, calls.timeout_s),

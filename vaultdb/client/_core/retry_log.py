@@ -1,5 +1,5 @@
-"""Warns programs that have to wait for the cluster, with the reason. Otherwise a program that is silent for half a
-minute would seem to hang.
+"""Logs a warning with the reason when calls keep being retried. Without it, a program that waits for the cluster would
+seem to hang.
 """
 
 from __future__ import annotations
@@ -9,19 +9,19 @@ from vaultdb.runtime.clock import NS_PER_S
 LOGGER = "vaultdb.client"
 """The name of the logger. Python writes its warnings to standard error unless the program configures `logging`."""
 _QUIET_S = 2.0
-"""Shorter waits are not reported: a leader is replaced in less time."""
+"""Shorter waits are not logged, because an ordinary leader election takes less time than this."""
 _INTERVAL_S = 10.0
 
 
 class RetryLog:
-    """The notices of one client. Many calls that wait for the same reason cause a single warning."""
+    """Rate-limits the retry warnings of one client, so that many waiting calls cause a single warning."""
 
     def __init__(self) -> None:
         self._next_ns = 0
 
     def report(self, reason: object, started_ns: int, now_ns: int, deadline_ns: int) -> None:
-        """Report that a call which began at `started_ns` is still unanswered, for this reason, and will be tried until
-        `deadline_ns`.
+        """Log why a call is being retried, unless it started recently, its deadline has passed, or a warning was just
+        logged.
         """
         if now_ns - started_ns < _QUIET_S * NS_PER_S or now_ns < self._next_ns or deadline_ns <= now_ns:
             return
@@ -31,6 +31,6 @@ class RetryLog:
 
 
 def warn(message: str, *arguments: object) -> None:
-    from logging import getLogger  # few programs ever need it
+    from logging import getLogger  # imported late, because few programs get here
 
     getLogger(LOGGER).warning(message, *arguments)

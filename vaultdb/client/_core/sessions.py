@@ -1,10 +1,10 @@
-"""Gives each write a name, so that it can be sent again without happening twice. Pure.
+"""Assigns each write a WriteId, so that it can be retried without happening twice. This module does no I/O.
 
-A client has sessions, in each of which its writes are numbered. The numbers of unanswered writes must lie close
-together (limits.SESSION_WINDOW). A slow write would hold up all later ones, so these continue in another session, which
-is kept for further use. The server forgets a session some time after its last write; there is nothing to close.
+A WriteId is a session and a sequence number in it. The numbers of a session's unanswered writes must lie within
+limits.SESSION_WINDOW. A slow write would therefore block later ones, so those continue in another session, which is
+kept for reuse. The server expires a session some time after its last write; it need not be closed.
 
-Every method may be called by several threads, and within a signal handler or finalizer that interrupts another one.
+Every method is thread-safe, and may be called from a signal handler or finalizer that interrupts another one.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class _WriteSession:
     id: str
     next: int = 1
     pending: dict[int, int] = field(default_factory=dict)
-    """The number of sequence numbers of each unanswered write, by the first of them, in ascending order."""
+    """The unanswered writes, in ascending order: maps the first sequence number of each to how many it uses."""
 
     def claim(self, count: int) -> WriteId | None:
         lowest = next(iter(self.pending), self.next)
@@ -38,10 +38,10 @@ class _WriteSession:
 
 
 class SessionPool:
-    """The names of one process. A forked child has its own."""
+    """The write sessions of one client in one process. A forked child creates its own pool."""
 
     def __init__(self, client: str) -> None:
-        """`client` must be a name that no other client has."""
+        """`client` must be a globally unique id."""
         self._client = client
         self._lock = threading.RLock()
         self._is_claiming = False
@@ -51,11 +51,13 @@ class SessionPool:
         self._released: deque[WriteId] = deque()
 
     def claim(self, count: int = 1) -> WriteId | str:
-        """A name with `count` sequence numbers, or a key. In that case, first open a session under the key and pass
-        both to `opened`.
+        """Reserve `count` sequence numbers, and return the WriteId.
+
+        If no session has room, return an idempotency key instead. The caller then opens a session with that key, and
+        passes both to `opened`.
         """
         with self._lock:
-            if self._is_claiming:  # this interrupts a claim by the same thread
+            if self._is_claiming:  # a signal handler has interrupted a claim in this thread
                 return f"{self._client}{_PRIVATE}{next(self._private_count)}"
             self._is_claiming = True
             try:
@@ -63,12 +65,12 @@ class SessionPool:
                 for session in self._sessions:
                     if write_id := session.claim(count):
                         return write_id
-                return f"{self._client}/{self._opened}"  # all that ask now get the same key, and share the session
+                return f"{self._client}/{self._opened}"  # concurrent callers get the same key, and so share the session
             finally:
                 self._is_claiming = False
 
     def opened(self, key: str, session: str, count: int = 1) -> WriteId | str:
-        """Like `claim`, after a session was opened for the key."""
+        """Register the session that was opened with `key`, and continue like `claim`."""
         if _PRIVATE in key:
             return WriteId(session, 1, 1)
         with self._lock:
@@ -78,13 +80,11 @@ class SessionPool:
         return self.claim(count)
 
     def release(self, write_id: WriteId) -> None:
-        """Release a name for whose answer nobody waits any more. The server will soon refuse a try that is still on its
-        way.
-        """
+        """Mark a write as finished or abandoned. The server will soon reject any delayed attempt with this id."""
         self._released.append(write_id)
 
     def forget(self, session: str) -> None:
-        """Forget a session, as the server has."""
+        """Drop a session that the server no longer knows."""
         with self._lock:
             self._sessions = [one for one in self._sessions if one.id != session]
 

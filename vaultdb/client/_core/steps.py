@@ -1,7 +1,8 @@
-"""The steps that the core of the client leaves to others: ask a node, wait, take the events of a watch.
+"""The interface between the client's logic and its I/O.
 
-The core consists of generators, called *steps*, which yield these and receive the results; a VaultError is thrown into
-them. So one core serves threads and event loops, and tests without either. `run` and `run_async` carry steps out.
+The logic is written as generators (`Steps`). They yield a step, such as "send this request" or "sleep", and receive its
+result, or have a VaultError thrown into them. `run` executes the steps with blocking I/O and `run_async` with asyncio,
+so both clients share one implementation, and tests can run it without I/O.
 """
 
 from __future__ import annotations
@@ -15,31 +16,33 @@ from vaultdb.errors import VaultError
 
 
 class EventStream(Protocol):
-    """A watch of one node."""
+    """The event stream of a watch on one node."""
 
     def close(self) -> None:
-        """Must be called by the thread or task that reads the stream."""
+        """Close the stream. Only the thread or task that reads it may call this."""
 
     def abort(self) -> None:
-        """May be called from another thread. The reader then gets Unavailable."""
+        """Interrupt the stream from any thread. The reader then gets Unavailable."""
 
 
 class Transport(Protocol):
-    """Communicates with nodes. One implementation is in client/_transport/blocking_connections.py, and tests have
-    others. That of event loops, in client/_transport/async_connections.py, has the same methods, to be awaited.
+    """Performs the I/O for steps. BlockingConnectionPool implements it, and AsyncConnectionPool has the same methods as
+    coroutines.
 
-    Errors are those of vaultdb.errors. `retry_after_s` of an error says that another try may end otherwise; it is None
-    where the answer is final. Unavailable: nothing was done. Unknown: it may have been.
+    All errors are from vaultdb.errors. An error is retryable unless its `retry_after_s` is None. Unavailable means that
+    the request was not executed, and Unknown that it may have been.
     """
 
-    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
-        """The node's answer. Raises VaultError, or NotConnected where a native port has no free connection."""
+    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        """Send a request and return the reply. Raises VaultError, or NotConnected if a native port has no free
+        connection.
+        """
 
     def pause(self, seconds: float) -> None: ...
 
     def take(self, stream: Any, timeout_s: float) -> Sequence[RawEvent]:
-        """The events that have come, or none if none came in time. Raises Compacted if the next events are no longer
-        kept, and Unavailable if the stream has ended.
+        """Return the events that have arrived, or none after the timeout. Raises Compacted if the next events are no
+        longer kept, and Unavailable if the stream has ended.
         """
 
     def close(self) -> None:
@@ -53,7 +56,7 @@ class SendStep(NamedTuple):
     timeout_s: float
 
     def execute(self, transport: Any) -> Any:
-        return transport.ask(*self)
+        return transport.send(*self)
 
 
 class SleepStep(NamedTuple):
@@ -95,7 +98,7 @@ Steps = Generator[Step, Any, T]
 
 
 def run(steps: Steps[T], transport: Transport) -> T:
-    """The result of the steps. An interruption closes them."""
+    """Execute the steps with blocking I/O, and return their result. An interrupt closes them."""
     try:
         return resume(steps, transport)
     finally:
@@ -103,7 +106,9 @@ def run(steps: Steps[T], transport: Transport) -> T:
 
 
 def resume(steps: Steps[T], transport: Transport, interruption: VaultError | None = None) -> T:
-    """Like `run`, but after an interruption another thread may call this again, and tell the steps about it."""
+    """Like `run`, but leave the steps open after an interrupt. Another thread can then resume them by passing the error
+    to throw into them as `interruption`.
+    """
     try:
         step = next(steps) if interruption is None else steps.throw(interruption)
         while True:

@@ -1,4 +1,4 @@
-"""Connections to the nodes in event loops, in whichever format a port speaks (wires.py)."""
+"""Asyncio connections to nodes, and their pool. The wire format is left to wires.py."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
 NATIVE_CONNECTIONS_MAX = 4
-"""The most connections to one native port for each kind of call. An idle connection is used first."""
+"""The maximum number of connections to one native port in each pool (see `pool_of`)."""
 HTTP_CALLS_MAX = 256
-"""The most calls under way over HTTP, each on a connection of its own. Other calls wait for their turn."""
+"""The maximum number of concurrent calls over HTTP, each on its own connection. Further calls wait."""
 _UNREAD_BYTES_MAX = 1 << 20
-"""The most bytes of a watch that may wait to be read."""
+"""Reading from a watch's socket is paused once this many bytes are buffered."""
 
 
 class AsyncConnection(asyncio.Protocol):
-    """Carries requests, or a watch.
+    """An asyncio connection to one port of a node, used either for requests or for one watch.
 
-    A node answers the requests of one connection in their order. A call that is given up or cancelled keeps its place,
-    because its reply may still come.
+    A node replies to the requests of a connection in order. A call that timed out or was cancelled stays in the queue,
+    because its reply may still arrive.
     """
 
     def __init__(self, port: NodePort, wire: Wire) -> None:
@@ -50,16 +50,20 @@ class AsyncConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._calls: deque[asyncio.Future[Any]] = deque()
         self._lost_reason = ""
+        self._lost_cause: BaseException | None = None
         self._is_draining = False
-        """Set when the connection is to get no more calls."""
+        """True once the connection accepts no new calls."""
         self._is_streaming = False
-        """Set while a task reads the received data from the wire. It is then not the reply to a call."""
+        """True during the greeting and in a watch, when a task reads from the wire directly and incoming data is not
+        the reply to a call.
+        """
         self._reader: asyncio.Future[None] | None = None
         self._unread_bytes = 0
 
     async def open(self, trust: Trust | None, deadline: float) -> Self:
-        """Connect, and return once the node has answered the greeting. `deadline` is a time of the loop's clock. Raises
-        the same errors as the blocking Connection.
+        """Connect, and wait for the node's reply to the greeting. `deadline` is a time on the loop's clock.
+
+        Raises Unavailable, or NotNative if the port belongs to another cluster.
         """
         node = self._port.node
         loop = asyncio.get_running_loop()
@@ -76,7 +80,7 @@ class AsyncConnection(asyncio.Protocol):
                     ssl=context,
                     server_hostname=None if context is None else node.host,
                 )
-        except OSError as error:  # a TimeoutError too
+        except OSError as error:  # includes TimeoutError
             raise not_reached(node.name, error) from error
         if self.wire.greeting:
             await self.handshake(self.wire.greeting, self.wire.is_greeted, deadline)
@@ -84,8 +88,8 @@ class AsyncConnection(asyncio.Protocol):
         return self
 
     async def handshake(self, data: bytes, has_begun: Callable[[], bool], deadline: float) -> None:
-        """Send the first data of a connection or watch, and wait until `has_begun` returns true. If that fails, close
-        the connection and raise Unavailable or the node's refusal.
+        """Send a greeting or a watch request, and wait until `has_begun` returns true. On failure, close the connection
+        and raise Unavailable or the node's error.
         """
         assert self._transport is not None
         self._is_streaming = True
@@ -102,10 +106,10 @@ class AsyncConnection(asyncio.Protocol):
             raise
 
     async def wait_for_data(self) -> None:
-        """Wait until the wire has more to read. Raises Unknown if the connection is lost."""
+        """Wait until more data has been fed to the wire. Raises Unknown if the connection is lost."""
         assert self._transport is not None
         if self._lost_reason:
-            raise Unknown(self._lost_reason)
+            raise _unknown(self._lost_reason, self._lost_cause)
         self._unread_bytes = 0
         self._transport.resume_reading()
         self._reader = asyncio.get_running_loop().create_future()
@@ -115,9 +119,9 @@ class AsyncConnection(asyncio.Protocol):
             self._reader = None
 
     async def request(self, data: bytes, deadline: float) -> Any:
-        """Send a request and return the reply. Raises Unknown."""
+        """Send a request and return the reply. Raises Unknown on a timeout or a lost connection."""
         if self._lost_reason:
-            raise Unknown(self._lost_reason)
+            raise _unknown(self._lost_reason, self._lost_cause)
         assert self._transport is not None
         loop = asyncio.get_running_loop()
         reply = loop.create_future()
@@ -131,11 +135,11 @@ class AsyncConnection(asyncio.Protocol):
 
     def _on_timeout(self, reply: asyncio.Future[Any]) -> None:
         if not reply.done():
-            fail(reply, Unknown(f"{self._port.node.name} does not answer"))
+            fail(reply, _unknown(f"{self._port.node.name} does not answer", TimeoutError()))
             self.drain()
 
     def drain(self) -> None:
-        """Give the connection no more calls, and close it once the present ones have ended."""
+        """Stop accepting calls, and close the connection once those in flight have finished."""
         self._is_draining = True
         self._close_if_drained()
 
@@ -169,7 +173,7 @@ class AsyncConnection(asyncio.Protocol):
                 if not call.done():
                     call.set_result(reply)
         except (Unknown, IndexError) as error:
-            self._fail_all(f"{self._port.node.name} answers something that was not asked: {error}")
+            self._fail_all(f"{self._port.node.name} answers something that was not asked: {error}", error)
             self.close()
         else:
             if self._is_draining:
@@ -180,20 +184,27 @@ class AsyncConnection(asyncio.Protocol):
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(None)
         elif self._unread_bytes > _UNREAD_BYTES_MAX and self._transport is not None:
-            self._transport.pause_reading()  # the node then waits too, and leaves out nothing
+            self._transport.pause_reading()  # backpressure: the node waits too, and drops no events
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._fail_all(f"the connection to {self._port.node.name} broke{f': {exc}' if exc else ''}")
+        self._fail_all(f"the connection to {self._port.node.name} broke{f': {exc}' if exc else ''}", exc)
 
-    def _fail_all(self, message: str) -> None:
-        self._lost_reason = self._lost_reason or message
+    def _fail_all(self, message: str, cause: BaseException | None) -> None:
+        if not self._lost_reason:
+            self._lost_reason, self._lost_cause = message, cause
         calls, self._calls = self._calls, deque()
         for waiter in (*calls, self._reader):
-            fail(waiter, Unknown(self._lost_reason))
+            fail(waiter, _unknown(self._lost_reason, self._lost_cause))
+
+
+def _unknown(message: str, cause: BaseException | None) -> Unknown:
+    error = Unknown(message)
+    error.__cause__ = cause
+    return error
 
 
 class WatchStream:
-    """A watch of one node."""
+    """The event stream of a watch on one node."""
 
     def __init__(self, connection: AsyncConnection) -> None:
         self._connection = connection
@@ -217,15 +228,17 @@ class WatchStream:
     close = abort
 
     def __del__(self) -> None:
-        """Close the connection of a program that left its loop over the events without closing the watch. This may run
-        in any thread.
+        """Close the connection if the program stopped iterating without closing the watch. This may run in any
+        thread.
         """
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._connection.close)
 
 
 def pool_of(request: Request) -> str:
-    """The kind of a request. Only calls of the same kind may have to wait for each other."""
+    """Return the name of the connection pool for a request. Replies arrive in order, so separate pools keep reads from
+    waiting behind writes, and stale reads behind other reads.
+    """
     if isinstance(request, Get | GetMany | ScanPage):
         return "stale" if request.level.read == "stale" else "read"
     return "write"
@@ -237,27 +250,27 @@ class _LoopState:
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.idle: dict[NodePort, deque[AsyncConnection]] = {}
-        """Connections that speak HTTP. Each carries one call at a time."""
+        """Idle HTTP connections. Each serves one call at a time."""
         self.http_slots = asyncio.Semaphore(HTTP_CALLS_MAX)
         self.native: dict[tuple[NodePort, str], list[AsyncConnection]] = {}
-        """Connections to native ports. Each carries many calls at once. Writes and reads have separate connections, so
-        that no call waits for those of another kind.
-        """
+        """Connections to native ports, by port and `pool_of`. Each pipelines many calls."""
         self.connecting: dict[NodePort, asyncio.Task[None]] = {}
         self.opening: dict[str, asyncio.Task[NodeReply]] = {}
-        """The task that is opening a session, by the session's key."""
+        """The task that is opening a session, by the session's idempotency key."""
 
 
 class AsyncConnectionPool:
-    """The AsyncTransport that real clients use."""
+    """The transport of AsyncClient: the methods of `steps.Transport` as coroutines, with separate connections for each
+    event loop.
+    """
 
     def __init__(self, trust: Trust | None = None, login: TokenSource = NO_TOKEN) -> None:
-        """`trust` is None if the nodes do not speak TLS."""
+        """`trust` is None if the nodes do not use TLS."""
         self._trust = trust
         self._login = login
         self._loops = LoopLocal(_LoopState)
 
-    def ask(
+    def send(
         self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float
     ) -> Coroutine[Any, Any, NodeReply]:
         if type(request) is WatchRequest:
@@ -267,12 +280,13 @@ class AsyncConnectionPool:
         return self._send(port, request, name, timeout_s)
 
     async def _open_session(self, port: NodePort, request: OpenSession, timeout_s: float) -> NodeReply:
-        """Open a session, with a single request for all calls that want the same one."""
+        """Open a session. Concurrent calls for the same session share one request."""
         state = self._loops.get()
         opening = state.opening.get(request.key)
         if opening is None or opening.done():
             opening = asyncio.create_task(self._send(port, request, None, timeout_s))
-            opening.add_done_callback(lambda done: done.cancelled() or done.exception())  # also if nobody waits then
+            # retrieve the error even if all waiters are gone
+            opening.add_done_callback(lambda done: done.cancelled() or done.exception())
             state.opening = {request.key: opening}
         return await asyncio.shield(opening)
 
@@ -295,13 +309,15 @@ class AsyncConnectionPool:
             raise
 
     async def _connect(self, port: NodePort, deadline: float) -> AsyncConnection:
-        """Raises the same errors as Connection.open."""
+        """Open a new connection. Raises the same errors as `AsyncConnection.open`."""
         return await AsyncConnection(port, wire_of(port, self._login)).open(self._trust, deadline)
 
     # Native ports.
 
     def _least_busy(self, state: _LoopState, port: NodePort, request: Request) -> AsyncConnection | None:
-        """The connection with the fewest waiting calls. If none is idle, another one is made for later calls."""
+        """Return the connection with the fewest calls in flight, or None if there is none. If no connection is idle,
+        start opening another one for later calls.
+        """
         connections = state.native.setdefault((port, pool_of(request)), [])
         best: AsyncConnection | None = None
         for line in connections:
@@ -312,7 +328,9 @@ class AsyncConnectionPool:
         return best
 
     def _connect_in_background(self, state: _LoopState, port: NodePort, connections: list[AsyncConnection]) -> None:
-        """Make another connection for later calls, in a task of its own. Only one is made at a time."""
+        """Open another connection in a background task, unless the pool is full, the port is backing off, or one is
+        being opened already.
+        """
         connections[:] = [line for line in connections if line.is_usable]
         if (
             len(connections) < NATIVE_CONNECTIONS_MAX
@@ -353,11 +371,12 @@ class AsyncConnectionPool:
                 connection = None
             return wire.answer_of(request, reply)
         finally:
-            if connection is not None:  # also if cancelled: its late answer is not that of the next request
+            # also on cancellation: a late reply must not be taken for that of the next request
+            if connection is not None:
                 connection.close()
             state.http_slots.release()
 
-    # The other methods of AsyncTransport.
+    # The other methods of the transport.
 
     async def pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -377,4 +396,4 @@ class AsyncConnectionPool:
                 task.cancel()
             for connection in (one for some in (*state.idle.values(), *state.native.values()) for one in some):
                 connection.close()
-        await asyncio.sleep(0)  # this closes the sockets
+        await asyncio.sleep(0)  # lets the loop close the sockets

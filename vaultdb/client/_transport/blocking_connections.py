@@ -1,6 +1,7 @@
-"""Blocking connections to the nodes, for threads, in whichever format a port speaks (wires.py).
+"""Blocking connections to nodes, and their pool. The wire format is left to wires.py.
 
-A single read over HTTP takes a third of the time that it takes with httpx, and two thirds of that with http.client.
+They use plain sockets for speed: a read over HTTP takes a third as long as with httpx, and two thirds as long as with
+http.client.
 """
 
 from __future__ import annotations
@@ -25,29 +26,29 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
 if TYPE_CHECKING:
-    from vaultdb.net.tls import Trust  # loaded only where it is needed
+    from vaultdb.net.tls import Trust  # imported only if TLS is used
 
 RECEIVE_BYTES = 1 << 16
 _IDLE_MAX = 64
-"""The most idle connections to each port."""
+"""The maximum number of idle connections to each port."""
 _TIMEOUT_S_MIN = 0.001
-"""With a timeout of 0, a socket would not wait at all."""
+"""The smallest socket timeout. A timeout of 0 would make the socket non-blocking."""
 
 
 class ReadTimeout(Unknown):
-    """No data came in time."""
+    """The node sent no data within the timeout."""
 
 
 class BlockingConnection:
-    """Carries one request at a time, or a watch."""
+    """A blocking connection to one port of a node, used for one request at a time or for one watch."""
 
     def __init__(self, port: NodePort, wire: Wire, trust: Trust | None, timeout_s: float) -> None:
-        """Connect, and return once the node has answered the greeting. Raises Unavailable, or NotNative if another
-        cluster answers.
+        """Connect, and wait for the node's reply to the greeting. Raises Unavailable, or NotNative if the port belongs
+        to another cluster.
         """
-        self._socket = _open_socket(port, trust, timeout_s)
+        self.sock = _open_socket(port, trust, timeout_s)
         self.wire = wire
-        self._is_readable = _readable_check(self._socket)
+        self._is_readable = _readable_check(self.sock)
         self._name = port.node.name
         self._timeout_s = timeout_s
         self._generation = forks.generation
@@ -55,8 +56,8 @@ class BlockingConnection:
             self.handshake(wire.greeting, wire.is_greeted, timeout_s)
 
     def handshake(self, data: bytes, has_begun: Callable[[], bool], timeout_s: float) -> None:
-        """Send the first data of a connection or watch, and wait until `has_begun` returns true. If that fails, close
-        the connection and raise Unavailable or the node's refusal.
+        """Send a greeting or a watch request, and wait until `has_begun` returns true. On failure, close the connection
+        and raise Unavailable or the node's error.
         """
         deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
         try:
@@ -71,14 +72,14 @@ class BlockingConnection:
             raise
 
     def request(self, data: bytes, timeout_s: float) -> Any:
-        """Send a request and return the reply. Raises Unknown."""
+        """Send a request and return the reply. Raises Unknown on a timeout or a lost connection."""
         self._send(data, timeout_s)
         self.receive(None)
         reply = self.wire.reply()
         return self._receive_rest(timeout_s) if reply is INCOMPLETE else reply
 
     def _receive_rest(self, timeout_s: float) -> Any:
-        """Wait for a reply that did not come at once, or not all of it. Raises Unknown."""
+        """Receive the rest of a reply that was incomplete after the first read. Raises Unknown."""
         deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
         while (reply := self.wire.reply()) is INCOMPLETE:
             self.receive(seconds_until(deadline_ns))
@@ -88,18 +89,18 @@ class BlockingConnection:
         try:
             if timeout_s != self._timeout_s:
                 self._set_timeout(timeout_s)
-            self._socket.sendall(data)
+            self.sock.sendall(data)
         except OSError as error:
             raise Unknown(f"{self._name} did not take the request: {error.strerror or error}") from error
 
     def receive(self, timeout_s: float | None) -> None:
-        """Receive data and pass it to the wire. With None as `timeout_s`, the previous timeout stays in force. Raises
+        """Receive data and feed it to the wire. If `timeout_s` is None, the previous timeout applies. Raises
         Unknown.
         """
         try:
             if timeout_s is not None and timeout_s != self._timeout_s:
                 self._set_timeout(timeout_s)
-            data = self._socket.recv(RECEIVE_BYTES)
+            data = self.sock.recv(RECEIVE_BYTES)
         except TimeoutError as error:
             raise ReadTimeout(f"{self._name} does not answer") from error
         except OSError as error:
@@ -109,32 +110,33 @@ class BlockingConnection:
         self.wire.feed(data)
 
     def _set_timeout(self, timeout_s: float) -> None:
-        """Set the timeout of the socket. Most calls have the same one, and need no system call for it."""
-        self._socket.settimeout(max(timeout_s, _TIMEOUT_S_MIN))
+        """Set the socket's timeout, and remember it so that calls with the same timeout can skip the system call."""
+        self.sock.settimeout(max(timeout_s, _TIMEOUT_S_MIN))
         self._timeout_s = timeout_s
 
     def is_usable(self) -> bool:
-        """Whether the idle connection is still open."""
+        """Return whether this idle connection is still open."""
         return not self._is_readable()
 
     def close(self) -> None:
-        self._socket.close()
+        self.sock.close()
 
     def __del__(self) -> None:
-        """Close the connection, for a program that left its loop over the events of a watch without closing it."""
-        if hasattr(self, "_socket"):
+        """Close the connection if the program stopped iterating over a watch without closing it."""
+        if hasattr(self, "sock"):
             self.close()
 
     def abort(self) -> None:
-        """End the connection from another thread. The thread that reads from it then wakes up."""
-        if self._generation != forks.generation:  # this would end the parent's connection too
+        """Shut the connection down from another thread, which wakes the thread that is reading from it."""
+        if self._generation != forks.generation:  # in a forked child, this would shut down the parent's connection too
             return
         with contextlib.suppress(OSError):
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # SSLSocket.shutdown would also end its TLS
+            # SSLSocket.shutdown would also discard the TLS state
+            socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
 
 
 def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socket.socket:
-    """Connect a socket. `trust` is None if the port does not speak TLS. Raises Unavailable."""
+    """Connect a socket to the port. `trust` is None if the port does not use TLS. Raises Unavailable."""
     node = port.node
     try:
         if (local_socket := in_memory.connect(node.host)) is not None:
@@ -150,7 +152,7 @@ def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socke
 
 
 def _readable_check(one: socket.socket) -> Callable[[], object]:
-    """A function that tells whether the socket has data to read or has been closed by the other side."""
+    """Return a function that checks, without blocking, whether the socket has data or was closed by the peer."""
     if not hasattr(select, "poll"):
         return lambda: select.select([one], [], [], 0)[0]
     poll = select.poll()  # unlike select, it works with any number of open files
@@ -163,12 +165,12 @@ def seconds_until(deadline_ns: int) -> float:
 
 
 class BlockingConnectionPool:
-    """The Transport that real clients use. Each connection carries one call at a time, so threads and signal handlers
-    need no lock.
+    """The transport of Client. A call has exclusive use of its connection, so threads and signal handlers need no
+    lock.
     """
 
     def __init__(self, trust: Trust | None = None, login: TokenSource = NO_TOKEN) -> None:
-        """`trust` is None if the nodes do not speak TLS."""
+        """`trust` is None if the nodes do not use TLS."""
         self._trust = trust
         self._login = login
         self._generation = forks.generation
@@ -176,7 +178,7 @@ class BlockingConnectionPool:
         self._connecting: set[NodePort] = set()
         self._close_count = 0
 
-    def ask(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
         if type(request) is WatchRequest:
             return NodeReply(self._watch(port, request, timeout_s), 0)
         connection = self._acquire(port)
@@ -188,9 +190,10 @@ class BlockingConnectionPool:
         wire = connection.wire
         try:
             reply = connection.request(wire.encoded(request, name), timeout_s)
-        except BaseException as error:  # an interrupt too: the answer may come yet, and is not that of the next request
+        # also on an interrupt: a late reply must not be taken for that of the next request
+        except BaseException as error:
             connection.close()
-            if isinstance(error, ReadTimeout):  # a firewall may have dropped all of them
+            if isinstance(error, ReadTimeout):  # a firewall may have dropped the idle connections too
                 self._close_idle(port)
             raise
         if wire.keeps_alive:
@@ -204,11 +207,13 @@ class BlockingConnectionPool:
             raise
 
     def _connect(self, port: NodePort, timeout_s: float) -> BlockingConnection:
-        """Raises the same errors as Connection."""
+        """Open a new connection. Raises the same errors as BlockingConnection."""
         return BlockingConnection(port, wire_of(port, self._login), self._trust, timeout_s)
 
     def _connect_in_background(self, port: NodePort) -> None:
-        """Make a connection for later calls, in a thread of its own. Only one is made at a time."""
+        """Open a connection for later calls in a background thread, unless the port is backing off or one is being
+        opened already.
+        """
         if port not in self._connecting and not port.is_backing_off(clock.boot_ns):
             self._connecting.add(port)
             name = f"vaultdb connects to {port.node}"

@@ -1,5 +1,6 @@
-"""Turns the refusals of nodes into errors, for every transport. Each has the node's code, even if this release has no
-class for it. Pure.
+"""Converts a node's error reply into an exception, for HTTP and the native protocol alike. This module does no I/O.
+
+A rejection keeps the node's error code, even if this release has no class for it.
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ def _subclasses(tree: type[VaultError]) -> Iterator[type[VaultError]]:
 
 
 _BY_CODE = {kind.code: kind for kind in _subclasses(Rejected) if "code" in vars(kind)}
+_RETRYABLE_STATUSES = (408, 429, 503, 507)
 _DETAIL_FIELDS = ("operation", "key", "field", "lease", "value", "by", "min", "max", "oldest_revision", "oldest_time")
 
 
 def decode_error(message: str, document: Mapping[str, Any], retry_after_s: int | None) -> VaultError:
-    """`document` has the node's details for programs. `retry_after_s` is None if the answer is final. Raises KeyError
-    if no node has written the document.
+    """Return the exception for an error reply. `document` is its JSON body, and `retry_after_s` is None if the error is
+    permanent.
+
+    Raises KeyError if the document was not written by a node.
     """
     code = str(document.get("code"))
     if document["outcome"] != "rejected":
@@ -33,7 +37,7 @@ def decode_error(message: str, document: Mapping[str, Any], retry_after_s: int |
             error.retry_after_s = None
     else:
         kind = _BY_CODE.get(code, Rejected)
-        error = kind.__new__(kind)  # some classes create their own message
+        error = kind.__new__(kind)  # skips __init__, because some classes build their own message
         error.args = (message,)
         error.code = code
         error.retry_after_s = retry_after_s
@@ -44,14 +48,30 @@ def decode_error(message: str, document: Mapping[str, Any], retry_after_s: int |
     return error
 
 
+def decode_http_error(status: int, document: Mapping[str, Any], retry_after: str | bytes | None = None) -> VaultError:
+    """Return the exception for an HTTP error response, given its status, JSON body and Retry-After header.
+
+    Raises KeyError if the document was not written by a node.
+    """
+    retry_after_s = None
+    if retry_after is not None:
+        retry_after_s = int(retry_after) if retry_after.isascii() and retry_after.isdigit() else 1
+    elif status in _RETRYABLE_STATUSES:
+        retry_after_s = 1
+    error = decode_error(str(document.get("detail") or f"HTTP status {status}"), document, retry_after_s)
+    if isinstance(error, Rejected):
+        error.http_status = status
+    return error
+
+
 def strip_batch_position(error: VaultError) -> None:
-    """Make the error of an operation that was sent as a batch of one its own: the caller knows of no batch."""
+    """Remove the batch position from the error of a write that was sent as a batch of one. The caller made no batch."""
     if "operation" in error.about:
         error.args = (str(error).removeprefix(f"{error.about['operation']}: "),)
         error.about = {name: detail for name, detail in error.about.items() if name != "operation"}
 
 
 def compacted_error(oldest_revision: int, reason: str) -> Compacted:
-    """The end of a watch whose next changes are no longer kept."""
+    """Return the error for a watch whose next changes are no longer kept."""
     error = Compacted(f"revisions from {oldest_revision} on are kept: {reason}")
     return error.naming(oldest_revision=oldest_revision)

@@ -1,4 +1,4 @@
-"""The client's requests and answers in HTTP (docs/http.md). Pure."""
+"""Encodes the client's requests as HTTP, and decodes the responses (docs/http.md). This module does no I/O."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
-from vaultdb.client._transport.error_decoder import compacted_error, decode_error, strip_batch_position
-from vaultdb.errors import HeadersTooLarge, Rejected, TooLarge, Unavailable, Unknown, Untrusted, VaultError
+from vaultdb.client._transport.error_decoder import compacted_error, decode_http_error, strip_batch_position
+from vaultdb.errors import HeadersTooLarge, TooLarge, Unavailable, Unknown, Untrusted, VaultError
 
 Document = dict[str, Any]
 
@@ -56,7 +56,7 @@ Document = dict[str, Any]
 class RawResponse(NamedTuple):
     status: int
     headers: Mapping[bytes, bytes]
-    """The names are in lower case."""
+    """Header names are in lower case."""
     body: bytes
 
 
@@ -64,7 +64,7 @@ class _RequestParts(NamedTuple):
     method: str
     target: str
     headers: str = ""
-    """Header lines, each with its line end."""
+    """Header lines, each ending in CRLF."""
     body: bytes = b""
 
 
@@ -72,7 +72,7 @@ class _RequestParts(NamedTuple):
 
 
 def encode_request(request: Request, name: WriteId | None, host: str, token: str = "") -> bytes:
-    """The request as it is sent to `host`."""
+    """Return the bytes of the HTTP request for `host`."""
     sent = _wire_form(request)
     method, target, headers, body = _ENCODERS[type(sent)](sent)
     if token:
@@ -85,8 +85,9 @@ def encode_request(request: Request, name: WriteId | None, host: str, token: str
 
 
 def _wire_form(request: Request) -> Request:
-    """The request in whose form this one travels. Some levels allow only one key per request, and the answer to a
-    GetMany then has the value of the first one.
+    """Return the equivalent request that HTTP has a route for.
+
+    Some read levels allow only one key per request. A GetMany then reads just its first key.
     """
     if type(request) is GetMany and (len(request.keys) == 1 or request.level.read not in _BATCH_LEVELS):
         request = Get(request.keys[0], request.level)
@@ -103,13 +104,13 @@ def _wire_form(request: Request) -> Request:
 
 _BATCH_LEVELS = ("linearizable", "session")
 _IS_PATH_SAFE = re.compile(r"[\w-]+(?:[/.:][\w-]+)*", re.ASCII).fullmatch
-"""Matches the keys that may stand in a path. Proxies decode others, or merge slashes and dots: they would make another
-key of them.
+"""Matches keys that are safe in a URL path. In others, a proxy might decode characters or merge slashes and dots, and
+so change the key.
 """
 
 
 def _target(path: str, /, **query: Any) -> str:
-    """The path with those parameters that are set."""
+    """Return the path with a query string of those parameters that are not None or False."""
     result = {name: "true" if value is True else value for name, value in _present(query).items()}
     return f"{path}?{urlencode(result)}" if result else path
 
@@ -198,12 +199,12 @@ _ENCODERS: dict[type, Callable[[Any], _RequestParts]] = {
 }
 
 
-# Answers.
+# Responses.
 
 
 def decode_response(request: Request, response: RawResponse, host: str = "this address") -> NodeReply:
-    """The answer in a response. Raises the VaultError that the node answered with. If not a node has answered but a
-    proxy or another server, the error says so.
+    """Decode the response to `request`. Raises the VaultError that the node returned, or one that says that a proxy or
+    another server responded.
     """
     sent = _wire_form(request)
     try:
@@ -225,7 +226,7 @@ _MALFORMED = (LookupError, TypeError, ValueError, AttributeError, RecursionError
 
 def _decode_get(response: RawResponse) -> NodeReply:
     if response.status not in (200, 404):
-        raise error_of(response, json.loads(response.body))
+        raise _node_error(response, json.loads(response.body))
     revision = int(response.headers[b"vaultdb-revision"])
     if response.status == 404:
         return NodeReply(KeyState(None, 0), revision)
@@ -235,7 +236,7 @@ def _decode_get(response: RawResponse) -> NodeReply:
 def _decode_json(request: Request, response: RawResponse) -> NodeReply:
     document: Document = json.loads(response.body)
     if response.status >= 300:
-        raise error_of(response, document)
+        raise _node_error(response, document)
     revisions = [one.get("revision", 0) for one in document.get("results", ())]
     return NodeReply(_result_of(request, document), document.get("revision") or max(revisions, default=0))
 
@@ -263,7 +264,7 @@ def _result_of(request: Request, document: Document) -> object:
 
 
 def _original_result(request: Request, result: Any) -> object:
-    """What was asked for, of the answer to the request in whose form it travelled."""
+    """Convert the result of the request that `_wire_form` substituted into the result of the original request."""
     if isinstance(result, PageRows):
         result = KeyState(*result.rows[0][1:]) if result.rows else KeyState(None, 0)
     if type(request) is GetMany:
@@ -290,12 +291,12 @@ def _result(operation: Operation, document: Document) -> Result:
 
 
 def _batch_result(operation: Operation, document: Document) -> Result | VaultError:
-    """The result or error of one operation in a batch."""
+    """Decode the result or error of one operation in a batch."""
     if document["status"] < 300:
         return _result(operation, document)
     if document["code"] == "not_found" and isinstance(operation, Get):
         return KeyState(None, 0)
-    return error_of(RawResponse(document["status"], {}, b""), document)
+    return _node_error(RawResponse(document["status"], {}, b""), document)
 
 
 def _value(document: Document) -> bytes | None:
@@ -306,25 +307,20 @@ def _value(document: Document) -> bytes | None:
 
 
 def watch_error(response: RawResponse, host: str) -> VaultError:
-    """The error for a watch that did not begin."""
+    """Return the error for a response that rejects a watch."""
     try:
-        return error_of(response, json.loads(response.body))
+        return _node_error(response, json.loads(response.body))
     except _MALFORMED:
         return _foreign_server_error(response, host, is_read=True)
 
 
-def error_of(response: RawResponse, document: Document) -> VaultError:
-    """The error that a node answered with. Raises one of _MALFORMED if no node has."""
-    status, headers = response.status, response.headers
-    is_retryable = status in (408, 429, 503, 507) or b"retry-after" in headers
-    message = str(document.get("detail") or f"HTTP status {status}")
-    error = decode_error(message, document, int(headers.get(b"retry-after", b"1")) if is_retryable else None)
-    error.http_status = status if isinstance(error, Rejected) else error.http_status
-    return error
+def _node_error(response: RawResponse, document: Document) -> VaultError:
+    """Decode an error response. Raises one of _MALFORMED if the body was not written by a node."""
+    return decode_http_error(response.status, document, response.headers.get(b"retry-after"))
 
 
 def _foreign_server_error(response: RawResponse, host: str, *, is_read: bool) -> VaultError:
-    """The error for an answer that no node gave, but a proxy in front of it or another server in its place."""
+    """Return the error for a response that came from a proxy or another server instead of a node."""
     status = response.status
     server = response.headers.get(b"server", b"another server").decode("latin-1")
     text = re.sub(r"(?s)<head>.*?</head>|<[^>]*>", " ", response.body[:1000].decode(errors="replace"))
@@ -353,8 +349,8 @@ class SseParser:
         self._rest = b""
 
     def feed(self, data: bytes) -> Sequence[RawEvent]:
-        """The events that are complete now. Raises Compacted, or Unavailable if the node has ended the watch or the
-        data is not an event.
+        """Parse more data, and return the events that are now complete. Raises Compacted, or Unavailable if the node
+        ended the watch or the data is malformed.
         """
         *whole, self._rest = (self._rest + data).split(b"\n\n")
         try:

@@ -7,16 +7,18 @@ import socket
 from collections.abc import Callable
 
 DOMAIN = ".in-memory"
-"""The end of their host names. No such name is looked up elsewhere."""
+"""The suffix of the host names of in-memory nodes. Such names are never looked up in DNS."""
 UNDECIDED = "undecided"
-"""The code of a write that a test lets end so. The client does not ask for its outcome again."""
+"""The error code with which a test makes a write end as Undecided. The client does not retry such a write."""
 
 nodes: dict[str, Callable[[], socket.socket]] = {}
 """For each host name, the function that connects to the node."""
 
 
 def connect(host: str) -> socket.socket | None:
-    """A connection to an in-memory node, or None if `host` is not the name of one. Raises OSError."""
+    """Connect to an in-memory node. Returns None if `host` is an ordinary host name. Raises OSError if the node is
+    gone.
+    """
     if not host.endswith(DOMAIN):
         return None
     if host not in nodes:

@@ -1,4 +1,5 @@
-"""The client's requests and answers as VaultDB's own commands in Redis' protocol (docs/protocol.md). Pure.
+"""Encodes the client's requests as VAULT.* commands in the Redis protocol, and decodes the replies (docs/protocol.md).
+This module does no I/O.
 
 hiredis packs the commands and parses the replies, in C.
 """
@@ -13,6 +14,7 @@ from typing import Any
 import hiredis
 
 from vaultdb.client._core.requests import (
+    NATIVE_CURSOR,
     Batch,
     Bounded,
     Comparison,
@@ -45,15 +47,15 @@ from vaultdb.client._core.requests import (
 from vaultdb.client._transport.error_decoder import compacted_error, decode_error, strip_batch_position
 from vaultdb.errors import Unavailable, Unknown, VaultError
 
-NATIVE_CURSOR = "native:"
-"""Marks cursors from a native port, since the next page must be read there too."""
 WATCH_NAME = "w"
-"""The name of the watch. A connection has only one."""
+"""The name under which a watch is registered. One name suffices, because a connection has only one watch."""
 Words = tuple[Any, ...]
 
 
 class NotNative(Unavailable):
-    """The server does not know these commands, or belongs to another cluster; use HTTP for this node."""
+    """The server does not know the VAULT.* commands, or belongs to another cluster. The client falls back to HTTP for
+    this node.
+    """
 
 
 # Requests.
@@ -96,8 +98,8 @@ def _watch(request: WatchRequest) -> Words:
 
 
 def _operation(one: Operation) -> Words:
-    """An operation as it is written in a transaction or batch and, with the prefix `VAULT.`, as a command of
-    its own.
+    """Return the words of an operation in a transaction or batch. With the prefix `VAULT.`, they are also a standalone
+    command.
     """
     if type(one) is Put:
         key, value, ttl_ms, lease, if_revision = one
@@ -121,8 +123,10 @@ def _single_command(one: Operation) -> Words:
 
 
 def _goes_as_batch(request: Request) -> bool:
-    """Over HTTP every single write is a batch of one. For "if there is no such key", a node makes another command of a
-    batch than of a single write, and would not know the write again if it is repeated at the other port.
+    """Return whether a single write must be sent as a batch of one.
+
+    Over HTTP, every single write is such a batch. With `if_revision=0`, the node builds different commands for the two
+    forms, so it would not recognize a retry on the other port as the same write.
     """
     return isinstance(request, Put | Delete) and request.if_revision == 0
 
@@ -172,11 +176,11 @@ _ENCODERS: dict[type, Callable[[Any], Words]] = {
 }
 
 
-# Answers.
+# Replies.
 
 
 def decode_reply(request: Request, reply: Any) -> NodeReply:
-    """The answer in a reply. Raises the VaultError that the node answered with."""
+    """Decode the reply to `request`. Raises the VaultError that the node returned."""
     try:
         if _goes_as_batch(request):
             return _single_result(request, reply)  # type: ignore[arg-type]
@@ -257,7 +261,7 @@ _DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
 
 
 def parse_error_reply(text: str) -> VaultError:
-    """The error in an error reply, which has a sentence, a tab, and JSON for programs."""
+    """Parse an error reply, which consists of a message, a tab, and JSON details."""
     message, _, rest = text.partition("\t")
     word, _, result = message.partition(" ")
     if not rest:
@@ -269,26 +273,26 @@ def parse_error_reply(text: str) -> VaultError:
 
 
 def reader() -> Any:
-    """A parser for the replies on one connection. Errors are returned as VaultError, also inside an answer."""
+    """Return a reply parser for one connection. It returns error replies as VaultError objects, also inside arrays."""
     return hiredis.Reader(protocolError=Unknown, replyError=parse_error_reply, notEnoughData=INCOMPLETE)
 
 
 INCOMPLETE = object()
-"""The parser returns this if no whole reply has come yet."""
+"""The value that a parser returns while the reply is incomplete."""
 
 
 # Watches.
 
 
 class PushParser:
-    """Turns the messages that the node pushes into the events of a watch."""
+    """Converts the node's push messages into watch events."""
 
     def __init__(self) -> None:
         self._end: VaultError | None = None
 
     def parse(self, pushes: Iterable[Any]) -> Sequence[RawEvent]:
-        """The events in these messages. Raises Compacted, or Unavailable if the node has ended the watch, but only once
-        all earlier events have been returned.
+        """Return the events in these messages. Raises Compacted, or Unavailable if the node ended the watch, but only
+        after all earlier events have been returned.
         """
         if self._end is not None:
             raise self._end

@@ -1,7 +1,7 @@
-"""The bytes on a connection to a node, without I/O: in HTTP, and in Redis' protocol at the native port.
+"""The protocol state of one connection, for HTTP and for the native (Redis) protocol. This module does no I/O.
 
-The connections of both clients (blocking_connections.py, async_connections.py) send the bytes that their wire returns,
-and feed it with those that they receive. They do not know which of the two formats it uses.
+A connection sends the bytes that its wire returns, and feeds it the bytes that it receives. Both wires have the same
+interface, so connections do not know which protocol they carry.
 """
 
 from __future__ import annotations
@@ -15,17 +15,23 @@ from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WriteId
 from vaultdb.client._transport import http_format, native_format
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
-from vaultdb.errors import Unavailable, Unknown, VaultError
-from vaultdb.net.tokens import TokenSource
+from vaultdb.errors import BadRequest, Unavailable, Unknown, VaultError
+from vaultdb.net.tokens import NO_TOKEN, TokenSource
+
+Headers = Sequence[tuple[str, str]]
+
+
+class BadResponse(Unknown):
+    """The response is not valid HTTP, is too long, or does not come from a node."""
 
 
 class HttpWire:
-    """The state of one connection. A watch has a connection of its own, and begins like a request."""
+    """The protocol state of one HTTP connection. A watch starts like a request, and then occupies the connection."""
 
     greeting = b""
     """The bytes to send first, or empty if there is no greeting."""
     keeps_alive: bool
-    """Whether the connection is good for another request."""
+    """Whether the connection can be reused for another request."""
 
     def __init__(self, port: NodePort, login: TokenSource) -> None:
         self._host = port.node.name
@@ -34,7 +40,7 @@ class HttpWire:
         self.begin()
 
     def is_greeted(self) -> bool:
-        """Whether the greeting has been answered. Raises NotNative, or the node's refusal."""
+        """Return whether the greeting has been answered. HTTP has none, so this is always true."""
         return True
 
     def encoded(self, request: Request, name: WriteId | None) -> bytes:
@@ -42,7 +48,7 @@ class HttpWire:
         return http_format.encode_request(request, name, self._host, self._login.token)
 
     def begin(self) -> None:
-        """Expect the response to another request."""
+        """Reset the parser for the response to a new request."""
         self._parser = httptools.HttpResponseParser(self)
         self._headers: dict[bytes, bytes] = {}
         self._chunks: list[bytes] = []
@@ -51,14 +57,14 @@ class HttpWire:
         self.keeps_alive = False
 
     def feed(self, data: bytes) -> None:
-        """Take received data. Raises Unknown if it is not in this format."""
+        """Parse received data. Raises Unknown if it is not HTTP."""
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
             raise Unknown(f"what answers at {self._host} does not speak HTTP: is this a node's HTTP port?") from error
 
     def reply(self) -> Any:
-        """The next reply, to be passed to `answer_of`, or MORE if none is complete. Raises Unknown."""
+        """Return the next response, to be passed to `answer_of`, or INCOMPLETE."""
         if not self._is_complete:
             return INCOMPLETE
         self._is_complete = False
@@ -68,16 +74,16 @@ class HttpWire:
         return http_format.RawResponse(self._parser.get_status_code(), self._headers, self._take_body())
 
     def _take_body(self) -> bytes:
-        """The part of the body that has come since the last call."""
+        """Return the part of the body that has arrived since the last call."""
         chunks, self._chunks = self._chunks, []
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def answer_of(self, request: Request, reply: Any) -> NodeReply:
-        """The answer in a reply. Raises the VaultError that the node answered with."""
+        """Decode a response. Raises the VaultError that the node returned."""
         return http_format.decode_response(request, reply, self._host)
 
     def is_watching(self) -> bool:
-        """Whether the node has begun the watch. Raises the node's refusal."""
+        """Return whether the node has started the watch. Raises the node's error if it refused."""
         if self._has_headers and self._headers.get(b"content-type", b"").startswith(b"text/event-stream"):
             return True  # it may have ended already, with an event that says why
         if self._is_complete:
@@ -85,7 +91,9 @@ class HttpWire:
         return False
 
     def events(self) -> Sequence[RawEvent]:
-        """The events that have come since the last call. Raises Compacted, and Unavailable if the watch has ended."""
+        """Return the events that have arrived since the last call. Raises Compacted, or Unavailable if the watch has
+        ended.
+        """
         events = self._events.feed(self._take_body())
         if self._is_complete and not events:
             raise Unavailable("the node has ended the watch")
@@ -107,11 +115,55 @@ class HttpWire:
         self.keeps_alive = self._parser.should_keep_alive()  # the parser no longer knows this after it returns
 
 
-class NativeWire:
-    """The same for a native port. The greeting asks which cluster the node belongs to.
+class PlainHttpWire(HttpWire):
+    """An HttpWire for arbitrary HTTP requests, as NodeHttpClient and AsyncNodeHttpClient send them."""
 
-    The client has the port's number from the node, over HTTP. Behind a tunnel or a mapped port another cluster may
-    listen there, and a write must not go to it.
+    def __init__(self, port: NodePort) -> None:
+        super().__init__(port, NO_TOKEN)
+        self._bytes_max: int | None = None
+
+    def encode(self, method: str, path: str, body: bytes, headers: Headers, token: str, bytes_max: int | None) -> bytes:
+        """Return the bytes of a request, and expect a response body of at most `bytes_max`. Raises BadRequest."""
+        lines = [f"{method} {path} HTTP/1.1", f"Host: {self._host}", f"Content-Length: {len(body)}"]
+        if token:
+            lines.append(f"Authorization: Bearer {token}")
+        lines += [f"{name}: {value}" for name, value in headers]
+        head = "\r\n".join(lines)
+        if not head.count("\r") == head.count("\n") == len(lines) - 1:
+            raise BadRequest("the path and the headers of a request must not contain line breaks")
+        self.begin()
+        self._bytes_max = bytes_max
+        return f"{head}\r\n\r\n".encode() + body
+
+    def feed(self, data: bytes) -> None:
+        """Parse received data. Raises BadResponse if it is not HTTP, or if the body is too long."""
+        try:
+            super().feed(data)
+        except Unknown as error:
+            raise BadResponse(str(error)) from error.__cause__
+        if self._bytes_max is not None and self._body_bytes > self._bytes_max:
+            self.keeps_alive = False
+            raise BadResponse(f"the answer is longer than {self._bytes_max} bytes")
+
+    def response_at_close(self) -> http_format.RawResponse | None:
+        """Return the response if closing the connection completes it, because it declares no length. Otherwise None."""
+        has_length = b"content-length" in self._headers or b"transfer-encoding" in self._headers
+        return self._response() if self._has_headers and not has_length else None
+
+    def begin(self) -> None:
+        super().begin()
+        self._body_bytes = 0
+
+    def on_body(self, body: bytes) -> None:
+        self._chunks.append(body)
+        self._body_bytes += len(body)
+
+
+class NativeWire:
+    """The protocol state of one connection to a native port, with the same interface as HttpWire.
+
+    The greeting verifies the cluster id. The client learns the port number over HTTP, and behind a tunnel or port
+    mapping another cluster may listen there, which must not receive any write.
     """
 
     keeps_alive = True
@@ -126,9 +178,8 @@ class NativeWire:
         self._greeted = 0
         """The number of commands of the greeting that have been answered."""
         credentials = ("AUTH", "default", login.token) if login.token else ()
-        self.greeting = native_format.pack_command(("HELLO", 3, *credentials)) + native_format.pack_command(
-            ("VAULT.CLUSTER",)
-        )
+        commands = (("HELLO", 3, *credentials), ("VAULT.CLUSTER",))
+        self.greeting = b"".join(map(native_format.pack_command, commands))
 
     encoded = staticmethod(native_format.encode_request)
     answer_of = staticmethod(native_format.decode_reply)
@@ -162,5 +213,5 @@ Wire = HttpWire | NativeWire
 
 
 def wire_of(port: NodePort, login: TokenSource) -> Wire:
-    """The wire for a new connection."""
+    """Create the wire for a new connection to this port."""
     return NativeWire(port, login) if port.cluster else HttpWire(port, login)
