@@ -48,6 +48,8 @@ ALLOWED: dict[str, set[str]] = {
     "maintenance": {"client", "cluster", "supervisor", "consensus", "storage", *SHARED},
     "demo": {"cluster", "supervisor", "client", *SHARED},
     "cli": {"health", "supervisor", "cluster", "maintenance", "demo", "client", "files", *SHARED},
+    # `vaultdb txn` reads JSON with the parser of POST /txn.
+    "cli.data.txn_json": {"cli", "client", "kv.commands", "api.http.endpoints.transactions", *BASE},
     "testing": {"api", "storage", "kv", "wire", "client", "Client", "config", "runtime.clock", *BASE},
 }
 """The parts of `vaultdb` that each part may import, besides itself. A module belongs to the longest matching name."""

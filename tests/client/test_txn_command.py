@@ -119,16 +119,22 @@ def test_a_fault_names_its_line(text: str, fault: str) -> None:
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
-        ("{", "not valid JSON"),
-        ('{"if": []}', "the unknown field 'if'; possible are compare, then, else"),
-        ('{"then": {}}', "then is not a list"),
-        ('{"then": [1]}', "then[0]: a put is not an object"),
-        ('{"then": [{"put": "a"}]}', "then[0]: exactly one of value, value_base64 is required"),
-        ('{"then": [{"put": "a", "value": 1}]}', "then[0]: value is 1, which has the wrong type"),
+        ("{", "is not JSON"),
+        ('{"if": []}', 'the field "if" is unknown; known here: compare, then, else'),
+        ('{"then": {}}', 'the field "then" is an object; it must be an array'),
+        ('{"then": [1]}', "then[0] is a number; it must be a JSON object"),
+        ('{"then": [{"put": "a"}]}', "then[0]: exactly one of value and value_base64 is needed"),
+        ('{"then": [{"put": "a", "value": 1}]}', 'then[0]: the field "value" is a number; it must be a JSON string'),
         ('{"then": [{"put": "a", "value_base64": "?"}]}', "then[0]: "),
-        ('{"then": [{"get": "a"}, {"get": "a", "by": 1}]}', "then[1]: a get has the unknown field 'by'"),
-        ('{"compare": [{"key": "a"}]}', "compare[0]: exactly one of revision, value, value_base64, number, exists"),
-        ('{"compare": [{"key": "a", "exists": true, "relation": "<"}]}', "compare[0]: exists"),
+        ('{"then": [{"get": "a"}, {"get": "a", "by": 1}]}', 'then[1]: the field "by" does not belong to get'),
+        (
+            '{"compare": [{"key": "a"}]}',
+            "compare[0]: a comparison has exactly one of revision, value, value_base64, number, exists",
+        ),
+        (
+            '{"compare": [{"key": "a", "exists": true, "relation": "<"}]}',
+            'compare[0]: the field "relation" is "<"; with exists it can only be =',
+        ),
         ('{"compare": [{"exists": true}]}', "compare[0]: "),
     ],
 )

@@ -6,7 +6,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from vaultdb.cli.admin_client import admin_of
 from vaultdb.client.admin import ClusterAdmin
+from vaultdb.cluster import discovery
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ExitCode, NotRebuilt, VaultError
 from vaultdb.maintenance import auto_rebuild
@@ -17,9 +19,6 @@ from vaultdb.supervisor.slot import ProcessMain
 
 def _entry_point(steps: Callable[[NodeConfig, ClusterAdmin, Callable[[str], None]], None]) -> ProcessMain:
     def main(node: NodeConfig, supervision: SupervisorLink) -> int:
-        from vaultdb.cli.options import admin_of
-        from vaultdb.cluster import discovery
-
         supervision.heartbeat()
         log = logs.logger("rebuild")
         try:
@@ -33,7 +32,7 @@ def _entry_point(steps: Callable[[NodeConfig, ClusterAdmin, Callable[[str], None
     return main
 
 
-MAINS: Mapping[str, ProcessMain] = {
+REBUILD_ENTRY_POINTS: Mapping[str, ProcessMain] = {
     "replace": _entry_point(auto_rebuild.replace),
     "rejoin": _entry_point(auto_rebuild.rejoin),
 }

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
 LOCAL_CONFIG = command_line.LOCAL_CONFIG
 """The default configuration file, relative to the working directory. If it does not exist, the packaged one is used."""
-ADMIN_GRACE_MS = 2_000
-"""The time added to the node's own request timeout to get the timeout of an admin request."""
 
 
 def preload_parts() -> EntryPoints:
@@ -42,13 +40,13 @@ def preload_parts() -> EntryPoints:
     """
     with sigint_handler(exit_immediately):  # Ctrl-C during an import should not print a traceback
         from monitor.server import run as monitor
-        from vaultdb.cli.auto_rebuild import MAINS as OF_REBUILDS
+        from vaultdb.cli.auto_rebuild import REBUILD_ENTRY_POINTS
         from vaultdb.cluster.launcher.children import EntryPoints
         from vaultdb.supervisor.entry_points import ENTRY_POINTS
 
     gc.collect()
     gc.freeze()
-    return EntryPoints({**ENTRY_POINTS, **OF_REBUILDS}, monitor)
+    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, monitor)
 
 
 @dataclass
@@ -104,6 +102,7 @@ class ClusterOptions:
         """Discover the cluster's current members, and return a configuration that lists them, and an admin client. This
         works even if some configured nodes have been removed.
         """
+        from vaultdb.cli.admin_client import admin_of
         from vaultdb.cluster import discovery
         from vaultdb.net import tokens
 
@@ -170,22 +169,3 @@ def find_node(configuration: Config, wanted: str) -> NodeConfig:
             return configuration.node(address.id)
     names = ", ".join(address.name for address in configuration.nodes)
     raise Unavailable(f"there is no node {wanted!r}; the cluster has {names}")
-
-
-def admin_of(configuration: Config, addresses: list[tuple[str, int]] | None = None) -> ClusterAdmin:
-    """Create an admin client for `addresses`, or by default for all configured nodes."""
-    from vaultdb.client.admin import ClusterAdmin
-    from vaultdb.net import tokens
-    from vaultdb.net.tls import trust_of
-
-    timeout_ms = configuration.api.request_timeout_ms + ADMIN_GRACE_MS
-    return ClusterAdmin(
-        addresses or http_addresses(configuration),
-        timeout_s=timeout_ms / 1000,
-        trust=trust_of(configuration.security),
-        token=tokens.find(configuration.security.token_file),
-    )
-
-
-def http_addresses(configuration: Config) -> list[tuple[str, int]]:
-    return [(address.host, address.http_port) for address in configuration.nodes]

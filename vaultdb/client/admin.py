@@ -10,11 +10,10 @@ import contextlib
 import http.client
 import json
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
 from vaultdb.client._transport.error_decoder import decode_http_error
-from vaultdb.client.node_http import NodeHttpClient
 from vaultdb.errors import (
     ConfigInvalid,
     Forbidden,
@@ -27,6 +26,9 @@ from vaultdb.errors import (
 )
 from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import Trust
+
+if TYPE_CHECKING:
+    from vaultdb.client.node_http import NodeHttpClient
 
 Document = dict[str, Any]
 
@@ -151,8 +153,13 @@ class ClusterAdmin:
         }
         return sorted(self._addresses, key=lambda address: order.get(address, 2))
 
+    def _node(self, host: str, port: int, timeout_s: float) -> NodeHttpClient:
+        from vaultdb.client.node_http import NodeHttpClient  # imported late, to keep this module cheap to import
+
+        return NodeHttpClient(host, port, timeout_s=timeout_s, trust=self._trust, token=self._token)
+
     def _begin_backup(self, host: str, port: int, query: str = "") -> http.client.HTTPResponse:
-        node = NodeHttpClient(host, port, timeout_s=_BACKUP_RESPONSE_TIMEOUT_S, trust=self._trust, token=self._token)
+        node = self._node(host, port, _BACKUP_RESPONSE_TIMEOUT_S)
         try:
             stream = node.stream("POST", f"/cluster/backup{query}", read_timeout_s=_BACKUP_READ_TIMEOUT_S)
         except VaultError as error:
@@ -189,7 +196,7 @@ class ClusterAdmin:
 
     def _request(self, host: str, port: int, method: str, path: str, body: Document | None) -> Document:
         """Send a request to one node. Raises NotReached if it is safe to try another node instead."""
-        node = NodeHttpClient(host, port, timeout_s=self._timeout_s, trust=self._trust, token=self._token)
+        node = self._node(host, port, self._timeout_s)
         unanswered = NotReached if method == "GET" else Unknown
         try:
             with contextlib.closing(node):

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import click
 
+from vaultdb.cli.admin_client import admin_of
 from vaultdb.cli.console import DescribedGroup, exit_on_termination
-from vaultdb.cli.options import ClusterOptions, admin_of, cluster_options, find_node
+from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import PATH
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import view

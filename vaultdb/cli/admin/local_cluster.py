@@ -15,8 +15,9 @@ from itertools import chain
 import click
 from rich.console import Console
 
+from vaultdb.cli.admin_client import http_addresses
 from vaultdb.cli.console import echo_if_possible
-from vaultdb.cli.options import ClusterOptions, Setting, cluster_options, find_node, http_addresses
+from vaultdb.cli.options import ClusterOptions, Setting, cluster_options, find_node
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import (
     discovery,

@@ -6,8 +6,9 @@ import sys
 
 import click
 
+from vaultdb.cli.admin_client import admin_of
 from vaultdb.cli.console import echo_if_possible
-from vaultdb.cli.options import ClusterOptions, Setting, admin_of, cluster_options
+from vaultdb.cli.options import ClusterOptions, Setting, cluster_options
 from vaultdb.client.admin import address_of
 from vaultdb.cluster import discovery, foreground, joining
 from vaultdb.config import Config

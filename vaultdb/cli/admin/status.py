@@ -11,8 +11,9 @@ import click
 
 from vaultdb.cli import output
 from vaultdb.cli.admin import monitor_admin
+from vaultdb.cli.admin_client import admin_of
 from vaultdb.cli.durations import Duration
-from vaultdb.cli.options import ClusterOptions, admin_of, cluster_options, find_node
+from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cluster import discovery, health, logfiles, processes, tables
 from vaultdb.config import LogLevel
 from vaultdb.errors import Unavailable, VaultError

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from vaultdb.cli.admin_client import admin_of, admin_timeout_s
 from vaultdb.cli.connection import explicit_client_args
 from vaultdb.cli.console import exit_on_termination
-from vaultdb.cli.options import ADMIN_GRACE_MS, ClusterOptions, admin_of
+from vaultdb.cli.options import ClusterOptions
 from vaultdb.client._core.executor import ATTEMPT_TIMEOUT_S_MAX
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.client.environment import nodes_or_default
@@ -77,7 +78,7 @@ def find_cluster(options: ClusterOptions, nodes: str | None, cacert: str | None)
         admin = ClusterAdmin(addresses, timeout_s=ATTEMPT_TIMEOUT_S_MAX, trust=trust, token=token)
         return ClusterAccess(admin, addresses, ATTEMPT_TIMEOUT_S_MAX, trust, token, None)
     found, addresses = discovery.endpoints(options.local_cluster().config)
-    timeout_s = (found.api.request_timeout_ms + ADMIN_GRACE_MS) / 1000
+    timeout_s = admin_timeout_s(found)
     token = tokens.find(found.security.token_file)
     return ClusterAccess(admin_of(found, addresses), addresses, timeout_s, trust_of(found.security), token, found)
 
