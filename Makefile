@@ -68,8 +68,8 @@ bench: $(VENV)/dev.stamp ## run the YCSB workloads, compared with etcd and Redis
 	$(BIN)/python -m bench ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
 	  $(if $(ROWS),--rows "$(ROWS)") $(if $(KEPT),--kept)
 
-docs: $(VENV)/dev.stamp ## regenerate the table of routes in docs/http.md
-	$(BIN)/python -m tests.documentation.routes_table
+docs: $(VENV)/dev.stamp ## regenerate the references of routes, commands and settings
+	$(BIN)/python -m tests.documentation.generate
 
 $(VENV)/run.stamp: requirements.lock
 	@$(PYTHON) environment.py run

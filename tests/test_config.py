@@ -448,7 +448,7 @@ def test_receivers_of_alerts_are_complete(tmp_path: Path, text: str, fault: str)
 
 def test_the_receivers_of_the_documentation_are_valid(tmp_path: Path) -> None:
     """Together, and with those that config/local.toml has in comments."""
-    examples = [block.text for block in blocks("docs/alerts.md") if block.language == "toml"]
+    examples = [block.text for block in blocks("docs/operating/alerts.md") if block.language == "toml"]
     monitor = load(tmp_path, "\n".join([NODE, *examples])).monitor
     assert [webhook.format for webhook in monitor.webhook] == ["slack", "pagerduty", "json"]
     assert monitor.mail.to

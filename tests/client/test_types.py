@@ -34,7 +34,7 @@ else:
 def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("types")
     (directory / "outcome.py").write_text(OUTCOME, encoding="utf-8")
-    for page in ("README.md", "docs/client.md"):
+    for page in ("README.md", "docs/developing/client.md"):
         text = "\n".join(block.text for block in programs(page))
         (directory / f"{Path(page).stem.lower()}.py").write_text(text, encoding="utf-8")
     settings = {

@@ -23,7 +23,7 @@ from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.raft.state import HardState
 from vaultdb.wire.codec import pack
 
-PAGE = Path(__file__).parents[2] / "docs" / "log.md"
+PAGE = Path(__file__).parents[2] / "docs/internals/log.md"
 
 
 SPECIFICATION = ast.get_docstring(ast.parse(PAGE.parents[1].joinpath("vaultdb/consensus/log/format.py").read_bytes()))

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 PROJECT = Path(__file__).parents[2]
-PAGES = ("README.md", "ARCHITECTURE.md", *sorted(f"docs/{path.name}" for path in (PROJECT / "docs").glob("*.md")))
+MANUAL = sorted(str(path.relative_to(PROJECT)) for path in PROJECT.glob("docs/*/*.md"))
+PAGES = ("README.md", "ARCHITECTURE.md", *MANUAL)
 _FENCE = re.compile(r"^( *)```(\w*)$")
 _INDENTED = re.compile(r"^ {4}\S")
 _HERE = re.compile(r"<<'?(\w+)'?")

@@ -11,10 +11,14 @@ from tests.documentation.workplace import Workplace
 
 pytestmark = pytest.mark.system
 
-QUICK = ("README.md", "docs/writes.md")
+QUICK = ("README.md", "docs/developing/writes.md")
 
 ELSEWHERE = {
-    "hosts=10.0.0.1,": ("packaging/test_package.py", "test_five_hosts_as_the_documentation_has_it"),
+    "hosts=10.0.0.1,": ("packaging/test_package.py", "test_three_secure_hosts_as_the_documentation_has_it"),
+    **dict.fromkeys(
+        ("import java.", "package main", "import { randomUUID }"),
+        ("documentation/test_languages.py", "test_the_program_fails_over_and_increments_once"),
+    ),
     "docker compose -f ": ("packaging/test_container.py", "test_the_services_are_the_nodes_of_the_configuration"),
     "hosts=vaultdb-0.": ("packaging/test_container.py", "test_the_stateful_set_fits_the_nodes"),
     "vaultdb config keys --config production.toml\nkubectl ": (
@@ -68,7 +72,8 @@ ELSEWHERE = {
 """Blocks that this module does not run, by their beginning, and the test that does the same."""
 
 PROGRAMS = dict.fromkeys(
-    ("README.md", "docs/client.md", "docs/recipes.md"), ("client/test_tutorial.py", "test_the_programs_of_a_page_run")
+    ("README.md", "docs/developing/client.md", "docs/developing/recipes.md"),
+    ("client/test_tutorial.py", "test_the_programs_of_a_page_run"),
 )
 """Pages whose programs in Python run one after the other, and the test that does it."""
 

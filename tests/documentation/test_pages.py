@@ -17,7 +17,7 @@ import click
 import pytest
 
 from bench.__main__ import BENCHMARKS
-from tests.documentation import routes_table
+from tests.documentation import generate
 from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, commands, prose, text_of
 from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.cli import Setting, cli
@@ -48,7 +48,7 @@ def anchors(page: str) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md"])
+@pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md", *(f"docs/{name}" for name in generate.FORWARDED)])
 def test_links_lead_somewhere(page: str) -> None:
     for target in re.findall(r"\]\(([^)\s]+)\)", text_of(page)):
         if "://" in target:
@@ -172,8 +172,9 @@ def test_every_step_in_the_architecture_is_there() -> None:
     assert steps > 20
 
 
-def test_the_table_of_routes_is_that_of_the_server() -> None:
-    assert routes_table.section() in routes_table.PAGE.read_text(encoding="utf-8"), "run `make docs`"
+def test_the_generated_pages_are_up_to_date() -> None:
+    for page, text in generate.pages().items():
+        assert text_of(page) == text, "run `make docs`"
 
 
 def test_every_route_is_there() -> None:
@@ -202,7 +203,7 @@ def test_every_setting_is_there() -> None:
 
 
 def test_the_manifest_of_a_backup_has_these_fields() -> None:
-    (shown,) = [block.text for block in blocks("docs/backup.md") if block.language == "json"]
+    (shown,) = [block.text for block in blocks("docs/operating/backup.md") if block.language == "json"]
     assert json.loads(shown).keys() == {"format", *(field.name for field in dataclasses.fields(Manifest))}
 
 

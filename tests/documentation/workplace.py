@@ -33,9 +33,9 @@ SUBSTITUTES = {
 """What a shell runs in place of the program."""
 NOT_FOUND = 127
 SURVIVOR = 3
-"""From whose data docs/backup.md makes a new cluster."""
+"""From whose data docs/operating/backup.md makes a new cluster."""
 OWN_CONFIGURATION = "new.toml"
-"""Of a second cluster, which docs/backup.md restores."""
+"""Of a second cluster, which docs/operating/backup.md restores."""
 _STARTS = re.compile(r"^(python3? launcher\.py|vaultdb)( start( --detach)?)?$")
 _OFFLINE = re.compile(r" (backup --local|recover) ")
 _ENDLESS = re.compile(

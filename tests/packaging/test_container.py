@@ -65,12 +65,12 @@ def test_the_services_are_the_nodes_of_the_configuration() -> None:
 
 @pytest.mark.usefixtures("taken")
 def test_the_stateful_set_fits_the_nodes() -> None:
-    """With the configuration that docs/containers.md creates."""
+    """With the configuration that docs/operating/containers.md creates."""
     text = (CONTAINER / "kubernetes.yaml").read_text(encoding="utf-8")
     service, budget, nodes = yaml.safe_load_all(text)
     name, replicas = nodes["metadata"]["name"], nodes["spec"]["replicas"]
     hosts = [f"{name}-{node}.{service['metadata']['name']}" for node in range(replicas)]
-    assert f"hosts={','.join(hosts)}\n" in (PROJECT / "docs" / "containers.md").read_text(encoding="utf-8")
+    assert f"hosts={','.join(hosts)}\n" in (PROJECT / "docs/operating/containers.md").read_text(encoding="utf-8")
     assert nodes["spec"]["serviceName"] == service["metadata"]["name"]
     assert (nodes["spec"]["podManagementPolicy"], service["spec"]["publishNotReadyAddresses"]) == ("Parallel", True)
     assert budget["spec"]["maxUnavailable"] == 1

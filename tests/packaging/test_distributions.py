@@ -66,7 +66,7 @@ def test_the_version_has_the_commit_however_the_program_came(
 
 
 def test_the_package_brings_the_files_for_prometheus(wheels: dict[str, Path], tmp_path: Path) -> None:
-    """At the place that docs/metrics.md names."""
+    """At the place that docs/operating/metrics.md names."""
     environment = Environment(tmp_path / "installed")
     environment.install(wheels["vaultdb"])
     files = {path.name for path in (PROJECT / "packaging" / "monitoring").iterdir()}
@@ -107,7 +107,7 @@ def test_the_light_package_does_all_that_its_page_shows(wheels: dict[str, Path],
     """
     environment = Environment(tmp_path / "light", others=CLIENT_NEEDS)
     environment.install(wheels["vaultdb-client"])
-    page = programs("docs/client.md")
+    page = programs("docs/developing/client.md")
     with LocalCluster(1) as cluster:
         address = f"127.0.0.1:{cluster.base_port}"
         text = "\n".join(block.text for block in page).replace('"127.0.0.1"', f'"{address}"')

@@ -23,7 +23,7 @@ from bench.harness.ports import free_ports
 from tests.processes import PATIENCE_S, wait_until
 
 PROJECT = Path(__file__).parents[2]
-MANUAL = (PROJECT / "docs" / "containers.md").read_text(encoding="utf-8")
+MANUAL = (PROJECT / "docs/operating/containers.md").read_text(encoding="utf-8")
 PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 _UPDATES = itertools.count()
 

@@ -48,7 +48,9 @@ def promtool(*arguments: str | Path) -> None:
 
 def documented() -> dict[str, set[str]]:
     """The severities of each finding, by its code."""
-    rows = re.findall(r"^\| `(\w+)` \| ((?:critical|warning|info)[a-z, ]*) \|", text_of("docs/health.md"), re.MULTILINE)
+    rows = re.findall(
+        r"^\| `(\w+)` \| ((?:critical|warning|info)[a-z, ]*) \|", text_of("docs/operating/health.md"), re.MULTILINE
+    )
     return {code: set(severities.split(", ")) for code, severities in rows}
 
 

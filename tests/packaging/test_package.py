@@ -243,16 +243,16 @@ def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> 
     assert host.run("ls", "-A", "/var/lib/vaultdb") == ""
 
 
-def test_five_hosts_as_the_documentation_has_it(package: Path, tmp_path: Path) -> None:
-    """The first lines of docs/operations.md, word for word. `ssh` and `scp` enter the machines' namespaces, and `make`
-    brings the package that was built before.
+def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path: Path) -> None:
+    """The commands of docs/getting-started/production.md, word for word. `ssh` and `scp` enter the machines'
+    namespaces, and `make` brings the package that was built before.
     """
-    text = (PROJECT / "docs" / "operations.md").read_text(encoding="utf-8")
+    text = (PROJECT / "docs/getting-started/production.md").read_text(encoding="utf-8")
     (lines,) = re.findall(r"^```sh\n(hosts=.*?)^```", text, re.MULTILINE | re.DOTALL)
-    network = Network(6)
+    network = Network(4)
     hosts: list[Machine] = []
     try:
-        for host in range(5):
+        for host in range(3):
             hosts.append(Machine(tmp_path / f"host{host}", f"vault{host}", network, host))
         checkout = tmp_path / "checkout"
         checkout.mkdir()
@@ -262,15 +262,16 @@ def test_five_hosts_as_the_documentation_has_it(package: Path, tmp_path: Path) -
         write_programs(programs, package, {network.address(host): machine for host, machine in enumerate(hosts)})
         environment = {name: value for name, value in os.environ.items() if not name.startswith("VAULTDB_")}
         environment |= {"HOME": str(tmp_path), "PATH": f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"}
-        with network.inside(5):
+        with network.inside(3):
             done = subprocess.run(
                 ["sh", "-ec", lines], cwd=checkout, env=environment, capture_output=True, text=True, timeout=1200
             )
         assert done.returncode == 0, done.stdout + done.stderr
         assert "and a quorum serve" in done.stdout
-        for machine in hosts:
-            said = machine.run("vaultdb", "health", "--config", CONFIGURATION)
-            assert said == f"Up, admitted and caught up: {machine.name.replace('vault', 'node')}.\n"
+        assert '{"revision": ' in done.stdout, "the write with the new token"
+        for node, machine in enumerate(hosts):
+            own = {f"node{node}.{kind}" for kind in ("crt", "key", "peer-key")}
+            assert set(os.listdir(machine.path("/etc/vaultdb/keys"))) == {"ca.crt", "peers", *own}
     finally:
         for machine in hosts:
             machine.close()

@@ -138,10 +138,10 @@ def test_the_package_keeps_what_its_owner_changes() -> None:
 
 
 def page(name: str) -> str:
-    return (PROJECT / "docs" / name).read_text(encoding="utf-8")
+    return (PROJECT / "docs" / "operating" / name).read_text(encoding="utf-8")
 
 
 def test_the_documentation_names_files_that_are_there() -> None:
-    named = set(re.findall(r"\(\.\./(packaging/[^)#]+)\)", page("operations.md")))
+    named = set(re.findall(r"\(\.\./\.\./(packaging/[^)#]+)\)", page("operations.md")))
     assert {f"packaging/{unit}" for unit in UNITS} <= named
     assert [path for path in sorted(named) if not (PROJECT / path).exists()] == []

@@ -1,4 +1,4 @@
-"""docs/raft.md: its examples run, and the names that it uses exist."""
+"""docs/internals/raft.md: its examples run, and the names that it uses exist."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.raft.messages import KINDS
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, Ready
 
-PAGE = Path(__file__).parents[2] / "docs" / "raft.md"
+PAGE = Path(__file__).parents[2] / "docs/internals/raft.md"
 
 
 def test_the_examples_run() -> None:

@@ -14,7 +14,12 @@ from tests.released.documents import Document
 
 ELSEWHERE = "vaultdb bench"
 """It takes long, and commands.json has it."""
-PAGES = ("docs/client.md", "docs/recipes.md", "docs/redis.md", "docs/protocol.md")
+PAGES = (
+    "docs/developing/client.md",
+    "docs/developing/recipes.md",
+    "docs/developing/redis.md",
+    "docs/developing/protocol.md",
+)
 
 
 def recorded() -> Document:

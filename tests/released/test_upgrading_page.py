@@ -1,4 +1,4 @@
-"""docs/upgrading.md names every version of every format that the source knows."""
+"""docs/operating/upgrading.md names every version of every format that the source knows."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.released import formats, state
 from tests.released.releases import RELEASES
 from vaultdb.versions import NEWEST
 
-PAGE = formats.SOURCE / "docs" / "upgrading.md"
+PAGE = formats.SOURCE / "docs/operating/upgrading.md"
 _ROW = re.compile(r"^\| [^|]+ \| (\d+) \| `([0-9a-f]{7}|next)` \| `(vaultdb/[^`]+)` \|", re.MULTILINE)
 """Version, the commit that brought it (`next` until that is released), module."""
 
@@ -27,8 +27,10 @@ def test_every_version_has_its_line() -> None:
         for name, version in state.expected(release)["formats"].items()
     }
     lines = rows()
-    assert (in_source | released) - lines.keys() == set(), "docs/upgrading.md has no line for these"
-    assert lines.keys() - (in_source | released) == set(), "docs/upgrading.md has lines for what nobody writes or reads"
+    assert (in_source | released) - lines.keys() == set(), "docs/operating/upgrading.md has no line for these"
+    assert lines.keys() - (in_source | released) == set(), (
+        "docs/operating/upgrading.md has lines for what nobody writes or reads"
+    )
     assert [line for line in released if lines[line] == "next"] == [], "these were released: name the commit"
 
 

@@ -113,7 +113,7 @@ def test_asyncio(node: LocalCluster) -> None:
 
 def test_the_programs_of_the_documentation(node: LocalCluster, client: redis.Redis) -> None:
     """The programs run unchanged, except for the port."""
-    for block in blocks("docs/redis.md"):
+    for block in blocks("docs/developing/redis.md"):
         if block.language == "python":
             exec(block.text.replace("13000", str(node.ports(0)["native"])), {})
     assert client.mget("orders", "runs", "rebalance") == ["1", "1", None]

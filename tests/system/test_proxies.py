@@ -1,4 +1,4 @@
-"""A cluster behind the proxies that docs/operations.md configures, each with the configuration that stands there."""
+"""A cluster behind each of the proxy configurations in the manual."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from vaultdb.net.tls import Trust
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
+PAGE = Path(__file__).parents[2] / "docs/operating/operations.md"
 NGINX = """
 daemon off; master_process off; pid pid; error_log stderr;
 events {{}}

@@ -303,13 +303,13 @@ def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_go_on(three: Local
 
 
 def test_snapshot_and_tail_reproduce_the_store(three: LocalCluster) -> None:
-    """Promise: the helper of docs/reads.md, as it stands there, has the store at every revision, no gap, no overlap."""
+    """Promise: the manual's helper reproduces the store at every revision, without gap or overlap."""
     source = re.search(
-        r"```python\n(# snapshot and tail.*?)```", (ROOT / "docs/reads.md").read_text("utf-8"), re.DOTALL
+        r"```python\n(# snapshot and tail.*?)```", (ROOT / "docs/developing/reads.md").read_text("utf-8"), re.DOTALL
     )
     assert source is not None
     helper: dict[str, Any] = {}
-    exec(compile(source[1], "docs/reads.md", "exec"), helper)
+    exec(compile(source[1], "docs/developing/reads.md", "exec"), helper)
     rng = random.Random(3)
     for number in range(300):
         put(three, 0, {f"s/{number}": "begin"})

@@ -374,8 +374,8 @@ def test_no_token_is_told_by_logs_status_or_processes(node: Guarded) -> None:
 
 
 def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> None:
-    """Promise: docs/security.md tells how tokens are made, shown and revoked."""
-    (block,) = [block for block in blocks("docs/security.md") if "token create desk7" in block.text]
+    """Promise: docs/operating/security.md tells how tokens are made, shown and revoked."""
+    (block,) = [block for block in blocks("docs/operating/security.md") if "token create desk7" in block.text]
     told = []
     for line in block.text.splitlines():
         arguments = shlex.split(line.replace("scraper.token", str(tmp_path / "scraper.token")))
@@ -388,7 +388,7 @@ def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> Non
 
 
 def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
-    (block,) = [block for block in blocks("docs/security.md") if "role set trader" in block.text]
+    (block,) = [block for block in blocks("docs/operating/security.md") if "role set trader" in block.text]
     told = [node.cluster.launch(*shlex.split(line)[1:]).stdout for line in block.text.splitlines()]
     ann = tokens.headers(told[1].strip())
     may = node.cluster.request(0, "GET", "/auth/self", None, ann).json
@@ -408,7 +408,7 @@ def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
 
 
 def test_the_history_of_the_documentation_names_who_wrote(node: Guarded) -> None:
-    (block,) = [block for block in blocks("docs/history.md") if "put by desk7" in block.text]
+    (block,) = [block for block in blocks("docs/developing/history.md") if "put by desk7" in block.text]
     (command,) = commands(block)
     node.make("desk7", read=["locks/"], write=["locks/"])
     assert node.ask("desk7", "PUT", "/key/locks/eod?ttl_ms=100", b"AAPL").status == 200

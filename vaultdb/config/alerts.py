@@ -17,12 +17,15 @@ class WebhookSettings:
     """A webhook to which the monitor sends alerts."""
 
     format: Literal["json", "slack", "pagerduty"] = "json"
+    """The format of the request: json, slack or pagerduty."""
     url: Url | None = None
+    """The URL to call."""
     url_file: FileName = ""
     """A file that contains the URL, for URLs that are secret."""
     key_file: FileName = ""
     """A file that contains the PagerDuty routing key."""
     severity: AlertSeverity = "warning"
+    """The lowest severity to send: critical, warning or info."""
 
     @model_validator(mode="after")
     def _is_complete(self) -> Self:
@@ -43,13 +46,19 @@ class MailSettings:
     to: tuple[MailAddress, ...] = ()
     """The recipients. If there are none, no mail is sent."""
     sender: MailAddress | None = None
+    """The address that the mail comes from."""
     host: Host = "127.0.0.1"
+    """The SMTP server."""
     port: Port = 587
+    """The port of the SMTP server."""
     encryption: Literal["starttls", "tls", "none"] = "starttls"
+    """The encryption of the connection: starttls, tls or none."""
     user: str = ""
     """The user name for SMTP authentication, or an empty string to send without it."""
     password_file: FileName = ""
+    """A file that contains the password."""
     severity: AlertSeverity = "warning"
+    """The lowest severity to send: critical, warning or info."""
 
     @model_validator(mode="after")
     def _is_complete(self) -> Self:
@@ -68,9 +77,11 @@ class HeartbeatSettings:
     """A service that raises an alarm when the monitor stops calling it."""
 
     url: Url | None = None
+    """The URL to call."""
     url_file: FileName = ""
     """A file that contains the URL, for URLs that are secret."""
     interval_ms: Ms = 60_000
+    """The interval between calls."""
 
     @model_validator(mode="after")
     def _is_clear(self) -> Self:

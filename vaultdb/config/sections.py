@@ -28,14 +28,20 @@ from vaultdb.net import hosts
 
 @dataclass(frozen=True, config=STRICT)
 class NodeAddress:
-    """The identity and addresses of one member. `id` is its Raft id, and must never be reused for another machine."""
+    """The identity and addresses of one member."""
 
     id: MemberId
+    """The node's Raft id. Never reuse it for another machine."""
     name: Name
+    """The node's name, in lower-case letters, digits and hyphens."""
     host: Host
+    """The name or IP address at which clients and other nodes reach it. To listen on another address, add `listen`."""
     http_port: Port
+    """The port of the HTTP API."""
     peer_port: Port
+    """The port for other nodes."""
     native_port: Port
+    """The port of the Redis protocol."""
 
     @property
     def http_url(self) -> str:
@@ -72,9 +78,13 @@ class ClusterSettings:
 @dataclass(frozen=True, config=STRICT)
 class RaftSettings:
     tick_ms: Annotated[int, Field(ge=1, le=1000)] = 10
+    """The resolution of Raft's timers."""
     heartbeat_ms: Ms = 100
+    """The interval between the leader's heartbeats."""
     election_timeout_min_ms: Ms = 300
+    """A follower starts an election after a random time without a leader, which is at least this long."""
     election_timeout_max_ms: Ms = 600
+    """The upper bound of that time."""
     unreachable_delay_max_ms: Ms = 80
     """The longest delay before a follower starts a pre-vote after its connection to the leader has broken."""
     pre_vote: bool = True
@@ -167,12 +177,15 @@ class StorageSettings:
     clients read.
     """
     block_cache_bytes: Bytes = 32 * limits.MIB
+    """The size of RocksDB's block cache."""
     memtable_bytes: Bytes = 32 * limits.MIB
+    """The size of a RocksDB memtable."""
     flush_interval_ms: Ms = 10_000
     """RocksDB is flushed at least this often while it is written to, which bounds the replay after a crash. While the
     disk has no room for compaction, only full memtables are flushed.
     """
     bloom_bits_per_key: Annotated[int, Field(ge=1, le=64)] = 10
+    """The size of RocksDB's Bloom filters."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
     """The rate at which all keys and values are read again to find damage early; 0 turns this off. Cached blocks are
     not read from disk.
@@ -192,6 +205,7 @@ class ApiSettings:
     body_timeout_ms: Ms = 10_000
     """The time allowed for receiving a request's headers, and again for its body."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
+    """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
     """The size of the api process's read cache; 0 turns it off. If you do not set it, the default is the minimum, and
     `cache_percent` applies.
@@ -213,10 +227,13 @@ class SupervisorSettings:
     silence_timeout_ms: Ms = 5_000
     """A process that sends no heartbeat for this long is killed and restarted."""
     backoff_min_ms: Ms = 20
+    """The first delay before a process that keeps failing is restarted. It doubles each time."""
     backoff_max_ms: Ms = 5_000
+    """The longest such delay. A process that has run for this long counts as healthy again."""
     crash_loop_restarts: Annotated[int, Field(ge=1, le=1000)] = 10
     """If one process is restarted more often than this within `crash_loop_window_ms`, the node exits with an error."""
     crash_loop_window_ms: Ms = 30_000
+    """The period in which restarts are counted."""
     stop_deadline_ms: Ms = 5_000
     """The time allowed for a clean stop of the node. A process that exceeds its share of it is killed."""
     caches_percent: Annotated[int, Field(ge=0, le=100)] = 50
@@ -239,13 +256,17 @@ class BackupSettings:
     verified backup is too old.
     """
     age_max_ms: Annotated[int, Field(ge=60_000, le=366 * 86_400_000)] = 26 * 3_600_000
+    """The age at which the newest verified backup is reported as too old."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class MonitorSettings:
     host: Host = "127.0.0.1"
+    """The address of the monitor's page."""
     port: Port = 11100
+    """The port of the monitor's page."""
     poll_ms: Ms = 1_000
+    """The interval at which the monitor polls each node."""
     history_dir: FileName = ""
     """The directory of the monitor's history. The default is `monitor.history` in `data_dir`."""
     writes: bool = False
@@ -274,6 +295,7 @@ class SecuritySettings:
     cert_file: FileName = ""
     """The certificate and its chain, in PEM. If it is set, HTTP, the native port and the monitor use TLS."""
     key_file: FileName = ""
+    """The certificate's private key, in PEM."""
     ca_file: FileName = ""
     """The CA bundle with which clients verify the nodes. If it is empty, they use the system's CAs."""
     client_certs: Literal["none", "optional", "required"] = "none"
@@ -329,4 +351,6 @@ class SecuritySettings:
 @dataclass(frozen=True, config=STRICT)
 class LoggingSettings:
     level: LogLevel = "info"
+    """The lowest level that is logged: debug, info, warning or error."""
     format: Literal["json", "console"] = "json"
+    """The format of log lines: json or console."""

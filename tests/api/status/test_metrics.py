@@ -13,7 +13,7 @@ from bench.harness.cluster import LocalCluster
 from tests.health.builders import NOW_MS, answer
 from vaultdb.api.status.metrics import HISTOGRAMS, METRIC_FIELDS, exposition
 
-PAGE = Path(__file__).parents[3] / "docs" / "metrics.md"
+PAGE = Path(__file__).parents[3] / "docs/operating/metrics.md"
 
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 

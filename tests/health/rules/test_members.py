@@ -36,7 +36,7 @@ def test_the_example_of_the_documentation() -> None:
     ]
     nodes[1] = observed(1, answer(1, consensus={"peers": disconnected_peers(1, 3), "sync": sync}), host="vault1")
     findings = findings_by_code(*nodes, observed(3, REFUSED, host="vault3"))
-    example = (Path(__file__).parents[3] / "docs" / "health.md").read_text(encoding="utf-8")
+    example = (Path(__file__).parents[3] / "docs/operating/health.md").read_text(encoding="utf-8")
     for code in ("node_down", "slow_disk"):
         assert f"\n{findings[code].text(NOW_MS)}\n" in example
 
