@@ -97,8 +97,9 @@ def commands() -> str:
         "",
         GENERATED,
         "",
-        "Run these as `vaultdb COMMAND`, or in a checkout as `python3 launcher.py COMMAND`. `vaultdb COMMAND --help` explains",
-        "each option. All commands except those marked † also take [`--config`, `--data` and `--set`](configuration.md).",
+        "Run these as `vaultdb COMMAND`, or in a checkout as `python3 launcher.py COMMAND`.",
+        "`vaultdb COMMAND --help` explains each option. All commands except those marked † also take",
+        "[`--config`, `--data` and `--set`](configuration.md).",
     ]
     for title, section in SECTIONS.items():
         lines += ["", f"## {title}", "", "| command | description | options |", "|---|---|---|"]
@@ -148,7 +149,7 @@ def settings() -> str:
         "",
         GENERATED,
         "",
-        "[Configuration](configuration.md) explains how to set these. Write durations in milliseconds and sizes in bytes.",
+        "[Configuration](configuration.md) explains how to set these. Write durations in ms and sizes in bytes.",
         "`data_dir`, at the top of the file, is the directory in which each node has a subdirectory.",
         *_setting_tables("[[node]]", NodeAddress),
     ]
