@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -301,8 +300,7 @@ def test_a_leader_whose_disk_is_slower_than_the_others_says_busy(cluster: Cluste
     assert {answer[3] for answer in leader.answers if answer[0] == ipc.REJECTED} == {"busy"}
 
 
-def test_a_storage_that_is_away_does_not_grow_the_logs_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
+def test_a_storage_that_is_away_does_not_grow_the_logs_memory(tmp_path: Path) -> None:
     cluster = Cluster(3, tmp_path)
     leader = cluster.elect()
     follower = cluster.follower()
@@ -358,10 +356,8 @@ def test_status_tells_since_when_a_peer_is_away(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, *range(2, 8)))])
-def test_whole_drivers_in_chaos(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_whole_drivers_in_chaos(tmp_path: Path, seed: int) -> None:
     """Pauses, one-sided breaks, slow disks, full queues, storage restarts: see `chaos`."""
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
     run = Run(seed, tmp_path)
     assert run.run() > 100
     run.close()
@@ -463,9 +459,7 @@ def test_nonsense_from_the_local_processes_is_a_bad_request(cluster: Cluster, me
 
 
 @pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, 1, 3, 4, 5))])
-def test_every_proposal_commits_at_most_once_and_a_refused_one_never(
-    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_every_proposal_commits_at_most_once_and_a_refused_one_never(tmp_path: Path, seed: int) -> None:
     """Random kills, restarts, lost messages, proposals on every node, for some thousand turns.
 
     Checked: storage is given the same sequence on every node, no batch twice, no batch that was refused; after
@@ -473,7 +467,6 @@ def test_every_proposal_commits_at_most_once_and_a_refused_one_never(
     proposals again when the leader changes (a batch commits twice); refusing sent proposals when their time is up (a
     refused batch commits); resolving by the term of the soft state instead of a committed entry.
     """
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)  # a kill of the process loses no page cache; only time
     cluster = Cluster(5 if seed % 2 else 3, tmp_path, seed)
     rng = random.Random(seed)
     asked: dict[tuple[int, int], int] = {}

@@ -4,7 +4,6 @@ the log has two lines about it.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -26,10 +25,8 @@ LEADER, MISPLACED = 0, 2
 
 
 @pytest.fixture(autouse=True)
-def _all_levels(_quiet_logs: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def _all_levels(_quiet_logs: None) -> None:
     logs.configure(LoggingSettings(level="info"))
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
 
 
 @contextmanager

@@ -22,10 +22,8 @@ GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 
 
 @pytest.fixture
-def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness]:
+def harness(tmp_path: Path) -> Iterator[Harness]:
     """Three segments or more, of which the newest holds the mark and zeros."""
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
     made = Harness(tmp_path / "log")
     made.append(change(1, GROWN), hard_state=HardState(1, 2, 0), notes=b"notes")
     for index in range(2, 12):

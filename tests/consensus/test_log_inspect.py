@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -137,9 +136,8 @@ def test_damage_is_told_with_its_place_and_what_to_do(harness: Harness, number: 
     assert states.count("damaged") == 1
 
 
-def test_verify_agrees_with_recovery_on_every_flipped_byte(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verify_agrees_with_recovery_on_every_flipped_byte(harness: Harness) -> None:
     """Planted bug: any rule that one of them has and the other has not."""
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
     harness.close()
     whole = content_of(harness.directory)
     for name, data in whole.items():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -45,13 +44,6 @@ def harness(tmp_path: Path) -> Iterator[Harness]:
     made.close()
 
 
-@pytest.fixture
-def _no_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For speed. What a sync is good for is PowerCuts' to know."""
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
-
-
 def write_a_log(harness: Harness) -> None:
     """Several segments, with everything that a log can hold."""
     harness.append(change(1, GROWN), hard_state=HardState(1, 2, 0), notes=b"old")
@@ -60,7 +52,6 @@ def write_a_log(harness: Harness) -> None:
     assert harness.log.segments >= 3
 
 
-@pytest.mark.usefixtures("_no_syncs")
 def test_a_power_cut_at_any_step_of_taking_a_snapshot(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -96,7 +87,6 @@ def test_a_power_cut_at_any_step_of_taking_a_snapshot(
     assert {image.restored for image, _ in found} == {old.restored, bare.restored, new.restored}, "no step was left out"
 
 
-@pytest.mark.usefixtures("_no_syncs")
 @pytest.mark.parametrize("is_bare", [False, True])
 def test_a_power_cut_while_recovery_deletes_what_a_snapshot_voided(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_bare: bool
@@ -266,7 +256,6 @@ class History:
         return HardState(term, self.rng.randint(-1, 3), max(commit, self.model.hard_state.commit))
 
 
-@pytest.mark.usefixtures("_no_syncs")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
 def test_a_random_history_with_a_power_cut_at_every_step(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -281,7 +270,6 @@ def test_a_random_history_with_a_power_cut_at_every_step(
     history.harness.close()
 
 
-@pytest.mark.usefixtures("_no_syncs")
 def test_a_power_cut_at_any_step_of_beginning_a_segment(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

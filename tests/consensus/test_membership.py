@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterator
 from itertools import count
@@ -26,9 +25,7 @@ BIG = pack([[1, [1, [b"k", b"v" * 30_000]]]])
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(3, tmp_path)
     yield made
     made.close()

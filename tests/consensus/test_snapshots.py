@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -100,9 +99,7 @@ class FakeSnapshotTransfer(NoSnapshots):
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(3, tmp_path, member=SnapshotMember)
     yield made
     made.close()

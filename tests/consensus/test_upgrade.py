@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,12 +18,6 @@ from vaultdb.versions import FIRST
 from vaultdb.wire.codec import pack, unpack
 
 LACKING = "peers 5, log 3, database 3, commands 6"
-
-
-@pytest.fixture(autouse=True)
-def _quick_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
-    monkeypatch.setattr(os, "fsync", lambda _fd: None)
 
 
 @pytest.fixture(autouse=True)

@@ -330,6 +330,7 @@ def test_a_recovery_that_was_killed_at_its_end_goes_on(
     assert_recovered(config, source, before)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_recovers_belongs_to_the_owner_of_the_data(config: Config) -> None:
     """Promise: the service's user can start on it."""

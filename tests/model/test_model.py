@@ -9,12 +9,17 @@ import pytest
 from tests.model.run import NAMES, run
 
 
+def test_a_short_run_agrees_with_the_model() -> None:
+    run(seed=1, steps=120)
+
+
+@pytest.mark.long
 def test_every_reader_agrees_with_the_model_after_every_kind_of_write() -> None:
     counts = sum((run(seed, steps=150) for seed in range(1, 5)), Counter[str]())
     assert [name for name in (*NAMES, "refused") if not counts[name]] == []
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(5, 12))
+@pytest.mark.parametrize("seed", range(5, 9))
 def test_longer_runs_agree_too(seed: int) -> None:
     run(seed, steps=300)

@@ -114,7 +114,7 @@ def test_reads_between_writes_go_along_with_them() -> None:
     scenario(run)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 20))])
 def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
     """Promise: batching does not change any reply. Planted bugs: caching the value of a replayed write; caching the
     first of two values that one command gives a key.

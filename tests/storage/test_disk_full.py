@@ -234,6 +234,7 @@ class Unnoticed(Engine):
             raise
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNode, disk: Path) -> None:
     """Nothing of it is there, reported or answered; reads go on; and it is no reason to end before there is room.
@@ -278,6 +279,7 @@ def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNo
             engine.close()
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_below_the_reserve_nothing_is_flushed_and_reads_go_on(node: StorageNode, disk: Path) -> None:
     """The process stays, checkpoints are refused with a sentence, and once there is room what waited is flushed.
@@ -303,6 +305,7 @@ def test_below_the_reserve_nothing_is_flushed_and_reads_go_on(node: StorageNode,
     wait_until(lambda: node.api.status()["flushed_index"] == 10, "there is room, and it is used")
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_disk_that_fills_up_under_rocksdb_is_survived_until_there_is_room(node: StorageNode, disk: Path) -> None:
     """The room goes away faster than anybody looks, and entries keep coming: RocksDB's own flush fails. Reads are

@@ -216,7 +216,7 @@ def most_bytes_held(capacity_bytes: int, value_bytes: int) -> int:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("value_bytes", [0, 100, 3_000])
+@pytest.mark.parametrize("value_bytes", [100, *(pytest.param(size, marks=pytest.mark.long) for size in (0, 3_000))])
 def test_it_stays_within_its_bytes(fresh_process: Executor, value_bytes: int) -> None:
     """Planted bug: the unpacked entries keep the room that they had while there were few packed ones."""
     capacity_bytes = 1 << 21

@@ -57,7 +57,7 @@ class TestPages:
         assert reply.headers["vaultdb-staleness-ms"] == "0"
 
     @pytest.mark.parametrize("query", ["prefix=k", "start=k&end=l", "start=k", "", "prefix="])
-    @pytest.mark.parametrize("limit", [1, 7, 150, 10_000])
+    @pytest.mark.parametrize("limit", [pytest.param(1, marks=pytest.mark.long), 7, 150, 10_000])
     @pytest.mark.parametrize("reverse", [False, True])
     def test_pages_follow_one_another_without_gap_or_overlap(
         self, lane: WorldFrontend, query: str, limit: int, reverse: bool

@@ -111,6 +111,7 @@ def disk() -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_disk_that_has_no_room_for_a_compaction_only_grows(disk: Path) -> None:
     """Above the reserve, but below what a compaction needs: writes and reads go on, also after a restart. With room
@@ -159,6 +160,7 @@ def stream_files(node: StorageNode, first: int, count: int) -> None:
         wait_until(partial(is_flushed, node, index), f"entry {index} is flushed")
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_received_state_is_installed_although_nothing_can_be_written(disk: Path) -> None:
     """So many files wait to be merged that RocksDB would stop, and there is no room to merge them. Caught: the order

@@ -61,6 +61,7 @@ def test_the_write_ahead_log_of_rocksdb_stays_empty(tmp_path: Path) -> None:
     engine.close()
 
 
+@pytest.mark.long
 def test_more_tables_than_files_may_be_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where the system allows 1,024, of which some are for the rest of the process. Caught: "Too many open files" with
     some 1,000 tables.
