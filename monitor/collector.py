@@ -48,7 +48,7 @@ class LeaderInfo:
 
 @dataclass(slots=True)
 class TrackedNode:
-    """The polling state of one node: its latest observation, and what the monitor derives from consecutive polls.
+    """The polling state of one node: its latest `NodeObservation`, and what is derived from consecutive polls.
 
     `contact` is UP only if the latest poll was answered. `status` is the last one received, and is kept while the node
     is down.

@@ -72,9 +72,9 @@ class EventLog:
             self._events.append(replace(event, version=FIRST_VERSION))
         self._count = max(self._count, after)
 
-    def add(self, news: EventDetails, *, version: int, at_ms: int) -> None:
+    def add(self, details: EventDetails, *, version: int, at_ms: int) -> None:
         self._count += 1
-        self._events.append(MonitorEvent(version, self._count, at_ms, news))
+        self._events.append(MonitorEvent(version, self._count, at_ms, details))
 
     def since(self, version: int) -> list[MonitorEvent]:
         """Return the events that appeared after `version`, the oldest first."""

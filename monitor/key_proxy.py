@@ -20,12 +20,15 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 from monitor import limits
 from monitor.collector import Collector
 from monitor.logins import LoginSessions
+from vaultdb.client.node_http import Response
 from vaultdb.errors import BadRequest, Busy, Forbidden, Unavailable, Unknown, shown
-from vaultdb.health.status_client import Answer, NoAnswer, NodeClient
+from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.status_client import StatusClient
 from vaultdb.net import hosts
 from vaultdb.net.tls import trust_of
 
-Response = tuple[int, list[tuple[bytes, bytes]], bytes]
+PageResponse = tuple[int, list[tuple[bytes, bytes]], bytes]
+"""The status, headers and body of a response to the browser."""
 
 VALUE = "/api/key"
 _ROUTES = {"/api/keys": "/keys", "/api/key/history": "/history", "/api/key/token": "/auth/self"}
@@ -35,7 +38,7 @@ _NO_TOKEN = "none"
 """A placeholder token for clusters that require none. A request without a token could get the rights of the monitor's
 certificate.
 """
-_FORWARDED_HEADERS = (b"content-type", b"etag", b"retry-after", b"vaultdb-revision", b"vaultdb-lease")
+_FORWARDED_HEADERS = ("content-type", "etag", "retry-after", "vaultdb-revision", "vaultdb-lease")
 _PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip", b"via")
 """Headers which show that a request came through a proxy, so that the client may not be local."""
 _SAME_SITE_VALUES = (b"same-origin", b"none")
@@ -62,7 +65,7 @@ class KeyProxy:
         headers: Mapping[bytes, bytes],
         client_host: str,
         body: Callable[[], Awaitable[bytes]],
-    ) -> Response:
+    ) -> PageResponse:
         """Forward one request, and return the node's response. `method` must be one of `methods(path)`. Raises Rejected
         or Unknown.
         """
@@ -118,18 +121,18 @@ class KeyProxy:
         except ValueError:
             return False
 
-    async def _value(self, token: str, target: str) -> Response:
+    async def _value(self, token: str, target: str) -> PageResponse:
         answer = await self._forward(token, "GET", target, [("Accept", "application/octet-stream")])
         status, headers, body = _response(answer)
         headers.append((b"allow", ", ".join(self.methods(VALUE)).encode()))
-        if deadline_ms := answer.headers.get(b"vaultdb-expires-at"):
+        if deadline_ms := answer.headers.get("vaultdb-expires-at"):
             now_ms = _log_time_ms(await self._forward(token, "GET", "/status"))
             headers.append((b"vaultdb-ttl-ms", b"%d" % max(0, int(deadline_ms) - now_ms)))
         return status, headers, body
 
     async def _forward(
         self, token: str, method: str, target: str, headers: list[tuple[str, str]] | None = None, body: bytes = b""
-    ) -> Answer:
+    ) -> Response:
         """Return the response of the first node that answers. Raises Unavailable or Unknown.
 
         Ready nodes are tried first, in a fixed order, so that a scan cursor usually returns to its node. A write is
@@ -138,9 +141,9 @@ class KeyProxy:
         trust = trust_of(self._collector.config.security)
         last_error = ""
         for node in sorted(self._collector.nodes, key=lambda node: not node.is_up):
-            client = NodeClient(node.address, limits.KEY_TIMEOUT_MS, trust, token=token)
+            client = StatusClient(node.address, limits.KEY_TIMEOUT_MS, trust, token=token)
             try:
-                return await client.ask(method, target, headers or [], body, bytes_max=limits.KEY_ANSWER_BYTES_MAX)
+                return await client.request(method, target, body, headers or [], bytes_max=limits.KEY_ANSWER_BYTES_MAX)
             except NoAnswer as error:
                 last_error = f"{node.address.name}: {error}"
                 if method != "GET":
@@ -164,12 +167,14 @@ def _target_of(query: bytes) -> str:
     return f"/key/{quote(keys[0], safe='')}?{urlencode([pair for pair in pairs if pair[0] != 'key'])}"
 
 
-def _response(answer: Answer) -> Response:
-    headers = [(name, answer.headers[name]) for name in _FORWARDED_HEADERS if name in answer.headers]
+def _response(answer: Response) -> PageResponse:
+    headers = [
+        (name.encode(), answer.headers[name].encode("latin-1")) for name in _FORWARDED_HEADERS if name in answer.headers
+    ]
     return answer.status, [*headers, (b"cache-control", b"no-store")], answer.body
 
 
-def _log_time_ms(answer: Answer) -> int:
+def _log_time_ms(answer: Response) -> int:
     """Return the log time, by which keys expire, from a /status response.
 
     Raises Unavailable if it is missing, because editing the key would otherwise drop its TTL.

@@ -223,15 +223,15 @@ def _short(rates: tuple[float | None, ...]) -> list[float | None]:
 
 
 def _event(event: MonitorEvent) -> dict[str, Any]:
-    news = event.news
+    details = event.news
     return {
         "number": event.number,
         "at_ms": event.at_ms,
-        "kind": news.kind,
-        "level": news.level,
-        "node": news.node,
-        "term": news.term,
-        "text": news.text,
+        "kind": details.kind,
+        "level": details.level,
+        "node": details.node,
+        "term": details.term,
+        "text": details.text,
     }
 
 

@@ -25,7 +25,8 @@ from monitor.web_server import WebServer
 from vaultdb.config import Config, MonitorSettings, NodeAddress
 from vaultdb.errors import AddressTaken, ExitCode
 from vaultdb.health.findings import Severity
-from vaultdb.health.status_client import AUTH_FAILURE_STATUSES, NoAnswer, StatusClient
+from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.status_client import StatusClient
 from vaultdb.net import hosts, tokens
 from vaultdb.net.certificates import ServerCertificates, certificates_of
 from vaultdb.net.tls import MONITOR, trust_of
@@ -152,7 +153,7 @@ async def _check_token(collector: Collector, token: str) -> bool | None:
             await client.fetch()
             return True
         except NoAnswer as error:
-            if error.status in AUTH_FAILURE_STATUSES:
+            if error.rejects_token:
                 return False
         finally:
             client.close()

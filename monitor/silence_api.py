@@ -20,7 +20,8 @@ from monitor.collector import Collector
 from monitor.silences import Silence, Silences
 from monitor.store import MonitorStore
 from vaultdb.errors import BadRequest, Forbidden, NotFound, Unauthorized, Unavailable
-from vaultdb.health.status_client import AUTH_FAILURE_STATUSES, NoAnswer, StatusClient
+from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.status_client import StatusClient
 from vaultdb.net import tokens
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import wall_ms
@@ -104,7 +105,7 @@ class SilenceApi:
             try:
                 found = await client.token_info()
             except NoAnswer as error:
-                if error.status in AUTH_FAILURE_STATUSES:
+                if error.rejects_token:
                     raise Unauthorized("the nodes reject this token") from error
                 continue
             finally:

@@ -16,6 +16,7 @@ from vaultdb.health.tracker import FindingTracker, ResolvedFinding
 from vaultdb.runtime.clock import wall_ms
 
 KIND = "told"
+"""The kind of these records in the store. It is part of the file format."""
 
 
 @dataclass(frozen=True, slots=True)

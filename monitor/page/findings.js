@@ -55,7 +55,7 @@ function fillRow(row, finding, nowMs) {
   text(row.what, unbroken(finding.what));
   text(row.since, finding.since_ms === null ? "" : sinceWhen(finding, nowMs));
   set(row.since, { title: finding.since_ms === null ? null : utc(finding.since_ms) });
-  text(row.why, finding.why ? unbroken(sentence(finding.why)) : "");
+  text(row.why, finding.why ? unbroken(punctuated(finding.why)) : "");
   text(row.effect, finding.effect ? `Effect: ${unbroken(finding.effect)}.` : "");
   row.cure.hidden = !finding.command;
   text(row.place, finding.host ? `On ${finding.host}, run` : "Run");
@@ -68,7 +68,7 @@ function sinceWhen(finding, nowMs) {
   return finding.has_duration ? `for ${duration(nowMs - finding.since_ms)}, ${since}` : since;
 }
 
-const sentence = (words) => `${words[0].toUpperCase()}${words.slice(1)}${/[.!?]$/.test(words) ? "" : "."}`;
+const punctuated = (words) => `${words[0].toUpperCase()}${words.slice(1)}${/[.!?]$/.test(words) ? "" : "."}`;
 
 /** Copy a command. The clipboard API needs HTTPS or localhost, so elsewhere the text is selected and copied, like Ctrl-C. */
 async function copy(command, label) {

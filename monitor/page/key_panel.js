@@ -188,22 +188,22 @@ function makeValue(bytes, tools) {
 }
 
 async function showHistory(place, key, from = {}) {
-  let told;
+  let history;
   try {
-    told = await askJson("/api/key/history", { key, limit: HISTORY_ROWS, ...from });
+    history = await askJson("/api/key/history", { key, limit: HISTORY_ROWS, ...from });
   } catch (refusal) {
     place.replaceChildren(h("p", { "data-fault": true }, plain(refusal.message)));
     return;
   }
-  const rows = told.changes.map((change) => h("tr", {},
+  const rows = history.changes.map((change) => h("tr", {},
     h("td", { class: "number" }, integer(change.revision)),
     h("td", {}, change.time ? utc(Date.parse(change.time)) : "not known"),
     h("td", {}, change.deleted ? "deleted" : preview(change))));
   const heads = ["Revision", "Time", "Value"].map((name) => h("th", { scope: "col" }, name));
   const table = h("table", { class: "plain-table keys-table key-history", "aria-label": "History" }, h("thead", {}, h("tr", {}, ...heads)), h("tbody", {}, ...rows));
-  const older = h("button", { type: "button", class: "tool", hidden: !told.more }, "Older");
-  older.addEventListener("click", () => showHistory(place, key, { revision: told.next_revision }));
-  const purges = (told.purges ?? []).map((purge) => {
+  const older = h("button", { type: "button", class: "tool", hidden: !history.more }, "Older");
+  older.addEventListener("click", () => showHistory(place, key, { revision: history.next_revision }));
+  const purges = (history.purges ?? []).map((purge) => {
     const when = purge.time ? utc(Date.parse(purge.time)) : `revision ${integer(purge.revision)}`;
     return h("p", {}, `Earlier values were purged at ${when}${purge.by ? ` by ${purge.by}` : ""}.`);
   });

@@ -1,8 +1,8 @@
 // Sends requests for keys. The monitor forwards them to a node with the user's token.
 
 export class Refusal extends Error {
-  constructor(status, sentence) {
-    super(sentence);
+  constructor(status, message) {
+    super(message);
     this.status = status;
   }
 }

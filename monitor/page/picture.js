@@ -104,11 +104,11 @@ function drawBow(one, other, x, from, to) {
 
 /** Return the link between two nodes, using the worse of their two reports. A node that does not answer reports nothing. */
 function linkOf(one, other) {
-  const told = [[one, other], [other, one]]
+  const reports = [[one, other], [other, one]]
     .filter(([teller]) => teller.contact !== "down")
     .map(([teller, peer]) => teller.status?.links.find((link) => link.to === peer.name))
     .filter(Boolean);
-  return told.find((link) => !link.connected) ?? told.find((link) => link.is_bad) ?? told[0] ?? null;
+  return reports.find((link) => !link.connected) ?? reports.find((link) => link.is_bad) ?? reports[0] ?? null;
 }
 
 function stateOf(link) {

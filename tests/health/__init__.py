@@ -1,1 +1,1 @@
-"""The judge of health, on made-up answers of nodes."""
+"""Tests of the health checks, with made-up node statuses."""

@@ -1,4 +1,4 @@
-"""Clusters as an observer sees them, made up of what nodes answer."""
+"""Builds node statuses and cluster observations for the health tests."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def address(node_id: int, host: str = "127.0.0.1") -> NodeAddress:
 
 
 def answer(node_id: int, **changes: Any) -> dict[str, Any]:
-    """Of one of five nodes. `changes` replace its fields, or, where both are objects, fields of these. `machine` is
-    what its api process has under that name.
+    """Return the /status of one of five nodes. `changes` replace its fields, or are merged into those that are objects.
+    `machine` sets the field of that name in the api's part.
     """
     made = with_members(status(node_id), *(member(i) for i in range(5)))
     made["api"]["time_ms"] = NOW_MS
@@ -35,7 +35,7 @@ def answer(node_id: int, **changes: Any) -> dict[str, Any]:
 
 
 def observed(node_id: int, reply: dict[str, Any] | str, *, host: str = "127.0.0.1", **changes: Any) -> NodeObservation:
-    """`reply`: what it answers, or the reason why it does not."""
+    """Return a node's observation. `reply` is its /status, or the error message if it gave none."""
     where = address(node_id, host)
     if isinstance(reply, str):
         return NodeObservation(address=where, error=reply, **({"is_down": reply == REFUSED} | changes))
@@ -43,19 +43,19 @@ def observed(node_id: int, reply: dict[str, Any] | str, *, host: str = "127.0.0.
 
 
 def cluster(*nodes: NodeObservation, observer: Observer | None = None) -> ClusterObservation:
-    """Five nodes: `nodes`, and healthy ones in the place of those that are missing."""
+    """Return a cluster of five nodes: `nodes`, and healthy ones for the missing ids."""
     given = {one.address.id: one for one in nodes}
     whole = tuple(given.get(i) or observed(i, answer(i)) for i in range(max(5, len(given))))
     return ClusterObservation(whole, NOW_MS, observer or Observer())
 
 
 def findings_by_code(*nodes: NodeObservation, observer: Observer | None = None) -> dict[str, Finding]:
-    """By code: the first of each."""
+    """Evaluate the cluster, and return the first finding of each code."""
     return {finding.code: finding for finding in reversed(evaluate(cluster(*nodes, observer=observer)))}
 
 
 def disconnected_peers(node_id: int, *gone: int, ms: int = 205_000) -> list[dict[str, Any]]:
-    """`peers` of a node that has no connection to those that are gone."""
+    """Return the `peers` field of a node that is disconnected from the nodes in `gone`."""
     return [
         {"id": peer, "connected": peer not in gone, "disconnected_ms": ms if peer in gone else None}
         for peer in range(5)

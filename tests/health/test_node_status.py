@@ -1,4 +1,4 @@
-"""The monitor must stand whatever a node answers."""
+"""Tests that any /status can be parsed, whatever its fields contain."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import json
 import math
 from collections.abc import Iterator
 from dataclasses import asdict
+from functools import cached_property
 from typing import Any
 
 import pytest
+from pydantic import BaseModel
 
 from tests.monitor.fakes import member, process, status, with_members
 from vaultdb.health import node_status
@@ -34,12 +36,20 @@ ODD: list[Any] = [
 
 
 def places(value: Any) -> Iterator[tuple[str | int, ...]]:
-    """The path of every field, at any depth."""
+    """Yield the path of every field, at any depth."""
     items = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
     for key, inner in items:
         yield (key,)
         for path in places(inner):
             yield (key, *path)
+
+
+def public_values(value: Any) -> dict[str, Any]:
+    """Return the fields and computed properties of a model, for `json.dumps`."""
+    if not isinstance(value, BaseModel):
+        return asdict(value)
+    computed = [name for name, one in vars(type(value)).items() if isinstance(one, property | cached_property)]
+    return {name: getattr(value, name) for name in (*type(value).model_fields, *computed)}
 
 
 def test_a_healthy_answer_is_read_in_full() -> None:
@@ -69,7 +79,7 @@ def test_no_field_of_any_type_breaks_the_reading() -> None:
                 target = target[key]
             target[path[-1]] = odd
             read = parse_status(answer)
-            assert json.dumps(asdict(read), allow_nan=False, ensure_ascii=False).encode(), (path, odd)
+            assert json.dumps(read, default=public_values, allow_nan=False, ensure_ascii=False).encode(), (path, odd)
             assert len(read.processes) <= node_status.PROCESSES_MAX
             assert all(len(text) <= node_status.TEXT_CHARACTERS_MAX for text in (read.role or "", read.version or ""))
 

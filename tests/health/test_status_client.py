@@ -1,4 +1,4 @@
-"""One node asked over a real connection."""
+"""Tests of polling one node over a real connection."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import pytest
 
 from tests.monitor.fakes import FakeNode, configuration, status
 from vaultdb.health.evaluation import evaluate
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.observations import ClusterObservation
-from vaultdb.health.status_client import STATUS_BYTES_MAX, NoAnswer, StatusClient
+from vaultdb.health.status_client import STATUS_BYTES_MAX, StatusClient
 from vaultdb.runtime.clock import sleep_ms
 
 

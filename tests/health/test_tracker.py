@@ -1,4 +1,4 @@
-"""Findings from one judgment to the next, on a made-up clock."""
+"""Tests of tracking findings across evaluations, with a fake clock."""
 
 from __future__ import annotations
 

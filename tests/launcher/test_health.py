@@ -121,7 +121,7 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
     wrong = replace(config.nodes[0], id=7, name="other")
     start(wrong, membership([wrong]))
     seen = discovery.discover(config).nodes[0]
-    assert (seen.answer, seen.error) == (None, "other of the cluster 'local' answers at its address")
+    assert (seen.answer, str(seen.error)) == (None, "other of the cluster 'local' answers at its address")
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,8 @@ import pytest
 
 from tests.health.builders import answer
 from vaultdb.cluster import defaults, view
-from vaultdb.errors import ExitCode, Unavailable
+from vaultdb.errors import ExitCode
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.supervisor import status
 
 
@@ -34,7 +35,7 @@ def test_an_old_failure_counts_only_for_a_node_that_is_down(
     def fetch(*_: object) -> dict[str, object]:
         if state == "answers":
             return answer(1)
-        raise Unavailable("there is no report") from (ConnectionRefusedError() if state == "down" else None)
+        raise NoAnswer("there is no report", refused=state == "down", status=0 if state == "down" else 503)
 
     monkeypatch.setattr(view, "fetch", fetch)
-    assert view.probe_node(node).has_lost_data == (state == "down")
+    assert view.probe_node(node).observation.has_lost_data == (state == "down")

@@ -1,4 +1,4 @@
-"""Nodes that are only a /status over HTTP, and what such a status looks like."""
+"""Fake nodes that only serve /status over HTTP, and builders for such statuses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.runtime.histograms import Histogram
 
 
 def times(**milliseconds: Sequence[float]) -> dict[str, Any]:
-    """The histograms of a process that measured these durations, by name."""
+    """Return the `times` field of a process that has measured these durations."""
     histograms = {name: Histogram() for name in milliseconds}
     for name, several in milliseconds.items():
         for ms in several:
@@ -23,7 +23,7 @@ def times(**milliseconds: Sequence[float]) -> dict[str, Any]:
 
 
 def process(name: str, pid: int | None, **changes: Any) -> dict[str, Any]:
-    """One entry of `processes`."""
+    """Return one entry of `processes`."""
     return {
         "name": name,
         "pid": pid,
@@ -39,12 +39,12 @@ def process(name: str, pid: int | None, **changes: Any) -> dict[str, Any]:
 
 
 def link(peer: int, **changes: Any) -> dict[str, Any]:
-    """What a node says of its connection to another one."""
+    """Return one entry of `peers`, for a healthy connection."""
     return {"id": peer, "connected": True, "round_trip_ms": 0.4, "lost_percent": 0.0, "bad_ms": None} | changes
 
 
 def status(node_id: int, *, leader_id: int | None = 0, term: int = 3, nodes: int = 5, **changes: Any) -> dict[str, Any]:
-    """What a healthy member answers; `changes` replace top-level fields."""
+    """Return the /status of a healthy member. `changes` replace top-level fields."""
     leads = leader_id == node_id
     pid = 4000 + 10 * node_id
     return {
@@ -104,13 +104,13 @@ def status(node_id: int, *, leader_id: int | None = 0, term: int = 3, nodes: int
 
 
 def member(node_id: int, *, role: str = "voter", port: int | None = None) -> dict[str, Any]:
-    """One row of a membership; by default where the collector's tests have the nodes."""
+    """Return one row of a membership. The default ports are those of the collector's tests."""
     ports = {"http_port": port or 21_001 + node_id, "peer_port": 1 + 2 * node_id, "native_port": 2 + 2 * node_id}
     return {"id": node_id, "name": f"node{node_id}", "host": "127.0.0.1", **ports, "role": role}
 
 
 def with_members(answer: dict[str, Any], *members: dict[str, Any], index: int = 1) -> dict[str, Any]:
-    """A status that tells who belongs to the cluster, from the log entry at `index` on."""
+    """Return the status `answer` with a membership that was created by the log entry at `index`."""
     membership = {"index": index, "term": 1, "members": list(members)}
     return answer | {"consensus": answer["consensus"] | {"membership": membership}}
 
@@ -118,7 +118,7 @@ def with_members(answer: dict[str, Any], *members: dict[str, Any], index: int = 
 def configuration(
     http_ports: list[int], *, monitor_port: int = 11100, poll_ms: int = 1000, history_dir: str = ""
 ) -> Config:
-    """Nodes on loopback; only their HTTP ports are ever used."""
+    """Return a configuration of nodes on loopback. Only their HTTP ports are used."""
     nodes = tuple(
         NodeAddress(id=i, name=f"node{i}", host="127.0.0.1", http_port=port, peer_port=1 + 2 * i, native_port=2 + 2 * i)
         for i, port in enumerate(http_ports)
@@ -127,10 +127,10 @@ def configuration(
 
 
 class FakeNode:
-    """Serves `self.status` on a port of its own until `stop`; `start` serves again on the same port.
+    """Serves `self.status` on its own port until `stop`. `start` serves again on the same port.
 
-    `raw` answers instead of the status; `hang` leaves requests without an answer until it is cleared. `token`: who does
-    not show it is answered 401; empty: it wants none.
+    If `raw` is set, it is sent instead of the status. `hang` withholds responses until it is cleared. If `token` is
+    set, requests without it get 401.
     """
 
     def __init__(self, status: dict[str, Any]) -> None:
@@ -231,7 +231,7 @@ class FakeCluster:
             node.update(role="leader" if i == leader_id else "follower", leader_id=leader_id, term=term)
 
     def lose(self, *gone: int) -> None:
-        """These nodes die, and the others notice."""
+        """Stop these nodes, and mark them as disconnected in the statuses of the others."""
         for i in gone:
             self.nodes[i].stop()
         self._connect({i for i, node in enumerate(self.nodes) if node.is_running})
@@ -254,8 +254,8 @@ class FakeCluster:
             now = node.status
             now["api"]["writes_total"] += writes
             now["api"]["reads_total"] += reads
-            told = now["api"]["times"]["write_answered"]
-            told["counts"] = [before + more for before, more in zip(told["counts"], grown, strict=True)]
+            histogram = now["api"]["times"]["write_answered"]
+            histogram["counts"] = [before + more for before, more in zip(histogram["counts"], grown, strict=True)]
             for index in ("commit_index", "applied_index", "revision"):
                 now[index] += writes
             node.status = now

@@ -22,7 +22,7 @@ Message = MutableMapping[str, Any]
 
 
 class Reader:
-    """One request: what the application sent to it."""
+    """One request, with the messages that the application sent in response."""
 
     def __init__(self, app: MonitorApp, target: str, *, method: str = "GET", **headers: str) -> None:
         path, _, query = target.partition("?")

@@ -1,4 +1,4 @@
-"""The monitor's view of a scripted cluster, on a fake clock."""
+"""Tests of the collector with a scripted cluster and a fake clock."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PORTS = [21001, 21002, 21003, 21004, 21005]
 
 
 class Script:
-    """Five nodes that answer what the test says, one poll a second."""
+    """Five nodes with statuses set by the test, polled once a second."""
 
     def __init__(self, *, poll_ms: int = 1000) -> None:
         self.collector = Collector(configuration(PORTS, poll_ms=poll_ms))
@@ -42,7 +42,7 @@ class Script:
         self.answers[node_id] = answer | {"api": answer["api"] | changes}
 
     def tell(self, *members: dict[str, Any], index: int) -> None:
-        """Whoever answers has this membership in its log."""
+        """Make all nodes that answer report this membership."""
         for i, answer in self.answers.items():
             if isinstance(answer, dict):
                 self.answers[i] = with_members(answer, *members, index=index)
@@ -51,7 +51,7 @@ class Script:
         return [node["name"] for node in self.report()["nodes"]]
 
     def poll(self, rounds: int = 1, *, every_ms: int = 1000) -> list[str]:
-        """Rounds of polls; returns the texts of the events that they brought."""
+        """Run rounds of polls, and return the texts of the new events."""
         before = self.collector.version
         for _ in range(rounds):
             self.now_ms += every_ms

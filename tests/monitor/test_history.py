@@ -16,14 +16,14 @@ def one(at_ms: int) -> ChartSample:
 
 
 class Watch:
-    """Looks once a second, or as `every_ms` says."""
+    """Feeds a chart history once a second, or every `every_ms`."""
 
     def __init__(self) -> None:
         self.history = ChartHistory(1_000)
         self.now_ms = BEGIN_MS
 
     def see(self, ms: int, *, accepts: bool | None = True, every_ms: int = 1_000) -> None:
-        """The cluster is like this for so long."""
+        """Record this state of the cluster for the given time."""
         for _ in range(ms // every_ms):
             self.history.record_availability(self.now_ms, accepts=accepts)
             self.now_ms += every_ms

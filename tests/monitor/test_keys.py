@@ -1,4 +1,4 @@
-"""What the monitor passes on to the nodes for the page of the keys, and what it refuses."""
+"""Tests of which requests for keys the monitor forwards to the nodes, and which it refuses."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from monitor.collector import Collector
 from monitor.logins import LoginSessions
 from tests.monitor.fakes import FakeNode, configuration, status
 from tests.monitor.test_app import Message
+from vaultdb.client.node_http import Response
 from vaultdb.config import SecuritySettings
-from vaultdb.health.status_client import Answer, NodeClient
+from vaultdb.health.status_client import StatusClient
 from vaultdb.net import tokens
 
 VISITOR, OWN = "vault_visitor", "vault_own"
@@ -30,7 +31,7 @@ def node() -> Iterator[FakeNode]:
 
 
 class Visitor:
-    """Asks a monitor in memory. `tokens`: it has logged in with VISITOR."""
+    """Sends requests to an in-memory monitor. With `tokens`, it has logged in with VISITOR."""
 
     def __init__(self, *ports: int, has_login: bool = True, writes: bool = False, address: str = "127.0.0.1") -> None:
         self._address = address
@@ -165,10 +166,10 @@ def test_a_ttl_is_told_or_the_key_is_not_shown(node: FakeNode, monkeypatch: pyte
     """Promise: no change takes the ttl of a key away. Planted bug: one that is not known looks like none."""
     told = b'{"consensus": {"log_time_ms": 1000}}'
 
-    async def ask(_client: NodeClient, _method: str, target: str, *_: object, **__: object) -> Answer:
-        return Answer(200, {b"vaultdb-expires-at": b"1250"}, told if target == "/status" else b"1")
+    async def request(_client: StatusClient, _method: str, target: str, *_: object, **__: object) -> Response:
+        return Response(200, {"vaultdb-expires-at": "1250"}, told if target == "/status" else b"1")
 
-    monkeypatch.setattr(NodeClient, "ask", ask)
+    monkeypatch.setattr(StatusClient, "request", request)
     assert Visitor(node.port).ask("GET", "/api/key?key=a")[1]["vaultdb-ttl-ms"] == "250"
     told = b'{"consensus": null}'
     assert Visitor(node.port).ask("GET", "/api/key?key=a")[0] == 503

@@ -1,4 +1,4 @@
-"""The page of a cluster that wants tokens."""
+"""Tests of login sessions, for a cluster that requires tokens."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 
 class Page:
-    """The application, with the nodes' word on tokens."""
+    """The application, with a fake for the nodes' token check."""
 
     def __init__(self, *, has_tls: bool = False) -> None:
         self.valid: dict[str, bool | None] = {"vault_good": True}

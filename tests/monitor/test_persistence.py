@@ -1,4 +1,4 @@
-"""A monitor that is started again goes on where the last one ended."""
+"""Tests that a restarted monitor continues where the previous one stopped."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DOWN = "node3 is down"
 
 
 class Lives(Script):
-    """A scripted cluster, and one monitor after the other that watches it. The store's clock is the script's."""
+    """A scripted cluster, watched by one monitor after another. The store uses the script's clock."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         super().__init__()
@@ -33,7 +33,7 @@ class Lives(Script):
         self.memory = StatePersister(self.store, self.collector, self.wall_ms)
 
     def watch(self, rounds: int) -> list[str]:
-        """The texts of the new events."""
+        """Poll the cluster, and return the texts of the new events."""
         known = {event.number for event in self.collector.events.since(0)}
         for _ in range(rounds):
             self.poll()

@@ -1,4 +1,4 @@
-"""Maintenance: who is not told what, for how long, and who may say so."""
+"""Tests of silences: which alerts they suppress, for how long, and who may set them."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_a_silence_ends_in_time_and_outlives_the_monitor(store: MonitorStore, tm
 
 
 class Door:
-    """/api/silences of a monitor whose only node is `node`."""
+    """Sends requests to /api/silences of a monitor whose only node is `node`."""
 
     def __init__(self, store: MonitorStore, node: FakeNode, *, root: str = "") -> None:
         config = configuration([node.port])

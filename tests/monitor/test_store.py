@@ -30,7 +30,7 @@ for number in range(1_000_000):
 
 
 class Stores:
-    """One after the other on the same file."""
+    """Opens one store after another on the same file."""
 
     def __init__(self, directory: Path) -> None:
         self.file = directory / "history.sqlite"

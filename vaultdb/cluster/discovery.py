@@ -23,6 +23,7 @@ from vaultdb.cluster.joining import ADDRESS_FIELDS, JoinedIdentity
 from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ConfigInvalid, IoFailed, WrongIdentity
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.net import hosts
 from vaultdb.supervisor import status
 
@@ -125,7 +126,7 @@ def _verify_identity(observed: ProbedNode) -> ProbedNode:
     if cluster == node.config.cluster.name and answer.get("id", node.id) == node.id:
         return observed
     return replace(
-        observed, answer=None, error=f"{answer.get('node')} of the cluster {cluster!r} answers at its address"
+        observed, answer=None, error=NoAnswer(f"{answer.get('node')} of the cluster {cluster!r} answers at its address")
     )
 
 

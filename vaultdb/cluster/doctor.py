@@ -14,7 +14,6 @@ import resource
 import shlex
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import replace
 from enum import StrEnum
 from pathlib import Path
 from statistics import median
@@ -305,21 +304,18 @@ def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
     typical_ms, free_bytes = sync_ms(directory), disks.free_bytes(directory)
     reported = None if view is None else view.status
     reported = reported or parse_status({"node": node.name})
-    machine = reported.machine
     ends_ms = fault = None
     with contextlib.suppress(ConfigInvalid):  # `_startup_checks` has reported that
         if (certificates := certificates_of(node.config.security, node.name)) is not None:
             ends_ms, fault = certificates.validity()
-    machine = replace(machine, certificate_ends_ms=ends_ms, certificate_fault=fault)
-    status = replace(
-        reported,
-        time_ms=now_ms,
-        sync=SyncLatency(typical_ms, now_ms if typical_ms >= SLOW_MS else None),
-        disk_free_bytes=free_bytes,
-        disk_full=free_bytes < node.config.disk.reserve_bytes,
-        machine=machine,
-    )
-    return NodeObservation(address=node.me, status=status)
+    measured = {
+        "time_ms": now_ms,
+        "sync": SyncLatency(typical_ms=typical_ms, since_ms=now_ms if typical_ms >= SLOW_MS else None),
+        "disk_free_bytes": free_bytes,
+        "disk_full": free_bytes < node.config.disk.reserve_bytes,
+        "machine": reported.machine.model_copy(update={"certificate_ends_ms": ends_ms, "certificate_fault": fault}),
+    }
+    return NodeObservation(address=node.me, status=reported.model_copy(update=measured))
 
 
 def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator[tuple[tuple[str, ...], DoctorCheck]]:

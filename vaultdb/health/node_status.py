@@ -1,14 +1,34 @@
-"""A node's /status as checked values.
+"""Parses a node's /status into pydantic models, keeping only the fields that health checks and the monitor use.
 
-Whatever is missing, null or of a wrong type becomes None: the judge must stand any answer, also of other releases.
+Parsing is lenient, because the status may come from another release or from a node with a process down. A field that
+is missing, null or invalid gets its default. An object that lacks a required field is dropped as a whole.
 """
 
 from __future__ import annotations
 
 import signal
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any
+import threading
+from copy import copy
+from functools import cached_property
+from typing import Annotated, Any, TypeVar
+
+from pydantic import (
+    AliasPath,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    GetPydanticSchema,
+    OnErrorOmit,
+    StrictBool,
+    StrictInt,
+    ValidationError,
+    ValidationInfo,
+    ValidatorFunctionWrapHandler,
+    field_validator,
+    model_validator,
+)
+from pydantic_core import PydanticUseDefault, core_schema
 
 from vaultdb.config import NodeAddress, node_address
 from vaultdb.errors import ConfigInvalid, ExitCode
@@ -18,323 +38,116 @@ from vaultdb.runtime.service import Container, Service, SystemdUnit
 LEADER = "leader"
 FOLLOWER = "follower"
 LEARNER = "learner"
+
 MEMBERS_MAX = 64
-"""A membership with more is not believed."""
+"""A membership with more members is ignored. Other lists of objects, except the processes, are cut to this length."""
 PROCESSES_MAX = 16
-"""Of the elements of any other list."""
+"""The list of processes and lists of texts are cut to this length."""
 TEXT_CHARACTERS_MAX = 500
-"""Of a text that a node sends: names, versions, reasons."""
-REFUSAL_FIELDS = ("rebuild", "awaits_cluster", "lost_data")
-"""A node that cannot check tokens refuses /status, but reports the reason in these fields."""
+"""Names, versions and error messages from a node are cut to this length."""
 _WORDS_MAX = 128
-_READS = "reads"
-"""Among what is degraded: `not_ready_reason` says more."""
+_ADDRESS_FIELDS = ("id", "name", "host", "http_port", "peer_port", "native_port")
+_FIRST_USE = threading.Lock()
+"""Validators are built on first use, which saves 30 ms in commands that parse no status. That is not thread-safe."""
 
 
-@dataclass(frozen=True, slots=True)
-class ProcessInfo:
-    """One process of a node, as its supervisor sees it."""
+# The field types.
 
-    name: str
-    pid: int | None
-    create_time: float | None
-    state: str | None
-    uptime_s: float | None
-    restarts: int | None
-    last_exit: str | None
-    """In words; None when it never ended."""
-    memory_bytes: int | None
-    """Proportional set size where known, else resident set size."""
-    cpu_percent: float | None
-    exit_reason: str | None = None
-    """Why it ended, in its own words or those of its supervisor."""
+
+def _clean_text(value: object) -> str:
+    """Shorten a non-empty string, and replace lone surrogates, which JSON allows but UTF-8 does not."""
+    if not isinstance(value, str) or not value:
+        raise ValueError("must be a non-empty string")
+    return value[:TEXT_CHARACTERS_MAX].encode(errors="replace").decode()
+
+
+def _first(limit: int) -> BeforeValidator:
+    return BeforeValidator(lambda value: value[:limit] if isinstance(value, list) else None)
+
+
+def _at(path: str, default: object = None) -> Any:
+    """Declare a field whose value is at the dotted `path` of the JSON object."""
+    return Field(default, validation_alias=AliasPath(*path.split(".")))
+
+
+def _schema(schema: core_schema.CoreSchema) -> GetPydanticSchema:
+    """Give a type a ready-made schema. That is quicker to build than constraints, which are merged for each field."""
+    return GetPydanticSchema(lambda _type, _handler: copy(schema))
+
+
+_NUMBER = core_schema.float_schema(strict=True, ge=0, lt=1e18, allow_inf_nan=False)
+_COUNT = core_schema.union_schema(
+    [core_schema.int_schema(strict=True, ge=0, lt=10**18), core_schema.no_info_after_validator_function(int, _NUMBER)],
+    mode="left_to_right",
+)
+
+T = TypeVar("T")
+Number = Annotated[float, _schema(_NUMBER)]
+Count = Annotated[int, _schema(_COUNT)]
+CountOrZero = Annotated[int, _schema(core_schema.with_default_schema(_COUNT, default=0, on_error="default"))]
+Text = Annotated[str, _schema(core_schema.no_info_plain_validator_function(_clean_text))]
+Rows = Annotated[tuple[OnErrorOmit[T], ...], _first(MEMBERS_MAX)]
+"""A list whose invalid elements are skipped."""
+FewRows = Annotated[tuple[OnErrorOmit[T], ...], _first(PROCESSES_MAX)]
+
+
+class _Lenient(BaseModel):
+    """The base of all models here: an invalid value is replaced by the field's default, if it has one."""
+
+    model_config = ConfigDict(frozen=True, defer_build=True)
+
+    @field_validator("*", mode="wrap")
+    @classmethod
+    def _use_default(cls, value: object, validate: ValidatorFunctionWrapHandler, info: ValidationInfo) -> object:
+        try:
+            return validate(value)
+        except ValidationError:
+            if cls.model_fields[str(info.field_name)].is_required():
+                raise
+            raise PydanticUseDefault from None
+
+
+# The parts of a status.
+
+
+class ProcessInfo(_Lenient):
+    """One process of a node, as its supervisor reports it."""
+
+    name: Text = "unnamed"
+    pid: Count | None = None
+    create_time: Number | None = None
+    state: Text | None = None
+    uptime_s: Number | None = None
+    restarts: Count | None = None
+    pss_bytes: Count | None = None
+    rss_bytes: Count | None = None
+    cpu_percent: Number | None = None
+    exit_status: StrictInt | Text | None = _at("last_exit")
+    """The last exit code, a negated signal number, or a description. None if the process has never exited."""
+    exit_reason: Text | None = _at("last_words")
+    """The error message of the last exit, from the process itself or from its supervisor."""
 
     @property
     def identity(self) -> tuple[int | None, float | None]:
-        """A pid alone may be reused."""
+        """The pid and the creation time, because a pid alone may be reused."""
         return self.pid, self.create_time
 
-
-@dataclass(frozen=True, slots=True)
-class MemberInfo:
-    address: NodeAddress
-    role: str
-    """voter, learner, or on the way: joining, leaving."""
+    @property
+    def memory_bytes(self) -> int | None:
+        """The proportional set size if it is known, and otherwise the resident set size."""
+        return self.rss_bytes if self.pss_bytes is None else self.pss_bytes
 
     @property
-    def votes(self) -> bool:
-        return self.role != LEARNER
-
-
-@dataclass(frozen=True, slots=True)
-class MembershipInfo:
-    """The members of the cluster, as one node's log has them."""
-
-    index: int
-    """Of its entry: a larger one is newer."""
-    members: tuple[MemberInfo, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class PeerLink:
-    """Another member, as a node's consensus process sees it."""
-
-    id: int
-    connected: bool
-    disconnected_ms: int | None
-    """For how long there has been no connection."""
-    round_trip_ms: float | None
-    lost_percent: float | None
-    """Of the packets that the node has sent there lately, those that it had to send again."""
-    bad_ms: int | None
-    """For how long the link has been slow or losing packets; None: it is well."""
-
-
-@dataclass(frozen=True, slots=True)
-class SyncLatency:
-    """How long the disk of the log takes for a sync."""
-
-    typical_ms: float
-    since_ms: int | None
-    """Since when that is slow, by the node's wall clock; None: it is not."""
-
-
-@dataclass(frozen=True, slots=True)
-class StartCounts:
-    """Of a node, as its supervisor counts them."""
-
-    last_hour: int
-    last_end: str | None
-    """How it last ended."""
-
-
-@dataclass(frozen=True, slots=True)
-class TokenExpiry:
-    """Something that is valid until a time."""
-
-    name: str
-    ends_ms: int
-
-
-@dataclass(frozen=True, slots=True)
-class BackupInfo:
-    """The directory of backups, as a node sees it."""
-
-    directory: str
-    created_ms: int
-    """When the newest verified one was made; 0: there is none."""
-    age_max_ms: int
-    fault: str
-    """Why the directory cannot be read."""
-
-
-@dataclass(frozen=True, slots=True)
-class MachineInfo:
-    """The machine, as the node's api process observes it."""
-
-    full_in_s: float | None
-    """When its disk will be full, if it goes on as lately; None: it is not filling."""
-    slow_writes: tuple[float, int] | None
-    """How many ms the slowest hundredth of the writes takes at least, and since when, if that is too long."""
-    certificate_ends_ms: int | None
-    certificate_fault: str | None
-    """Why callers do not accept it."""
-    tokens: tuple[TokenExpiry, ...]
-    """Those that end soon."""
-    backups: BackupInfo | None
-    """None: it does not know of any, nor where to look."""
-
-
-@dataclass(frozen=True, slots=True)
-class NodeStatus:
-    """One node's answer about itself."""
-
-    id: int | None
-    node: str | None
-    cluster: str | None
-    version: str | None
-    role: str | None
-    term: int | None
-    commit_index: int | None
-    applied_index: int | None
-    revision: int | None
-    leader_id: int | None
-    not_ready_reason: str | None
-    """Why the node does not serve, in its own words; None: it does."""
-    not_ready_ms: int
-    """For how long it has not."""
-    degraded: tuple[str, ...]
-    """Parts that are missing or in trouble."""
-    consensus_serves: bool
-    admitted: bool
-    """False while the others ignore it."""
-    notice: str | None
-    """Why they do."""
-    has_lost_data: bool
-    """They do because its directory was wiped or replaced by an old copy."""
-    awaits_cluster: bool
-    """It has no data and is no member yet."""
-    received_percent: int | None
-    """Of the snapshot that it is receiving."""
-    address_faults: tuple[str, ...]
-    """A sentence for each wrong address that it knows of."""
-    disk_free_bytes: int | None
-    disk_full: bool
-    sync: SyncLatency | None
-    starts: StartCounts | None
-    machine: MachineInfo
-    time_ms: int | None
-    """Its wall clock."""
-    last_index: int | None
-    stable_index: int | None
-    peers: tuple[PeerLink, ...]
-    membership: MembershipInfo | None
-    """None when it did not say, or said what makes no sense."""
-    membership_index: int
-    """Of the log entry that made the membership; a larger one is newer."""
-    voters: tuple[int, ...]
-    """Members with a vote; empty when it did not say."""
-    cluster_id: str | None
-    """Of the cluster that it belongs to."""
-    foreign: tuple[tuple[int, str], ...]
-    """Nodes that speak to it and belong to another cluster of the same name: id and cluster id."""
-    state_hashes: tuple[tuple[int, str], ...]
-    """Of its data, each at a log index, the oldest first."""
-    flushed_index: int | None
-    keys_estimate: int | None
-    keys_exact: bool
-    """The estimate is none."""
-    cache_hits: int | None
-    """In the caches of the api and of storage."""
-    cache_misses: int | None
-    api_incarnation: int | str | None
-    writes_total: int | None
-    reads_total: int | None
-    errors_total: int | None
-    """HTTP requests that failed, or whose outcome nobody knows."""
-    refusals_total: int | None
-    """HTTP requests that the node had to turn away, although nothing was wrong with them."""
-    histograms: Mapping[str, tuple[int, ...]]
-    """How long things took, by name: counts in the buckets of vaultdb.runtime.histograms."""
-    connections: int | None
-    processes: tuple[ProcessInfo, ...]
-    service: Service | None
-    """How it is run, or None if its release does not report that."""
-
-    @property
-    def leads(self) -> bool:
-        return self.role == LEADER
-
-    @property
-    def peers_connected(self) -> tuple[int, ...]:
-        return tuple(peer.id for peer in self.peers if peer.connected)
-
-
-def parse_status(raw: object) -> NodeStatus:
-    """Raises ValueError when `raw` is not a JSON object with at least one field of a status."""
-    if not isinstance(raw, dict) or not ({"role", "term", "node", "consensus"} & raw.keys()):
-        raise ValueError("the answer is not a node's status")
-    consensus, storage, api = (_object(raw.get(part)) for part in ("consensus", "storage", "api"))
-    cache = _object(storage.get("cache"))
-    hits = _count(cache.get("hits"))
-    degraded = raw.get("degraded")
-    incarnation = api.get("incarnation")
-    membership = _object(consensus.get("membership"))
-    outcomes = _object(api.get("requests_total"))
-    return NodeStatus(
-        id=_count(raw.get("id")),
-        node=_text(raw.get("node")),
-        cluster=_text(raw.get("cluster")),
-        version=_text(raw.get("version")),
-        role=_text(raw.get("role")),
-        term=_count(raw.get("term")),
-        commit_index=_count(raw.get("commit_index")),
-        applied_index=_count(raw.get("applied_index")),
-        revision=_count(raw.get("revision")),
-        leader_id=_count(raw.get("leader_id")),
-        not_ready_reason=_unready(raw),
-        not_ready_ms=_count(raw.get("not_ready_ms")) or 0,
-        degraded=tuple(text for item in _list(degraded) if (text := _text(item)) and text != _READS),
-        consensus_serves=bool(consensus),
-        admitted=consensus.get("admitted") is not False,
-        notice=_text(consensus.get("notice")),
-        has_lost_data=consensus.get("lost_data") is True,
-        awaits_cluster=bool(consensus.get("awaited_cluster_id")),
-        received_percent=_received_percent(consensus.get("transfers")),
-        address_faults=tuple(text for item in _list(consensus.get("address_faults")) if (text := _text(item))),
-        disk_free_bytes=_count(consensus.get("disk_free_bytes")),
-        disk_full=consensus.get("disk_full") is True,
-        sync=_sync(consensus.get("sync")),
-        starts=_starts(raw.get("starts")),
-        machine=_machine(_object(api.get("machine"))),
-        time_ms=_count(api.get("time_ms")),
-        last_index=_count(consensus.get("last_index")),
-        stable_index=_count(consensus.get("stable_index")),
-        peers=_peers(consensus.get("peers")),
-        membership=_membership(membership),
-        membership_index=_count(membership.get("index")) or 0,
-        voters=_voters(membership.get("members")),
-        cluster_id=_text(membership.get("cluster_id")),
-        foreign=_foreign(consensus.get("foreign")),
-        state_hashes=_state_hashes(storage.get("state_hashes")),
-        flushed_index=_count(storage.get("flushed_index")),
-        keys_estimate=_count(storage.get("keys_estimate")),
-        keys_exact=storage.get("keys_exact") is True,
-        cache_hits=None if hits is None else hits + (_count(api.get("cached_reads")) or 0),
-        cache_misses=_count(cache.get("misses")),
-        api_incarnation=incarnation if isinstance(incarnation, int) else _text(incarnation),
-        writes_total=_count(api.get("writes_total")),
-        reads_total=_count(api.get("reads_total")),
-        errors_total=_sum(outcomes.get("failed"), outcomes.get("unknown")),
-        refusals_total=_count(api.get("unserved_total")),
-        histograms=_times(consensus) | _times(storage) | _times(api),
-        connections=_count(api.get("connections")),
-        processes=tuple(parse_process(item) for item in _list(raw.get("processes")) if isinstance(item, dict)),
-        service=parse_service(raw.get("service")),
-    )
-
-
-def parse_service(raw: object) -> Service | None:
-    """Read what `Service.record` returns."""
-    fields = _object(raw)
-    program, options = _words(fields.get("program")), _words(fields.get("options"))
-    if not program or options is None:
-        return None
-    unit, container, ids = _object(fields.get("unit")), _object(fields.get("container")), fields.get("node_ids")
-    unit_name = _text(unit.get("name"))
-    return Service(
-        is_launched=fields.get("launcher") is True,
-        unit=None if unit_name is None else SystemdUnit(unit_name, unit.get("user") is True),
-        container=Container(*(_text(container.get(name)) or "" for name in Container._fields)) if container else None,
-        program=program,
-        options=options,
-        node_ids=tuple(one for one in ids[:MEMBERS_MAX] if isinstance(one, int)) if isinstance(ids, list) else (),
-    )
-
-
-def _words(raw: object) -> tuple[str, ...] | None:
-    """Return the words of a command line, or None unless all of them are intact."""
-    is_intact = isinstance(raw, list) and len(raw) <= _WORDS_MAX and all(word and _text(word) == word for word in raw)
-    return tuple(raw) if isinstance(raw, list) and is_intact else None
-
-
-def _unready(raw: dict[str, Any]) -> str | None:
-    """Programs that do not say whether they serve are judged by their processes, and by whether they know a leader."""
-    if raw.get("ready") is True:
-        return None
-    if raw.get("ready") is False:
-        return _text(raw.get("not_ready_reason")) or "it does not say why"
-    silent = [text for item in _list(raw.get("degraded")) if (text := _text(item)) and text not in (_READS, "disk")]
-    if silent:
-        return f"the {silent[0]} process of this node does not answer"
-    knows_leader = _count(raw.get("leader_id")) is not None or raw.get("leader") is not None
-    return None if knows_leader else "no leader is known"
+    def last_exit(self) -> str | None:
+        """A description of the last exit and its reason, or None if the process has never exited."""
+        status = describe_exit(self.exit_status)
+        return f"{status}: {self.exit_reason}" if status and self.exit_reason else status
 
 
 def describe_exit(last_exit: object) -> str | None:
-    """`last_exit` is an exit code, a negative signal number, or already words."""
+    """Describe an exit code or a negated signal number. A string is already a description; anything else is None."""
     if isinstance(last_exit, str):
-        return _text(last_exit)
+        return last_exit
     if isinstance(last_exit, bool) or not isinstance(last_exit, int):
         return None
     if last_exit < 0:
@@ -349,165 +162,329 @@ def describe_exit(last_exit: object) -> str | None:
     return f"exit code {last_exit}, {meaning}"
 
 
-def parse_process(raw: dict[str, Any]) -> ProcessInfo:
-    pss, last_words = _count(raw.get("pss_bytes")), _text(raw.get("last_words"))
-    last_exit = describe_exit(raw.get("last_exit"))
-    return ProcessInfo(
-        name=_text(raw.get("name")) or "unnamed",
-        pid=_count(raw.get("pid")),
-        create_time=_number(raw.get("create_time")),
-        state=_text(raw.get("state")),
-        uptime_s=_number(raw.get("uptime_s")),
-        restarts=_count(raw.get("restarts")),
-        last_exit=f"{last_exit}: {last_words}" if last_exit and last_words else last_exit,
-        memory_bytes=_count(raw.get("rss_bytes")) if pss is None else pss,
-        cpu_percent=_number(raw.get("cpu_percent")),
-        exit_reason=last_words,
-    )
+class MemberInfo(_Lenient):
+    """A member of the cluster whose address is valid by the rules of the configuration."""
+
+    address: Annotated[NodeAddress, _schema(core_schema.is_instance_schema(NodeAddress))]
+    role: Text = ""
+    """The role: "voter" or "learner", or "joining" or "leaving" during a membership change."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _parse_address(cls, row: object) -> object:
+        if not isinstance(row, dict):
+            return row
+        try:
+            return row | {"address": node_address({name: row.get(name) for name in _ADDRESS_FIELDS}, "a member")}
+        except ConfigInvalid as error:
+            raise ValueError("has no valid address") from error
+
+    @property
+    def votes(self) -> bool:
+        return self.role != LEARNER
 
 
-def rebuild_processes(refusal: object) -> list[dict[str, Any]]:
-    """The process that rebuilds a node, as `parse_process` takes it, if the node names it when it refuses its status. A
-    node without data does that, because it cannot check tokens.
-    """
-    words = refusal.get("rebuild") if isinstance(refusal, dict) else None
-    return [{"name": "rebuild", "last_words": words}] if isinstance(words, str) else []
+class MembershipInfo(_Lenient):
+    """The members according to one node's log. One invalid member invalidates it all, so that none seems removed."""
+
+    index: Count
+    """The index of the log entry that created this membership. A higher one is newer."""
+    members: Annotated[tuple[MemberInfo, ...], Field(min_length=1, max_length=MEMBERS_MAX), _first(MEMBERS_MAX + 1)]
 
 
-def _rows(value: object) -> list[dict[str, Any]]:
-    """About members."""
-    return [row for row in value[:MEMBERS_MAX] if isinstance(row, dict)] if isinstance(value, list) else []
+class MemberRole(_Lenient):
+    """A member's id and role, which are known even while its address is not."""
+
+    id: Count
+    role: Text = ""
 
 
-def _peers(raw: object) -> tuple[PeerLink, ...]:
-    return tuple(
-        PeerLink(
-            peer,
-            row.get("connected") is True,
-            _count(row.get("disconnected_ms")),
-            _number(row.get("round_trip_ms")),
-            _number(row.get("lost_percent")),
-            _count(row.get("bad_ms")),
+class PeerLink(_Lenient):
+    """The connection from a node's consensus process to another member."""
+
+    id: Count
+    connected: StrictBool = False
+    disconnected_ms: Count | None = None
+    """How long there has been no connection."""
+    round_trip_ms: Number | None = None
+    lost_percent: Number | None = None
+    """The percentage of recent packets that the node had to retransmit."""
+    bad_ms: Count | None = None
+    """How long the link has been slow or lossy, or None if it is healthy."""
+
+
+class ForeignNode(_Lenient):
+    """A node that has contacted this one, but belongs to another cluster of the same name."""
+
+    id: Count
+    cluster_id: Text
+
+
+class SnapshotTransfer(_Lenient):
+    """A snapshot that the node is sending or receiving."""
+
+    role: Text = ""
+    bytes_done: Count = 0
+    bytes_total: Count = 0
+
+
+class StateHash(_Lenient):
+    """A hash of the node's data at one log index."""
+
+    applied_index: Count
+    digest: Text
+
+
+class SyncLatency(_Lenient):
+    """How long a sync of the log's disk takes."""
+
+    typical_ms: Number
+    since_ms: Count | None = None
+    """When syncs became slow, by the node's wall clock, or None if they are not slow."""
+
+
+class StartCounts(_Lenient):
+    """How often the node was started in the last hour, and how its previous run ended."""
+
+    last_hour: Count
+    last_end: Text | None = None
+
+
+class SlowWrites(_Lenient):
+    """A p99 write latency that is too high, and when it became so, by the node's wall clock."""
+
+    p99_ms: Number
+    since_ms: Count
+
+
+class TokenExpiry(_Lenient):
+    """A token that expires soon."""
+
+    name: Text
+    ends_ms: Count
+
+
+class BackupInfo(_Lenient):
+    """The state of the backup directory, as a node sees it."""
+
+    directory: Text = _at("dir", ...)
+    created_ms: Count
+    """When the newest verified backup was made, or 0 if there is none."""
+    age_max_ms: Count
+    fault: Text = ""
+    """The reason why the directory cannot be read, or empty."""
+
+
+class MachineInfo(_Lenient):
+    """What the node's api process has observed about its disk, write latency, certificate, tokens and backups."""
+
+    full_in_s: Number | None = _at("disk_full_in_s")
+    """The time until the disk is full at the recent rate, or None if it is not filling up."""
+    slow_writes: SlowWrites | None = _at("writes")
+    certificate_ends_ms: Count | None = _at("certificate.ends_ms")
+    certificate_fault: Text | None = _at("certificate.fault")
+    """The reason why clients will reject the certificate, or None if it is valid."""
+    tokens: Rows[TokenExpiry] = ()
+    backups: BackupInfo | None = _at("backup")
+    """None if the node knows of no backup directory."""
+
+
+class _Histogram(_Lenient):
+    counts: Annotated[tuple[CountOrZero, ...], Field(min_length=len(BOUNDS_US) + 1, max_length=len(BOUNDS_US) + 1)]
+
+
+def _unchanged(word: object) -> object:
+    """Reject a word of a command line that `Text` would change, because the command would then be wrong."""
+    return word if _clean_text(word) == word else None
+
+
+_Words = Annotated[tuple[Annotated[Text, BeforeValidator(_unchanged)], ...], Field(max_length=_WORDS_MAX)]
+
+
+class _ServiceRecord(_Lenient):
+    """The JSON form of a `Service`."""
+
+    program: Annotated[_Words, Field(min_length=1)]
+    options: _Words
+    launcher: StrictBool = False
+    unit_name: Text | None = _at("unit.name")
+    is_user_unit: StrictBool = _at("unit.user", False)
+    container: dict[str, Any] | None = None
+    engine: Text = _at("container.engine", "")
+    container_name: Text = _at("container.name", "")
+    namespace: Text = _at("container.namespace", "")
+    node_ids: Rows[StrictInt] = ()
+
+    def to_service(self) -> Service:
+        return Service(
+            is_launched=self.launcher,
+            unit=None if self.unit_name is None else SystemdUnit(self.unit_name, self.is_user_unit),
+            container=Container(self.engine, self.container_name, self.namespace) if self.container else None,
+            program=self.program,
+            options=self.options,
+            node_ids=self.node_ids,
         )
-        for row in _rows(raw)
-        if (peer := _count(row.get("id"))) is not None
+
+
+# The status.
+
+
+class NodeStatus(_Lenient):
+    """What one node reports about itself. The fields of a process that is down have their defaults."""
+
+    id: Count | None = None
+    node: Text | None = None
+    cluster: Text | None = None
+    version: Text | None = None
+    role: Text | None = None
+    term: Count | None = None
+    commit_index: Count | None = None
+    applied_index: Count | None = None
+    revision: Count | None = None
+    leader_id: Count | None = None
+    names_leader: Annotated[bool, BeforeValidator(lambda leader: leader is not None)] = _at("leader", False)
+    """True if the status names a leader in its field `leader`."""
+    ready: StrictBool | None = None
+    """None if the node's release does not report readiness. Use `not_ready_reason`, which works for all releases."""
+    reported_reason: Text | None = _at("not_ready_reason")
+    not_ready_ms: Count = 0
+    """How long the node has not been ready."""
+    reported_degraded: FewRows[Text] = _at("degraded", ())
+    starts: StartCounts | None = None
+    processes: FewRows[ProcessInfo] = ()
+    service_record: _ServiceRecord | None = _at("service")
+
+    consensus_serves: Annotated[bool, BeforeValidator(lambda part: isinstance(part, dict) and bool(part))] = _at(
+        "consensus", False
     )
+    """True if the consensus process has contributed its part of the status."""
+    admitted: StrictBool = _at("consensus.admitted", True)
+    """False while the other nodes ignore this one."""
+    notice: Text | None = _at("consensus.notice")
+    """The reason why the node is not admitted."""
+    has_lost_data: StrictBool = _at("consensus.lost_data", False)
+    """True if the node is not admitted because its data directory was wiped or replaced by an old copy."""
+    awaits_cluster: Annotated[bool, BeforeValidator(bool)] = _at("consensus.awaited_cluster_id", False)
+    """True if the node has no data, and waits to be added to a cluster that it has found."""
+    transfers: Rows[SnapshotTransfer] = _at("consensus.transfers", ())
+    address_faults: FewRows[Text] = _at("consensus.address_faults", ())
+    """An error message for each wrong address that the node knows of."""
+    disk_free_bytes: Count | None = _at("consensus.disk_free_bytes")
+    disk_full: StrictBool = _at("consensus.disk_full", False)
+    sync: SyncLatency | None = _at("consensus.sync")
+    last_index: Count | None = _at("consensus.last_index")
+    stable_index: Count | None = _at("consensus.stable_index")
+    peers: Rows[PeerLink] = _at("consensus.peers", ())
+    foreign: Rows[ForeignNode] = _at("consensus.foreign", ())
+    membership: MembershipInfo | None = _at("consensus.membership")
+    """None unless every member has a valid address. The next three fields are available regardless."""
+    membership_index: Count = _at("consensus.membership.index", 0)
+    member_roles: Rows[MemberRole] = _at("consensus.membership.members", ())
+    cluster_id: Text | None = _at("consensus.membership.cluster_id")
+    consensus_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("consensus.times")
+
+    state_hashes: Rows[StateHash] = _at("storage.state_hashes", ())
+    flushed_index: Count | None = _at("storage.flushed_index")
+    keys_estimate: Count | None = _at("storage.keys_estimate")
+    keys_exact: StrictBool = _at("storage.keys_exact", False)
+    """True if `keys_estimate` is an exact count."""
+    storage_cache_hits: Count | None = _at("storage.cache.hits")
+    cache_misses: Count | None = _at("storage.cache.misses")
+    storage_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("storage.times")
+
+    api_incarnation: StrictInt | Text | None = _at("api.incarnation")
+    """The instance id of the api process. Its counters start from zero whenever this changes."""
+    time_ms: Count | None = _at("api.time_ms")
+    """The node's wall clock."""
+    machine: MachineInfo = Field(default_factory=MachineInfo, validation_alias=AliasPath("api", "machine"))
+    connections: Count | None = _at("api.connections")
+    api_cache_hits: Count = _at("api.cached_reads", 0)
+    writes_total: Count | None = _at("api.writes_total")
+    reads_total: Count | None = _at("api.reads_total")
+    failed_total: Count | None = _at("api.requests_total.failed")
+    unknown_total: Count | None = _at("api.requests_total.unknown")
+    refusals_total: Count | None = _at("api.unserved_total")
+    """The number of valid HTTP requests that the node had to refuse."""
+    api_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("api.times")
+
+    @property
+    def leads(self) -> bool:
+        return self.role == LEADER
+
+    @property
+    def degraded(self) -> tuple[str, ...]:
+        """The parts that are missing or have a problem, except "reads", which `not_ready_reason` explains better."""
+        return tuple(part for part in self.reported_degraded if part != "reads")
+
+    @property
+    def not_ready_reason(self) -> str | None:
+        """The reason why the node cannot answer linearizable reads, or None if it is ready.
+
+        If its release does not report readiness, the node is ready when all processes answer and it knows a leader.
+        """
+        if self.ready is not None:
+            return None if self.ready else self.reported_reason or "it does not say why"
+        if missing := [part for part in self.degraded if part != "disk"]:
+            return f"the {missing[0]} process of this node does not answer"
+        return None if self.leader_id is not None or self.names_leader else "no leader is known"
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        return tuple(member.id for member in self.member_roles if member.role != LEARNER)
+
+    @property
+    def peers_connected(self) -> tuple[int, ...]:
+        return tuple(peer.id for peer in self.peers if peer.connected)
+
+    @property
+    def received_percent(self) -> int | None:
+        """How much of an incoming snapshot has arrived, or None if the node is not receiving one."""
+        incoming = next((transfer for transfer in self.transfers if transfer.role == "receiving"), None)
+        return None if incoming is None else 100 * incoming.bytes_done // max(1, incoming.bytes_total)
+
+    @property
+    def cache_hits(self) -> int | None:
+        """The hits in the caches of the api and storage processes together."""
+        return None if self.storage_cache_hits is None else self.storage_cache_hits + self.api_cache_hits
+
+    @property
+    def errors_total(self) -> int | None:
+        """The number of HTTP requests that failed, or whose outcome is unknown."""
+        counts = [count for count in (self.failed_total, self.unknown_total) if count is not None]
+        return sum(counts) if counts else None
+
+    @cached_property
+    def histograms(self) -> dict[str, tuple[int, ...]]:
+        """The latency histograms of all processes by name, as counts for the buckets in `BOUNDS_US`."""
+        parts = (self.consensus_times, self.storage_times, self.api_times)
+        return {name: histogram.counts for part in parts for name, histogram in (part or {}).items()}
+
+    @cached_property
+    def service(self) -> Service | None:
+        """How the node is run, or None if its release does not report that."""
+        return None if self.service_record is None else self.service_record.to_service()
 
 
-def _voters(raw: object) -> tuple[int, ...]:
-    ids = (_count(row.get("id")) for row in _rows(raw) if row.get("role") != LEARNER)
-    return tuple(member for member in ids if member is not None)
+def parse_status(raw: object) -> NodeStatus:
+    """Parse a decoded /status. Raises ValueError unless it is an object with at least one typical field."""
+    if not isinstance(raw, dict) or not ({"role", "term", "node", "consensus"} & raw.keys()):
+        raise ValueError("the answer is not a node's status")
+    with _FIRST_USE:
+        return NodeStatus.model_validate(raw)
 
 
-def _foreign(raw: object) -> tuple[tuple[int, str], ...]:
-    told = [(_count(row.get("id")), _text(row.get("cluster_id"))) for row in _rows(raw)]
-    return tuple((node, cluster) for node, cluster in told if node is not None and cluster)
+def parse_process(raw: dict[str, Any]) -> ProcessInfo:
+    """Parse one entry of `processes` in a status or in a supervisor's status file."""
+    with _FIRST_USE:
+        return ProcessInfo.model_validate(raw)
 
 
-def _state_hashes(raw: object) -> tuple[tuple[int, str], ...]:
-    told = [(_count(row.get("applied_index")), _text(row.get("digest"))) for row in _rows(raw)]
-    return tuple((index, digest) for index, digest in told if index is not None and digest)
-
-
-def _received_percent(transfers: object) -> int | None:
-    for transfer in _rows(transfers):
-        if transfer.get("role") == "receiving":
-            return 100 * (_count(transfer.get("bytes_done")) or 0) // max(1, _count(transfer.get("bytes_total")) or 1)
-    return None
-
-
-def _sync(raw: object) -> SyncLatency | None:
-    typical_ms = _number(_object(raw).get("typical_ms"))
-    return None if typical_ms is None else SyncLatency(typical_ms, _count(_object(raw).get("since_ms")))
-
-
-def _starts(raw: object) -> StartCounts | None:
-    last_hour = _count(_object(raw).get("last_hour"))
-    return None if last_hour is None else StartCounts(last_hour, _text(_object(raw).get("last_end")))
-
-
-def _membership(raw: object) -> MembershipInfo | None:
-    fields = _object(raw)
-    index, rows = _count(fields.get("index")), fields.get("members")
-    if index is None or not isinstance(rows, list) or not 1 <= len(rows) <= MEMBERS_MAX:
+def parse_service(raw: object) -> Service | None:
+    """Parse the JSON form of a `Service`, or return None if it is missing or has no valid command line."""
+    if raw is None:
         return None
-    members = [_member(row) for row in rows if isinstance(row, dict)]
-    known = tuple(member for member in members if member is not None)
-    return MembershipInfo(index, known) if len(known) == len(rows) else None
-
-
-def _member(row: dict[str, Any]) -> MemberInfo | None:
-    fields = {name: row.get(name) for name in ("id", "name", "host", "http_port", "peer_port", "native_port")}
     try:
-        return MemberInfo(node_address(fields, "a member"), _text(row.get("role")) or "")
-    except ConfigInvalid:
+        with _FIRST_USE:
+            return _ServiceRecord.model_validate(raw).to_service()
+    except ValidationError:
         return None
-
-
-def _machine(raw: dict[str, Any]) -> MachineInfo:
-    certificate, writes = _object(raw.get("certificate")), _object(raw.get("writes"))
-    p99_ms, since_ms = _number(writes.get("p99_ms")), _count(writes.get("since_ms"))
-    return MachineInfo(
-        full_in_s=_number(raw.get("disk_full_in_s")),
-        slow_writes=None if p99_ms is None or since_ms is None else (p99_ms, since_ms),
-        certificate_ends_ms=_count(certificate.get("ends_ms")),
-        certificate_fault=_text(certificate.get("fault")),
-        tokens=tuple(
-            TokenExpiry(name, ends_ms)
-            for row in _rows(raw.get("tokens"))
-            if (name := _text(row.get("name"))) and (ends_ms := _count(row.get("ends_ms"))) is not None
-        ),
-        backups=_backups(_object(raw.get("backup"))),
-    )
-
-
-def _backups(raw: dict[str, Any]) -> BackupInfo | None:
-    directory, created_ms, age_max_ms = (
-        _text(raw.get("dir")),
-        _count(raw.get("created_ms")),
-        _count(raw.get("age_max_ms")),
-    )
-    if directory is None or created_ms is None or age_max_ms is None:
-        return None
-    return BackupInfo(directory, created_ms, age_max_ms, _text(raw.get("fault")) or "")
-
-
-def _times(process: dict[str, Any]) -> dict[str, tuple[int, ...]]:
-    found = {}
-    for name, told in _object(process.get("times")).items():
-        counts = _object(told).get("counts")
-        if isinstance(counts, list) and len(counts) == len(BOUNDS_US) + 1:
-            found[name] = tuple(_count(count) or 0 for count in counts)
-    return found
-
-
-def _sum(*values: object) -> int | None:
-    known = [count for value in values if (count := _count(value)) is not None]
-    return sum(known) if known else None
-
-
-def _object(value: object) -> dict[str, Any]:
-    return value if isinstance(value, dict) else {}
-
-
-def _list(value: object) -> list[Any]:
-    return value[:PROCESSES_MAX] if isinstance(value, list) else []
-
-
-def _text(value: object) -> str | None:
-    """With a question mark for half a surrogate pair, which JSON may hold and UTF-8 may not."""
-    if not isinstance(value, str) or not value:
-        return None
-    return value[:TEXT_CHARACTERS_MAX].encode(errors="replace").decode()
-
-
-def _number(value: object) -> float | None:
-    """A finite number that is not negative; JSON of Python may hold NaN and Infinity."""
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1e18:
-        return None
-    return value
-
-
-def _count(value: object) -> int | None:
-    number = _number(value)
-    return None if number is None else int(number)

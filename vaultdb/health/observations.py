@@ -205,8 +205,8 @@ class ClusterObservation:
         for node_id, status in self.statuses.items():
             if status.cluster_id:
                 found.setdefault(status.cluster_id, set()).add(self.name_of(node_id))
-            for other, cluster_id in status.foreign:
-                found.setdefault(cluster_id, set()).add(self.name_of(other))
+            for other in status.foreign:
+                found.setdefault(other.cluster_id, set()).add(self.name_of(other.id))
         return {cluster_id: sorted(members) for cluster_id, members in sorted(found.items())}
 
     @property

@@ -1,4 +1,4 @@
-"""Does the cluster serve, and how far is it from not serving?"""
+"""Tests of the rules about quorum, leader and diverged data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Disks, links, clocks, certificates and tokens."""
+"""Tests of the rules about disks, links, clocks, certificates and tokens."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Does each node run, serve and keep up?"""
+"""Tests of the rules about nodes that are down, not ready or behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Receivers of alerts on loopback: what they were sent, and how they answer."""
+"""Fake alert receivers on loopback, which record what they get and answer as the test specifies."""
 
 from __future__ import annotations
 

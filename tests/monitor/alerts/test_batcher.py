@@ -1,4 +1,4 @@
-"""Which findings a receiver is told of, and how they are put together."""
+"""Tests of which findings a receiver is notified of, and how they are batched."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MILD = finding("receiving_snapshot", Severity.INFO)
 
 
 class Monitor:
-    """Judges every second. What it sends arrives, unless its receiver `is_away`."""
+    """Evaluates once a second. Its messages are delivered unless the receiver `is_away`."""
 
     directory = Path()
 
@@ -49,12 +49,12 @@ class Monitor:
         self.digest = AlertBatcher("production", self._severity, self.ledger)
 
     def restart(self, *found: Finding) -> None:
-        """As after SIGKILL: what was not sent is lost. The old monitor had told of these findings last."""
+        """Simulate a restart after SIGKILL, which loses unsent messages. The given findings were open before it."""
         self.store.close()
         self._begin(*found)
 
     def see(self, *found: Finding, seconds: int = 1) -> list[tuple[AlertEvent, list[str]]]:
-        """What is sent while this is found: the event and the codes of each message."""
+        """Report these findings for a while, and return the event and the codes of each message that is sent."""
         sent: list[AlertMessage] = []
         for _ in range(seconds):
             self.now_ms += 1_000

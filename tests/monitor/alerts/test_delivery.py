@@ -1,4 +1,4 @@
-"""Messages arrive although the receiver is away for a while, and the log has those that do not."""
+"""Tests that messages are delivered after a receiver's outage, and that lost ones are logged."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Receiver:
 
 
 class Clock:
-    """Time passes only while somebody sleeps."""
+    """A fake clock that only advances during a sleep."""
 
     def __init__(self) -> None:
         self.now_ms: float = NOW_MS

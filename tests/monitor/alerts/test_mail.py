@@ -33,7 +33,7 @@ Start = Callable[..., MailServer]
 
 
 def settings_for(server: MailServer, **settings: Any) -> MailSettings:
-    """Two people get it."""
+    """Return mail settings with two recipients."""
     plain: dict[str, Any] = {
         "to": ("a@example.com", "b@example.com"),
         "sender": "vaultdb@example.com",

@@ -1,4 +1,4 @@
-"""What services get over HTTP."""
+"""Tests of the HTTP requests that webhook receivers get."""
 
 from __future__ import annotations
 

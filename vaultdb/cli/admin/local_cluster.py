@@ -145,7 +145,9 @@ def _running_elsewhere(cluster: record.RunningCluster) -> list[str]:
     return [
         f"{one.node.name} ({one.node.me.http_address})"
         for one in seen
-        if one.node.name not in launched and one.supervisor is None and (one.answer is not None or one.refuses_status)
+        if one.node.name not in launched
+        and one.supervisor is None
+        and (one.answer is not None or one.observation.refuses_status)
     ]
 
 

@@ -76,7 +76,7 @@ def status(options: ClusterOptions, as_json: bool, patience_s: float | None) -> 
             click.echo(message)
         if cluster.config.exposure:
             click.echo(cluster.config.exposure)
-        if seen.serves or not any(node.rejects_token for node in seen.nodes):
+        if seen.serves or not any(node.observation.rejects_token for node in seen.nodes):
             click.echo(f"A leader ({leader}) and a quorum serve." if seen.serves else "The cluster does not serve.")
     sys.exit(0 if seen.serves and (patience_s is None or not found.faults) else 1)
 

@@ -61,8 +61,8 @@ def states_differ(cluster: ClusterObservation) -> Iterator[Finding]:
     """Report nodes whose state hashes differ, at the newest log index for which several nodes have a hash."""
     reported: dict[int, dict[str, list[str]]] = {}
     for node_id, status in cluster.statuses.items():
-        for index, digest in status.state_hashes:
-            reported.setdefault(index, {}).setdefault(digest, []).append(cluster.name_of(node_id))
+        for state in status.state_hashes:
+            reported.setdefault(state.applied_index, {}).setdefault(state.digest, []).append(cluster.name_of(node_id))
     compared = [index for index, states in reported.items() if sum(map(len, states.values())) > 1]
     if not compared or len(states := reported[max(compared)]) < 2:
         return

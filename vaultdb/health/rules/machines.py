@@ -56,15 +56,15 @@ def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
     """Report a high p99 write latency. The delay skips slow writes caused by an election, which leave the statistics
     after a minute.
     """
-    reported = None if node.status is None else node.status.machine.slow_writes
-    if reported is not None and cluster.now_ms - _to_observer_ms(node, reported[1]) >= SLOW_WRITES_MS:
+    slow = None if node.status is None else node.status.machine.slow_writes
+    if slow is not None and cluster.now_ms - _to_observer_ms(node, slow.since_ms) >= SLOW_WRITES_MS:
         yield Finding(
             code=SLOW_WRITES,
             severity=Severity.WARNING,
-            what=f"One write in a hundred at {node.name} takes {reported[0]:,.0f} ms or longer",
+            what=f"One write in a hundred at {node.name} takes {slow.p99_ms:,.0f} ms or longer",
             effect="its clients wait",
             node=node.name,
-            since_ms=_to_observer_ms(node, reported[1]),
+            since_ms=_to_observer_ms(node, slow.since_ms),
             order=remedies.logs(cluster, node),
         )
 

@@ -1,0 +1,59 @@
+"""The error for a node that gave no status, shared by the commands' blocking probes and the asynchronous client."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from vaultdb.config import NodeAddress
+from vaultdb.errors import Unavailable
+from vaultdb.health.node_status import parse_process
+from vaultdb.health.observations import NodeObservation
+
+
+class NoAnswer(Unavailable):
+    """A request to a node failed, or the node answered it with an error."""
+
+    def __init__(
+        self,
+        reason: str,
+        *,
+        refused: bool = False,
+        certificate_error: str = "",
+        status: int = 0,
+        problem: dict[str, Any] | None = None,
+    ) -> None:
+        super().__init__(reason)
+        self.refused = refused
+        """True if nothing listens at the node's address. Otherwise the node may only be slow."""
+        self.certificate_error = certificate_error
+        """The reason why the node's TLS certificate was rejected, or empty if it was not."""
+        self.status = status
+        """The HTTP status of the node's error response, or 0 if there was none."""
+        self._problem = problem or {}
+        """The JSON body of the error response. A node without data cannot check tokens and so refuses /status, but
+        explains its state in the fields `lost_data`, `awaits_cluster` and `rebuild`.
+        """
+
+    @property
+    def rejects_token(self) -> bool:
+        return self.status in (401, 403)
+
+    @property
+    def processes(self) -> list[dict[str, Any]]:
+        """The node's rebuild process in the format of /status, if the error response mentions one."""
+        reason = self._problem.get("rebuild")
+        return [{"name": "rebuild", "last_words": reason}] if isinstance(reason, str) else []
+
+    def observation(self, address: NodeAddress) -> NodeObservation:
+        """Describe the node at `address`, given that its /status failed with this error."""
+        return NodeObservation(
+            address=address,
+            error=str(self),
+            is_down=self.refused,
+            refuses_status=self.status != 0,
+            rejects_token=self.rejects_token,
+            certificate_error=self.certificate_error,
+            processes=tuple(map(parse_process, self.processes)),
+            has_lost_data=self._problem.get("lost_data") is True,
+            awaits_cluster=self._problem.get("awaits_cluster") is True,
+        )
