@@ -4,7 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: run demo help check test test-long chaos bench docs dist deb lock clean tools proxies valkey
+.PHONY: run demo help check test test-long chaos bench docs dist deb lock clean tools
 
 run: $(VENV)/run.stamp ## start a local cluster of five nodes
 	$(BIN)/python launcher.py
@@ -19,17 +19,30 @@ help: ## list these targets
 	@echo "$(BIN)/python -m tests.simulation  runs simulated clusters with random faults"
 	@echo "$(BIN)/python -m tests.fuzzing     fuzzes the parsers"
 
-# `test` has every promise in a quick form, for after each change. `test-long` has what takes minutes: campaigns of faults
-# against real clusters, and the many variants of a story of which `test` has one (the marker `long`). Most of the time
-# tests wait for real processes, so several run at a time. Python keeps its bytecode here even where it is told not to:
-# without, each of some thousand processes compiles what it imports.
-WORKERS ?= 3
+# `test` takes under five minutes on two cores, needs no root and installs nothing outside .venv. `test-long` has the
+# tests with the marker `long`: fault campaigns, further variants, and whatever needs root or a system package.
+# There are more workers than cores, because many tests wait for real processes. Bytecode is cached even if the
+# environment disables that, or every new process would compile what it imports.
 PYTEST = PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
-test: $(VENV)/dev.stamp tools valkey ## run the quick tests
+test: WORKERS ?= 4
+test: $(VENV)/dev.stamp ## run the quick tests, including real clusters
 	$(PYTEST) -m "not long"
 
-test-long: $(VENV)/dev.stamp $(VENV)/libraries/stamp $(VENV)/lowest/stamp $(VENV)/lowest-client/stamp $(VENV)/typescript/stamp tools proxies valkey ## run the long tests
+test-long: WORKERS ?= 6
+test-long: tools ## run the long tests (root)
 	$(PYTEST) -m long
+
+# The Debian packages that long tests need, as program:package or file:package. They are installed if the user is root.
+PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
+  redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev debootstrap:debootstrap \
+  promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 npm:npm
+ENVIRONMENTS = $(foreach name,libraries lowest lowest-client typescript,$(VENV)/$(name)/stamp)
+# Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
+tools: $(ENVIRONMENTS) ## install what the long tests need (root)
+	@packaging/install_tools.sh $(PACKAGES)
+	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
+	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
+	  || echo "MISSING, so scripts will NOT be compared with Valkey: valkey-server 9, or micromamba to install it"
 
 # Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
 $(VENV)/%/stamp: requirements-%.lock $(VENV)/dev.stamp
@@ -39,7 +52,7 @@ $(VENV)/%/stamp: requirements-%.lock $(VENV)/dev.stamp
 
 TYPESCRIPT = tests/clients/typescript/package.json tests/clients/typescript/package-lock.json
 $(VENV)/typescript/stamp: $(TYPESCRIPT) $(VENV)/dev.stamp
-	@packaging/install_tools.sh npm:npm
+	@packaging/install_tools.sh $(PACKAGES)
 	mkdir -p $(@D) && cp $(TYPESCRIPT) $(@D)
 	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund && touch $@; fi
 
@@ -76,19 +89,6 @@ $(VENV)/run.stamp: requirements.lock
 
 $(VENV)/dev.stamp: requirements-dev.lock $(VENV)/run.stamp
 	@$(PYTHON) environment.py dev
-
-# Debian packages that some tests need, as program:package or file:package. They are installed if the user is root.
-tools: TOOLS = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump redis-cli:redis-tools \
-  cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev debootstrap:debootstrap promtool:prometheus
-proxies: TOOLS = nginx:nginx haproxy:haproxy apache2:apache2
-tools proxies:
-	@packaging/install_tools.sh $(TOOLS)
-
-# The tests compare scripts with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
-valkey: $(VENV)/dev.stamp
-	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
-	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
-	  || echo "MISSING, so scripts will NOT be compared with Valkey: valkey-server 9, or micromamba to install it"
 
 # Builds `vaultdb` and `vaultdb-client`, and a wheel of `vaultdb` with compiled modules. That wheel takes some minutes and
 # a C compiler; VAULTDB_COMPILED=0 omits it.

@@ -1,4 +1,4 @@
-"""Advice fits the way in which a node is run. tests/system and tests/packaging run the commands (test_advice.py)."""
+"""Advice fits the way in which a node is run. tests/system and tests/packaging run the commands."""
 
 from __future__ import annotations
 

@@ -347,15 +347,18 @@ def test_old_data_keeps_its_age(script: Script) -> None:
     assert node["writes_per_s"] is None
 
 
-def test_history_and_events_are_bounded() -> None:
+def test_history_and_events_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Guards: a monitor that runs for months holds 15 minutes and 500 events, whatever happens."""
+    assert (limits.HISTORY_MS // limits.POLL_MS_MIN, limits.EVENTS_MAX) == (3600, 500)
+    monkeypatch.setattr(limits, "HISTORY_MS", 90 * limits.POLL_MS_MIN)
+    monkeypatch.setattr(limits, "EVENTS_MAX", 20)
     script = Script(poll_ms=1)
     assert script.collector.poll_ms == limits.POLL_MS_MIN
-    for turn in range(2000):
+    for turn in range(50):
         script.elect(turn % 5, 4 + turn)
         script.poll(2, every_ms=250)
     full = script.report()
-    assert len(full["samples"]) == limits.HISTORY_MS // limits.POLL_MS_MIN == 3600
+    assert len(full["samples"]) == 90
     assert len(full["events"]) == limits.EVENTS_MAX
 
 

@@ -47,6 +47,7 @@ def version_of(program: Path) -> str:
     return run(sys.executable, "-m", "vaultdb.cli", "--version", cwd=program)
 
 
+@pytest.mark.long
 def test_the_version_has_the_commit_however_the_program_came(
     source: Path, wheels: dict[str, Path], tmp_path: Path
 ) -> None:
@@ -65,6 +66,7 @@ def test_the_version_has_the_commit_however_the_program_came(
     assert environment.run("vaultdb", "--version") == expected
 
 
+@pytest.mark.long
 def test_the_package_brings_the_files_for_prometheus(wheels: dict[str, Path], tmp_path: Path) -> None:
     """At the place that docs/operating/metrics.md names."""
     environment = Environment(tmp_path / "installed")
@@ -74,6 +76,7 @@ def test_the_package_brings_the_files_for_prometheus(wheels: dict[str, Path], tm
     assert {path.name for path in (tmp_path / "installed" / "share" / "vaultdb" / "monitoring").iterdir()} == files
 
 
+@pytest.mark.long
 def test_pytest_finds_the_fixtures_of_the_package(wheels: dict[str, Path], tmp_path: Path) -> None:
     environment = Environment(tmp_path / "installed")
     environment.install(wheels["vaultdb"])
@@ -82,6 +85,7 @@ def test_pytest_finds_the_fixtures_of_the_package(wheels: dict[str, Path], tmp_p
     assert "1 passed" in environment.run("python", "-m", "pytest", "-p", "no:cacheprovider", str(program))
 
 
+@pytest.mark.long
 def test_git_is_asked_for_the_version_only(source: Path, tmp_path: Path) -> None:
     """Planted bug: the commit is looked up when the commands are loaded."""
     (tmp_path / "git").write_text(f"#!/bin/sh\ntouch {tmp_path}/asked\n")
@@ -100,6 +104,7 @@ def test_every_package_names_those_who_made_it() -> None:
     assert whole["authors"] == _TOLD["authors"] == [{"name": holder}]
 
 
+@pytest.mark.long
 def test_the_light_package_does_all_that_its_page_shows(wheels: dict[str, Path], tmp_path: Path) -> None:
     """With the packages that it names, and no others.
 
@@ -115,6 +120,7 @@ def test_the_light_package_does_all_that_its_page_shows(wheels: dict[str, Path],
     assert said.splitlines() == [line for block in page for line in printed(block)]
 
 
+@pytest.mark.long
 def test_the_light_package_names_what_its_modules_import(wheels: dict[str, Path], tmp_path: Path) -> None:
     """Also where they do without, or load it later."""
     environment = Environment(tmp_path / "light", others=CLIENT_NEEDS)
@@ -133,6 +139,7 @@ def test_the_light_package_names_what_its_modules_import(wheels: dict[str, Path]
     )
 
 
+@pytest.mark.long
 def test_the_light_package_works_in_a_plain_directory(wheels: dict[str, Path], tmp_path: Path) -> None:
     """As bundles for cloud functions have it. Catches: Python reads path files in site-packages only."""
     environment = Environment(tmp_path / "light", others=CLIENT_NEEDS)
@@ -140,6 +147,7 @@ def test_the_light_package_works_in_a_plain_directory(wheels: dict[str, Path], t
     assert environment.run("python", "-c", _ANSWERS, PYTHONPATH=str(tmp_path / "bundle"))
 
 
+@pytest.mark.long
 def test_each_package_can_come_and_go_beside_the_other(wheels: dict[str, Path], tmp_path: Path) -> None:
     """Planted bug: two wheels with vaultdb/__init__.py, of which pip removes the file of both."""
     environment = Environment(tmp_path / "both")

@@ -54,6 +54,7 @@ def documented() -> dict[str, set[str]]:
     return {code: set(severities.split(", ")) for code, severities in rows}
 
 
+@pytest.mark.long
 @needs_promtool
 def test_prometheus_takes_the_configurations(tmp_path: Path) -> None:
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)
@@ -62,6 +63,7 @@ def test_prometheus_takes_the_configurations(tmp_path: Path) -> None:
     promtool("check", "config", tmp_path / "prometheus.yml", tmp_path / "prometheus-secure.yml")
 
 
+@pytest.mark.long
 @needs_promtool
 @pytest.mark.parametrize("path", UNIT_TESTS, ids=lambda path: path.stem)
 def test_alerts_fire_when_they_should(path: Path) -> None:
@@ -73,6 +75,7 @@ def test_each_alert_is_seen_to_fire() -> None:
     assert {rule["alert"] for rule in RULES} == set(re.findall(r"VaultDB\w+", expected))
 
 
+@pytest.mark.long
 @needs_promtool
 def test_prometheus_takes_the_queries_of_the_board(tmp_path: Path) -> None:
     rules = [
@@ -158,6 +161,7 @@ def test_a_node_has_every_metric_that_is_named(node: LocalCluster, keys: Path) -
     assert chosen <= labels
 
 
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.skipif(
     shutil.which("prometheus") is None, reason="NOT TESTED: prometheus not found (apt install prometheus)"

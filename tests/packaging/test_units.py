@@ -50,6 +50,7 @@ def analyze() -> str:
     return program
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("unit", UNITS)
 def test_systemd_takes_the_unit_and_finds_it_confined(unit: str, analyze: str, tmp_path: Path) -> None:
     text = (PACKAGING / unit).read_text(encoding="utf-8")

@@ -119,6 +119,7 @@ def test_the_programs_of_the_documentation(node: LocalCluster, client: redis.Red
     assert client.mget("orders", "runs", "rebalance") == ["1", "1", None]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="needs Debian's redis-tools")
 def test_redis_cli(node: LocalCluster) -> None:
     lines = 'SET greeting "hello world"\nGET greeting\nSELECT 2\nGET greeting\nCOMMAND COUNT\n'

@@ -13,7 +13,9 @@ vaultdb.client, vaultdb.files, vaultdb.cluster or vaultdb.maintenance.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import gc
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +31,7 @@ def main(default_config: Path | None = None) -> None:
     from vaultdb.cli.first_process import fork_if_pid_1
 
     fork_if_pid_1()
+    atexit.register(gc.freeze)  # skips the final garbage collection, which takes a fifth of a short command's time
     from vaultdb.cli.console import exit_immediately, sigint_handler
     from vaultdb.runtime.command_line import program
 
