@@ -192,4 +192,4 @@ def test_subcommands_have_their_number_of_arguments() -> None:
 )
 def test_arity_and_keys_follow_from_the_usage(name: str, arity: int, keys: tuple[int, int, int]) -> None:
     command = COMMANDS[name.upper().encode()]
-    assert (command.arity, command.keys) == (arity, keys)
+    assert (command.arity, command.key_positions) == (arity, keys)

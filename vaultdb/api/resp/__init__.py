@@ -1,1 +1,20 @@
-"""The protocol of Redis (RESP) on the native port: commands that its clients send, over the keys of this store."""
+"""The native port, which serves the keys of this store over the Redis protocol (RESP).
+
+An HSET passes through these files, in this order:
+
+    connection.py        receives the bytes, which parser.py turns into a request
+    dispatcher.py        looks the command up, and begins a transaction because HSET is a KeyCommand without a plan
+    txn/coordinator.py   makes it wait, and merges it with others, if a write to the same key is in flight
+    txn/optimistic.py    reads the key, runs the handler on a buffer (txn/buffer.py), and commits if it is unchanged
+    commands/hashes.py   has that handler
+    replies.py           encodes the reply, which the dispatcher sends through writer.py
+
+GET and SET have a plan (plans.py), so they need no transaction and are batched instead (pipeline.py).
+
+    command.py, usage.py, arguments.py   how a command is defined and its arguments are parsed
+    commands/, native/                   the commands of Redis, and VaultDB's own
+    lua/, pubsub/                        scripts; messages and keyspace notifications
+    server.py, budget.py                 the listening sockets; fairness between connections
+    session.py, login.py                 the state of one connection
+    patterns.py, key_listing.py          glob patterns, and the keys that match one
+"""

@@ -44,7 +44,7 @@ class CommandBudget:
 
     def defer(self, callback: Callable[[], None]) -> None:
         """Call `callback` in a later iteration that has budget left, after the callbacks deferred before it."""
-        assert self.is_exhausted, "nobody would wake those that rest"
+        assert self.is_exhausted, "otherwise no renewal is scheduled that would call it"
         self._deferred.append(callback)
 
     def _renew(self) -> None:

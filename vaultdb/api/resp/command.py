@@ -1,17 +1,24 @@
-"""The form of a command: its name and arguments, and how it is carried out. It has one of these:
+"""The classes with which Redis commands are defined.
 
-tell    over what the connection has chosen; no key is touched
-plan    as one read, or as one command of the state machine, which answers it. A plan may decline, by None, where
-        `act` or `ask` is there too
-act     over a view of its keys. On a view, `act` is always used if there is one. Otherwise the view carries out the
-        plan, which is slower
-ask     over the node, for whatever is no matter of a few keys
+A command has one handler. Its class says what the handler works on, and so how the dispatcher executes it:
+
+    SessionCommand   handler(session, arguments)               PING, SELECT, MULTI: runs at once, and uses no keys
+    KeyCommand       handler(buffer, arguments)                HSET, EXPIRE, RENAME: runs in a transaction on its keys
+    NodeCommand      await handler(node, session, arguments)   SCAN, SUBSCRIBE, EXEC: runs in a task of its own
+
+A command can also have a `plan`, which is a fast path. It expresses the command as one read or one command of the state
+machine (plans.py), so that it can be batched with its neighbours in a pipeline. If it returns None, the handler runs.
+
+A KeyCommand needs only one of the two. The plan of a read is derived from its handler, and a command that has only a
+plan, such as INCR, executes that on the buffer when it is part of a transaction.
+
+Handlers and plans may raise CommandError or Rejected. The command has then done nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Any
 
@@ -26,26 +33,172 @@ from vaultdb.api.resp.usage import ArgumentSpec, arity_of, key_positions, parse_
 from vaultdb.runtime.clock import wall_ms
 
 NATIVE_GROUP = "vaultdb"
-"""The group of VaultDB's own commands."""
+"""The group of the VAULT.* commands. They are not allowed in MULTI or scripts."""
 
-KeyHandler = Callable[[TxnBuffer, Arguments], Reply]
-Planner = Callable[[Arguments], CommandPlan | None]
 SessionHandler = Callable[[RedisSession, Arguments], Reply]
+KeyHandler = Callable[[TxnBuffer, Arguments], Reply]
 NodeHandler = Callable[[Node, RedisSession, Arguments], Awaitable[Reply]]
-"""Each may raise Refusal or Rejected; then the command has done nothing."""
+Planner = Callable[[Arguments], CommandPlan | None]
 
-_KEYLESS = CommandCall((), False, lambda: None, None)
+KEYLESS_CALL = CommandCall((), False, lambda: None, None)
+"""The template of calls that use no keys."""
+
+
+@dataclass(slots=True)
+class RedisCommand:
+    """The syntax and options that all kinds of commands have."""
+
+    usage: str
+    """The name and the arguments, in the notation of usage.py."""
+    summary: str
+    _: KW_ONLY
+    group: str
+    writes: bool = False
+    plan: Planner | None = None
+    arity: int = 0
+    """The number of words including the name, or -n for at least n. By default it is derived from the usage."""
+    subcommands: Subcommands | None = None
+    """If set, these determine the arity, the key positions and the entry in COMMAND DOCS."""
+    is_queued: bool = True
+    """Whether the command is queued after MULTI. EXEC, DISCARD and a few others are executed immediately."""
+    runs_alone: bool = False
+    """Whether earlier commands must be answered first, because this one changes how commands or replies are handled."""
+    encode_error: Callable[[Exception], EncodedReply] = error_reply
+
+    name: str = field(init=False)
+    """The name in lower case, as it appears in error messages."""
+    arguments: list[ArgumentSpec] = field(init=False)
+    key_positions: tuple[int, int, int] = field(init=False)
+    """The positions of the first and last key and the step between keys, as COMMAND reports them."""
+
+    def __post_init__(self) -> None:
+        self.name, _, rest = self.usage.partition(" ")
+        self.arguments = parse_usage(rest)
+        if self.subcommands is None:
+            arity, self.key_positions = arity_of(self.arguments), key_positions(self.arguments)
+        else:
+            arity, self.key_positions = self.subcommands.arity, self.subcommands.key_positions
+        self.arity = self.arity or arity
+
+    def accepts(self, count: int) -> bool:
+        """Return whether a request may have this many words, including the name."""
+        return _matches_arity(self.arity, count)
+
+    def keys_of(self, arguments: Arguments) -> list[bytes]:
+        first, last, step = self.key_positions
+        if not first:
+            return []
+        return arguments[first - 1 : last if last >= 0 else len(arguments) + 1 + last : step]
+
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
+        """Return the command with its arguments as part of a transaction. Raises CommandError if it cannot be one."""
+        raise NotImplementedError
+
+    def for_scripts(self) -> KeyCommand | None:
+        """Return the command that `redis.call` executes under this name, or None if scripts may not call it."""
+        return None
+
+    def _not_in_multi(self) -> CommandError:
+        return CommandError(f"ERR {self.name.upper()} is not possible within MULTI")
+
+
+@dataclass(slots=True)
+class SessionCommand(RedisCommand):
+    """A command that is answered from the state of the connection or the process."""
+
+    handler: SessionHandler
+
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
+        return KEYLESS_CALL._replace(after=partial(self.handler, session, arguments))
+
+
+@dataclass(slots=True)
+class KeyCommand(RedisCommand):
+    """A command that atomically reads or changes the keys in its arguments."""
+
+    handler: KeyHandler | None = None
+    """May be left out if `plan` never returns None."""
+    _: KW_ONLY
+    needs_log_time: bool = False
+    """Whether the handler reads a remaining ttl. A plain read does not provide that, so no plan is derived."""
+
+    def __post_init__(self) -> None:
+        RedisCommand.__post_init__(self)
+        if self.plan is None and self.handler is not None and not self.writes and not self.needs_log_time:
+            self.plan = partial(self._plan_read, self.handler)
+
+    def _plan_read(self, handler: KeyHandler, arguments: Arguments) -> ReadPlan:
+        """Return a plan that reads the command's keys and runs the handler on their values."""
+        keys = self.keys_of(arguments)
+
+        def make_reply(values: ReadValues) -> Reply:
+            return handler(TxnBuffer(dict(zip(keys, values.found, strict=True)), wall_ms()), arguments)
+
+        return ReadPlan(keys, make_reply)
+
+    def execute(self, arguments: Arguments, buffer: TxnBuffer) -> Reply:
+        """Execute the command on a buffer of its keys. Raises CommandError, Rejected or LogTimeNeeded."""
+        if self.handler is not None:
+            return self.handler(buffer, arguments)
+        plan = None if self.plan is None else self.plan(arguments)
+        assert plan is not None, "a command without a handler always has a plan"
+        return buffer.execute_plan(plan)
+
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:  # noqa: ARG002
+        if self.group == NATIVE_GROUP:
+            raise self._not_in_multi()
+        plan = _no_plan if self.plan is None else partial(self.plan, arguments)
+        request = [self.name.encode(), *arguments]
+        return CommandCall(self.keys_of(arguments), self.writes, plan, partial(self.execute, arguments), request)
+
+    def for_scripts(self) -> KeyCommand | None:
+        return None if self.group == NATIVE_GROUP else self
+
+
+@dataclass(slots=True)
+class NodeCommand(RedisCommand):
+    """A command that needs more of the node than a few keys. By default it is not allowed in MULTI or scripts."""
+
+    handler: NodeHandler
+    _: KW_ONLY
+    in_transaction: SessionCommand | KeyCommand | None = None
+    """A variant of the command that takes its place within a transaction."""
+    runs_before_transaction: bool = False
+    """Whether the command is allowed in MULTI all the same. EXEC then runs its handler ahead of the transaction."""
+
+    @classmethod
+    def with_variant(cls, handler: NodeHandler, *, in_transaction: SessionCommand | KeyCommand) -> NodeCommand:
+        """Return a command with the syntax of `in_transaction` that runs `handler` outside of transactions."""
+        return cls(
+            in_transaction.usage,
+            in_transaction.summary,
+            handler,
+            group=in_transaction.group,
+            writes=in_transaction.writes,
+            subcommands=in_transaction.subcommands,
+            in_transaction=in_transaction,
+        )
+
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
+        if self.in_transaction is not None:
+            return self.in_transaction.bind(session, arguments)
+        if self.runs_before_transaction:
+            return KEYLESS_CALL._replace(before=lambda node: self.handler(node, session, arguments))
+        raise self._not_in_multi()
+
+    def for_scripts(self) -> KeyCommand | None:
+        return None if self.in_transaction is None else self.in_transaction.for_scripts()
 
 
 class Subcommands:
-    """One `tell`, `act` or `ask` of several: the command does what its first argument says."""
+    """A handler of any kind that dispatches on its first argument, as for CLIENT ID and CLIENT LIST."""
 
-    def __init__(self, name: str, ways: Mapping[str, Callable[..., Any]]) -> None:
-        """`ways`: by that argument in capitals, with the usage of the others; `...` for some that are not told of."""
+    def __init__(self, name: str, handlers: Mapping[str, Callable[..., Any]]) -> None:
+        """`handlers` maps the usage of each subcommand to its handler. A final `...` allows any further arguments."""
         self._name = name
         self._handlers: dict[bytes, tuple[int, Callable[..., Any]]] = {}
         self.usages: dict[bytes, list[ArgumentSpec]] = {}
-        for usage, handler in ways.items():
+        for usage, handler in handlers.items():
             word, _, rest = usage.partition(" ")
             arguments = parse_usage(rest.removesuffix("..."))
             arity = arity_of(arguments, 2)
@@ -53,122 +206,27 @@ class Subcommands:
             self.usages[f"{name}|{word.lower()}".encode()] = arguments
         self.arity = -min(abs(arity) for arity, _ in self._handlers.values())
         first, last, step = key_positions(arguments)
-        self.keys = (first + 1, last + 1, step) if first else (0, 0, 0)
+        self.key_positions = (first + 1, last + 1, step) if first else (0, 0, 0)
 
-    def __call__(self, *subject_and_arguments: Any) -> Any:
-        *subject, arguments = subject_and_arguments
-        named = arguments[0].decode(errors="replace")
+    def __call__(self, *context_and_arguments: Any) -> Any:
+        *context, arguments = context_and_arguments
+        subcommand = arguments[0].decode(errors="replace")
         arity, handler = self._handlers.get(arguments[0].upper(), (0, None))
         if handler is None:
-            raise CommandError(f"ERR unknown subcommand '{named}'. Try {self._name.upper()} HELP.")
+            raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try {self._name.upper()} HELP.")
         if not _matches_arity(arity, 1 + len(arguments)):
-            raise wrong_arity(f"{self._name}|{named.lower()}")
-        return handler(*subject, arguments[1:])
+            raise wrong_arity(f"{self._name}|{subcommand.lower()}")
+        return handler(*context, arguments[1:])
+
+
+def reply_ok(_: RedisSession, __: Arguments) -> Reply:
+    """Reply OK. This is the handler of commands that are accepted only for compatibility."""
+    return OK
 
 
 def _matches_arity(arity: int, count: int) -> bool:
     return count == arity if arity > 0 else count >= -arity
 
 
-def reply_ok(_: RedisSession, __: Arguments) -> Reply:
-    return OK
-
-
-@dataclass(frozen=True, slots=True)
-class RedisCommand:
-    name: str
-    """In small letters, as Redis names it in errors."""
-    arguments: list[ArgumentSpec]
-    arity: int
-    keys: tuple[int, int, int]
-    """Both as COMMAND tells them: see usage.py."""
-    group: str
-    summary: str
-    parts: Subcommands | None = None
-    writes: bool = False
-    tell: SessionHandler | None = None
-    plan: Planner | None = None
-    act: KeyHandler | None = None
-    ask: NodeHandler | None = None
-    wants_time: bool = False
-    """Its `act` asks how long a key has left."""
-    ends_queue: bool = False
-    """Carried out at once after MULTI, where others are queued."""
-    stands_alone: bool = False
-    """The commands before it are answered first, since it changes how answers look."""
-    precedes_transaction: bool = False
-    """Within MULTI, its `ask` is called by EXEC before the transaction."""
-    make_call: Callable[[Arguments], CommandCall] | None = None
-    """Instead of `plan` and `act`, for a script. Raises Refusal."""
-    failure: Callable[[Exception], EncodedReply] = error_reply
-    """How it tells that it was refused or has failed."""
-
-    def accepts(self, count: int) -> bool:
-        """Whether so many arguments, with the name, are right."""
-        return _matches_arity(self.arity, count)
-
-    def keys_of(self, arguments: Arguments) -> list[bytes]:
-        first, last, step = self.keys
-        if not first:
-            return []
-        return arguments[first - 1 : last if last >= 0 else len(arguments) + 1 + last : step]
-
-    def plan_of(self, arguments: Arguments) -> CommandPlan | None:
-        """None: the command has no plan, or that declines. Raises Refusal or Rejected."""
-        if self.plan is not None:
-            return self.plan(arguments)
-        act = self.act
-        if act is None or self.writes or self.wants_time:
-            return None
-        keys = self.keys_of(arguments)
-
-        def answer(values: ReadValues) -> Reply:
-            return act(TxnBuffer(dict(zip(keys, values.found, strict=True)), wall_ms()), arguments)
-
-        return ReadPlan(keys, answer)
-
-    def call(self, session: RedisSession, arguments: Arguments) -> CommandCall:
-        """Ready to be carried out together with others. Raises Refusal where it cannot be."""
-        if self.tell is not None:
-            return _KEYLESS._replace(after=partial(self.tell, session, arguments))
-        if self.precedes_transaction and (ask := self.ask) is not None:
-            return _KEYLESS._replace(before=lambda node: ask(node, session, arguments))
-        try:
-            return self.on_keys(arguments)
-        except CommandError as refusal:
-            if self.make_call is None or session.queue is None:
-                raise
-            return _KEYLESS._replace(after=partial(error_reply, refusal))  # as in Redis, the other commands still run
-
-    def on_keys(self, arguments: Arguments) -> CommandCall:
-        """As `call`, for a command that concerns keys only."""
-        if self.make_call is not None:
-            return self.make_call(arguments)
-        if self.group == NATIVE_GROUP or (self.plan is None and self.act is None):
-            raise CommandError(f"ERR {self.name.upper()} is not possible within MULTI")
-        plan, act = partial(self.plan_of, arguments), partial(self.execute, arguments)
-        return CommandCall(self.keys_of(arguments), self.writes, plan, act, self._request(arguments))
-
-    def execute(self, arguments: Arguments, buffer: TxnBuffer) -> Reply:
-        """Carry out a command that concerns keys only. Raises Refusal, Rejected or LogTimeNeeded."""
-        if self.act is not None:
-            return self.act(buffer, arguments)
-        plan = self.plan_of(arguments)
-        assert plan is not None, "a command whose plan may decline has an `act`"
-        return buffer.execute_plan(plan)
-
-    def _request(self, arguments: Arguments) -> Arguments:
-        return [self.name.encode(), *arguments]
-
-
-def command(
-    usage: str, summary: str, *, group: str, arity: int = 0, parts: Subcommands | None = None, **ways: Any
-) -> RedisCommand:
-    """`usage`: the name and the arguments, as usage.py has them. `arity`: if it does not follow from these."""
-    name, _, rest = usage.partition(" ")
-    arguments = parse_usage(rest)
-    if parts is None:
-        arity, keys = arity or arity_of(arguments), key_positions(arguments)
-    else:
-        arity, keys = arity or parts.arity, parts.keys
-    return RedisCommand(name, arguments, arity, keys, group, summary, parts, **ways)
+def _no_plan() -> None:
+    return None

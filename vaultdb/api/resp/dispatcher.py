@@ -1,15 +1,18 @@
-"""The requests of one connection, in their order, and their answers. One way leads through here:
+"""Executes the requests of one connection in order, and sends their replies.
 
-    read          parser.py has made requests of bytes, and they wait
-    look up       `lookup_command` finds the command
-    check         whether the client may give it, now and with its token
-    carry out     at once, or in a run (pipeline.py) that leaves as one message with all that other connections bring in
-    the
-                  same turn of the loop, or by itself
-    reply         in one piece for a run
+`dispatch` takes parsed requests from `waiting`. It looks up each command, checks that the client may use it, and then:
 
-GETs that follow one another have a way of their own: as one question, and without a plan for each, a pipeline of them
-takes a fifth of the time here. So have a GET and a write that come alone.
+    after MULTI        queues it for EXEC
+    a SessionCommand   calls its handler at once
+    with a plan        adds it to a batch (pipeline.py), which reaches the node in one message with those of other
+                       connections
+    a KeyCommand       runs its handler in a transaction (txn/coordinator.py)
+    a NodeCommand      runs its handler in a task
+
+Only one batch, transaction or task is in flight per connection. `_finish` sends its replies and dispatches again.
+
+The fast paths at the end of the class skip the batch, with the same results. Consecutive GETs become one read, which
+takes a fifth of the time of a plan for each. A GET or a write that arrives alone goes straight to the node.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.budget import CommandBudget
-from vaultdb.api.resp.command import NodeHandler, RedisCommand
+from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand
 from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, lookup_command
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.parser import RespRequest
@@ -110,15 +113,141 @@ class CommandDispatcher:
             if session.login is not None and not self._update_rights(session.login):
                 return
             count = len(waiting)
-            node = (
-                None
-                if session.queue is not None or session.replies_to_suppress or session.subscriber.count
-                else self._node
-            )
+            is_special = session.queue is not None or session.replies_to_suppress or session.subscriber.count
+            node = None if is_special else self._node
             if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
                 self._begin_batch(is_unrestricted=node is not None)
             if count > 1:  # a single command delays no other connection
                 budget.spend(count - len(waiting))
+
+    def _begin_batch(self, *, is_unrestricted: bool) -> None:
+        """Take as many waiting requests as can share one batch, and send the batch to the node.
+
+        `is_unrestricted` says that the client may use every command, so `_check_allowed` can be skipped.
+        """
+        waiting, session = self.waiting, self.session
+        batch = PipelineBatch(session)
+        while (
+            waiting
+            and not batch.is_full
+            and not session.has_quit
+            and self._dispatch_request(waiting[0], batch, is_unrestricted)
+        ):
+            waiting.popleft()
+        if session.has_quit:
+            waiting.clear()
+        if batch.planned:
+            assert self._node is not None, "commands that need the node are refused before login"
+            self.is_in_flight = True
+            if batch.writes and self._broker.pending_subscriptions:
+                self._task = asyncio.ensure_future(self._begin_after_subscriptions(batch, self._node))
+            else:
+                batch.begin(self._node, self._finish)
+        elif batch.replies:
+            self._send_replies(batch.replies)
+
+    async def _begin_after_subscriptions(self, batch: PipelineBatch, node: Node) -> None:
+        """Begin the batch once pending subscriptions are active. As in Redis, a client that subscribed before a write
+        is notified of it.
+        """
+        await self._broker.wait_for_subscriptions()
+        batch.begin(node, self._finish)
+
+    def _dispatch_request(self, request: RespRequest, batch: PipelineBatch, is_unrestricted: bool) -> bool:
+        """Execute a request or add it to the batch. Return False if it must wait until the batch has been answered."""
+        session, command = self.session, None
+        try:
+            command = lookup_command(request)
+            if not is_unrestricted:
+                self._check_allowed(command)
+            arguments = (
+                request[1:] if session.login is None else session.login.scope_arguments(command.name, request[1:])
+            )
+            if session.queue is not None and command.is_queued:
+                session.enqueue(command.bind(session, arguments), sum(map(len, arguments)))
+                batch.add_reply(QUEUED)
+            elif command.runs_alone and batch.replies:
+                return False
+            elif isinstance(command, SessionCommand):
+                batch.add_reply(command.handler(session, arguments))
+                batch.is_full = batch.is_full or command.runs_alone
+            else:
+                return self._dispatch_to_node(command, arguments, batch)
+        except HttpOnRedisPort:
+            batch.add_reply(WRONG_PORT_RESPONSE)
+            session.has_quit = True
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
+            if session.queue is not None and (command is None or command.is_queued):
+                session.has_queue_error = True
+            batch.add_reply(failure_reply(command, error))
+        return True
+
+    def _dispatch_to_node(self, command: RedisCommand, arguments: Arguments, batch: PipelineBatch) -> bool:
+        """Add a command's plan to the batch, or else start its handler. Return False if it must wait until the batch
+        has been answered. Raises CommandError or Rejected.
+        """
+        assert self._node is not None, "the command was checked"
+        plan = None if command.plan is None else command.plan(arguments)
+        if isinstance(plan, ReadPlan):
+            for key in plan.keys:
+                commands.check_key(key)
+            if (
+                not batch.planned
+                and (values := self._node.read_cached(plan.keys, plan.level or self.session.level)) is not None
+            ):
+                batch.add_reply(plan.make_reply(values))
+                return True
+            if len(plan.keys) > 1:  # they must be read at one instant, which only a transaction ensures
+                plan = None
+        if plan is not None:
+            return batch.add_plan(command, plan)
+        if batch.replies:
+            return False
+        if isinstance(command, NodeCommand):
+            self._task = asyncio.ensure_future(self._run_node_handler(command, arguments))
+        else:
+            self._begin_transaction(self._node, command, arguments)
+        self.is_in_flight = batch.is_full = True
+        return True
+
+    def _begin_transaction(self, node: Node, command: RedisCommand, arguments: Arguments) -> None:
+        """Execute a key command as a transaction of its own. Raises CommandError or Rejected."""
+        call = command.bind(self.session, arguments)
+        callback = partial(self._on_transaction_done, command)
+        self.session.server.transactions.begin(node, self.session, [call], {}, callback)
+
+    def _on_transaction_done(self, command: RedisCommand, outcome: TxnResult | Exception) -> None:
+        if isinstance(outcome, Exception):
+            self._finish([failure_reply(command, outcome)])
+        else:
+            assert outcome.replies is not None, "nothing was watched"
+            self._finish(outcome.replies)
+
+    async def _run_node_handler(self, command: NodeCommand, arguments: Arguments) -> None:
+        assert self._node is not None, "the command was checked"
+        try:
+            if command.writes:
+                await self._broker.wait_for_subscriptions()
+            reply = await command.handler(self._node, self.session, arguments)
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
+            reply = failure_reply(command, error)
+        self._finish([reply])
+
+    def _finish(self, replies: list[Reply]) -> None:
+        """Send the replies of the operation in flight, and continue with the waiting requests."""
+        self._send_replies(replies)
+        self._resume()
+
+    def _send_replies(self, replies: list[Reply]) -> None:
+        protocol = self.session.protocol
+        self.commands_processed += len(replies)
+        if self.session.replies_to_suppress:
+            replies = self.session.unsuppressed(replies)
+        try:
+            encoded = [encode(reply, protocol) for reply in replies]
+        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
+            encoded = [encode(failure_reply(None, error), protocol)] * len(replies)
+        self._send(b"".join(encoded))
 
     def _resume(self) -> None:
         """Continue with the waiting requests after an asynchronous operation has finished."""
@@ -127,7 +256,7 @@ class CommandDispatcher:
             self.dispatch()
         self._on_progress()
 
-    # Rights.
+    # Login and rights.
 
     def _update_rights(self, login: RedisLogin) -> bool:
         """Restrict `_node` to the current rights of the client's token. Return False if the valid tokens must be
@@ -162,7 +291,7 @@ class CommandDispatcher:
         if self._node is None and name not in _BEFORE_LOGIN:
             raise Unavailable(self._refresh_error) if self._refresh_error else CommandError(_NO_LOGIN)
 
-    # GETs.
+    # Fast paths for GETs.
 
     def try_single_get(self, key: bytes, level: ConsistencyLevel) -> bool:
         """Execute a GET that arrived alone on an idle connection. Return False if the client must be authenticated
@@ -227,7 +356,7 @@ class CommandDispatcher:
         self.commands_processed += count
         self._send(encoded)
 
-    # A write that comes alone.
+    # The fast path for a single write.
 
     def _try_single_write(self, node: Node) -> bool:
         """Begin the only waiting request if it is a write. Return False if nothing was done.
@@ -250,7 +379,7 @@ class CommandDispatcher:
             if isinstance(plan, WritePlan):
                 idempotency_keys = None if plan.idempotency_key is None else (plan.idempotency_key,)
                 node.propose((plan.command,), partial(self._on_outcome, command, plan), idempotency_keys)
-            elif plan is None and command.ask is None:
+            elif plan is None and isinstance(command, KeyCommand):
                 self._begin_transaction(node, command, arguments)
             else:
                 return False
@@ -263,134 +392,3 @@ class CommandDispatcher:
     def _on_outcome(self, command: RedisCommand, plan: WritePlan, outcomes: list[WriteOutcome]) -> None:
         (outcome,) = outcomes
         self._finish([outcome_reply(self.session, command, plan, outcome)])
-
-    # All other commands.
-
-    def _begin_batch(self, *, is_unrestricted: bool) -> None:
-        """Take as many waiting requests as can share one batch, and send the batch to the node.
-
-        `is_unrestricted` says that the client may use every command, so `_check_allowed` can be skipped.
-        """
-        waiting, session = self.waiting, self.session
-        batch = PipelineBatch(session)
-        while (
-            waiting
-            and not batch.is_full
-            and not session.has_quit
-            and self._dispatch_request(waiting[0], batch, is_unrestricted)
-        ):
-            waiting.popleft()
-        if session.has_quit:
-            waiting.clear()
-        if batch.planned:
-            assert self._node is not None, "nothing is planned without it"
-            self.is_in_flight = True
-            if batch.writes and self._broker.pending_subscriptions:
-                self._task = asyncio.ensure_future(self._begin_after_subscriptions(batch, self._node))
-            else:
-                batch.begin(self._node, self._finish)
-        elif batch.replies:
-            self._send_replies(batch.replies)
-
-    async def _begin_after_subscriptions(self, batch: PipelineBatch, node: Node) -> None:
-        """Begin the batch once pending subscriptions are active. As in Redis, a client that subscribed before a write
-        is notified of it.
-        """
-        await self._broker.wait_for_subscriptions()
-        batch.begin(node, self._finish)
-
-    def _dispatch_request(self, request: RespRequest, batch: PipelineBatch, is_unrestricted: bool) -> bool:
-        """Execute a request or add it to the batch. Return False if it must wait until the batch has been answered."""
-        session, command = self.session, None
-        try:
-            command = lookup_command(request)
-            if not is_unrestricted:
-                self._check_allowed(command)
-            arguments = (
-                request[1:] if session.login is None else session.login.scope_arguments(command.name, request[1:])
-            )
-            if session.queue is not None and not command.ends_queue:
-                session.enqueue(command.call(session, arguments), sum(map(len, arguments)))
-                batch.add_reply(QUEUED)
-            elif command.stands_alone and batch.replies:
-                return False
-            elif command.tell is not None and command.ask is None:
-                batch.add_reply(command.tell(session, arguments))
-                batch.is_full = batch.is_full or command.stands_alone
-            else:
-                return self._dispatch_to_node(command, arguments, batch)
-        except HttpOnRedisPort:
-            batch.add_reply(WRONG_PORT_RESPONSE)
-            session.has_quit = True
-        except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
-            if session.queue is not None and (command is None or not command.ends_queue):
-                session.has_queue_error = True
-            batch.add_reply(failure_reply(command, error))
-        return True
-
-    def _dispatch_to_node(self, command: RedisCommand, arguments: Arguments, batch: PipelineBatch) -> bool:
-        """Dispatch a command that needs the node. The result is that of `_dispatch_request`. Raises CommandError or
-        Rejected.
-        """
-        assert self._node is not None, "the command was checked"
-        plan = None if command.ask is not None and command.plan is None else command.plan_of(arguments)
-        if isinstance(plan, ReadPlan):
-            for key in plan.keys:
-                commands.check_key(key)
-            if (
-                not batch.planned
-                and (values := self._node.read_cached(plan.keys, plan.level or self.session.level)) is not None
-            ):
-                batch.add_reply(plan.make_reply(values))
-                return True
-            if len(plan.keys) > 1:  # they must be read at one instant, which only a transaction ensures
-                plan = None
-        if plan is not None:
-            return batch.add_plan(command, plan)
-        if batch.replies:
-            return False
-        if command.ask is None:  # it has no plan, or reads several keys, all as they were at one instant
-            self._begin_transaction(self._node, command, arguments)
-        else:
-            self._task = asyncio.ensure_future(self._run_node_handler(command, command.ask, arguments))
-        self.is_in_flight = batch.is_full = True
-        return True
-
-    def _begin_transaction(self, node: Node, command: RedisCommand, arguments: Arguments) -> None:
-        """Execute a key command as a transaction of its own. Raises CommandError or Rejected."""
-        call = command.call(self.session, arguments)
-        callback = partial(self._on_transaction_done, command)
-        self.session.server.transactions.begin(node, self.session, [call], {}, callback)
-
-    def _on_transaction_done(self, command: RedisCommand, outcome: TxnResult | Exception) -> None:
-        if isinstance(outcome, Exception):
-            self._finish([failure_reply(command, outcome)])
-        else:
-            assert outcome.replies is not None, "nothing was watched"
-            self._finish(outcome.replies)
-
-    async def _run_node_handler(self, command: RedisCommand, handler: NodeHandler, arguments: Arguments) -> None:
-        assert self._node is not None, "the command was checked"
-        try:
-            if command.writes:
-                await self._broker.wait_for_subscriptions()
-            reply = await handler(self._node, self.session, arguments)
-        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
-            reply = failure_reply(command, error)
-        self._finish([reply])
-
-    def _finish(self, replies: list[Reply]) -> None:
-        """Send the replies of the operation in flight, and continue with the waiting requests."""
-        self._send_replies(replies)
-        self._resume()
-
-    def _send_replies(self, replies: list[Reply]) -> None:
-        protocol = self.session.protocol
-        self.commands_processed += len(replies)
-        if self.session.replies_to_suppress:
-            replies = self.session.unsuppressed(replies)
-        try:
-            encoded = [encode(reply, protocol) for reply in replies]
-        except Exception as error:  # noqa: BLE001  one request's bug must not end the others
-            encoded = [encode(failure_reply(None, error), protocol)] * len(replies)
-        self._send(b"".join(encoded))

@@ -68,6 +68,6 @@ class RedisLogin:
         key = GlobPattern(name).prefix if is_pattern else name
         if key.startswith(NOTIFICATION_PREFIX):
             key = key.partition(b":")[2] if key.startswith(KEYSPACE) else b""
-        assert self.principal is not None, "nobody else comes so far"
+        assert self.principal is not None, "subscribing requires a login"
         self.principal.rights.check_read(key)
         return self.principal

@@ -97,7 +97,7 @@ class PipelineBatch:
             return
         self._pending_reads = len(self.planned)
         for planned in self.planned:
-            read = planned[2]
+            _, _, read = planned
             assert isinstance(read, ReadPlan)
             node.submit_read(read.keys, read.level or self._session.level, partial(self._on_values, planned))
 
@@ -142,4 +142,4 @@ def failure_reply(command: RedisCommand | None, error: Exception) -> Reply:
     """
     if not isinstance(error, VaultError | CommandError):
         logger("api.redis").error("command failed", exc_info=error)
-    return error_reply(error) if command is None else command.failure(error)
+    return error_reply(error) if command is None else command.encode_error(error)

@@ -8,7 +8,7 @@ from functools import partial
 
 from vaultdb.api.resp import login
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import Subcommands, command, reply_ok
+from vaultdb.api.resp.command import SessionCommand, Subcommands, reply_ok
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string, wrong_arity
 from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession, parse_database
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
@@ -159,17 +159,17 @@ _CLIENT = Subcommands(
 )
 
 
-_command = partial(command, group="connection")
+_command = partial(SessionCommand, group="connection")
 
 
 COMMANDS = (
-    _command("ping [message]", "Is anybody there?", tell=_ping),
-    _command("echo message", "Answer with the argument", tell=lambda _, arguments: arguments[0]),
-    _command("select index", "Choose how fresh reads are: 0, 1 or 2", tell=_select, stands_alone=True),
+    _command("ping [message]", "Is anybody there?", _ping),
+    _command("echo message", "Answer with the argument", lambda _, arguments: arguments[0]),
+    _command("select index", "Choose how fresh reads are: 0, 1 or 2", _select, runs_alone=True),
     _command("hello [protover [AUTH username password] [SETNAME clientname]]", "Choose the version of the protocol",
-        tell=_hello, stands_alone=True),
-    _command("auth [username] password", "Show a token", tell=_auth, stands_alone=True),
-    _command("client", "The name and number of a connection", tell=_CLIENT, parts=_CLIENT, stands_alone=True),
-    _command("reset", "Forget all that was chosen", tell=_reset, ends_queue=True, stands_alone=True),
-    _command("quit", "End the connection", tell=_quit, arity=-1, ends_queue=True),
+        _hello, runs_alone=True),
+    _command("auth [username] password", "Show a token", _auth, runs_alone=True),
+    _command("client", "The name and number of a connection", _CLIENT, subcommands=_CLIENT, runs_alone=True),
+    _command("reset", "Forget all that was chosen", _reset, is_queued=False, runs_alone=True),
+    _command("quit", "End the connection", _quit, arity=-1, is_queued=False),
 )  # fmt: skip

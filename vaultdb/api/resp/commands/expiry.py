@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import RedisCommand, command
+from vaultdb.api.resp.command import KeyCommand
 from vaultdb.api.resp.replies import CommandError, Reply
 from vaultdb.api.resp.txn.buffer import BufferedValue, TxnBuffer
 from vaultdb.kv import commands
@@ -40,8 +40,8 @@ def _ttl_ms(command: str, unit: bytes, time: bytes, wall_ms: int) -> int:
     return ttl_ms
 
 
-def _expire_command(name: str, unit: bytes) -> RedisCommand:
-    def act(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+def _expire_command(name: str, unit: bytes) -> KeyCommand:
+    def handler(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         key, time = arguments[:2]
         conditions = _parse_conditions(arguments[2:])
         ttl_ms = _ttl_ms(name, unit, time, buffer.wall_ms)
@@ -57,7 +57,7 @@ def _expire_command(name: str, unit: bytes) -> RedisCommand:
     what = "at a time of day" if unit.endswith(b"AT") else "after a time"
     time = ("unix-time-" if unit.endswith(b"AT") else "") + ("seconds" if _MS_PER_UNIT[unit] > 1 else "milliseconds")
     usage = f"{name} key {time} [NX | XX | GT | LT]"
-    return command(usage, f"Let a key expire {what}", group="generic", writes=True, act=act)
+    return KeyCommand(usage, f"Let a key expire {what}", handler, group="generic", writes=True)
 
 
 def _parse_conditions(words: Arguments) -> set[bytes]:
@@ -86,8 +86,8 @@ def _conditions_hold(conditions: set[bytes], buffer: TxnBuffer, item: BufferedVa
     return (b"GT" not in conditions or ttl_ms > current_ms) and (b"LT" not in conditions or ttl_ms < current_ms)
 
 
-def _ttl_command(name: str, unit_ms: int, summary: str, *, is_time_of_day: bool = False) -> RedisCommand:
-    def act(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+def _ttl_command(name: str, unit_ms: int, summary: str, *, is_time_of_day: bool = False) -> KeyCommand:
+    def handler(buffer: TxnBuffer, arguments: Arguments) -> Reply:
         item = buffer.peek(arguments[0])
         if item is None:
             return MISSING
@@ -96,7 +96,7 @@ def _ttl_command(name: str, unit_ms: int, summary: str, *, is_time_of_day: bool 
             return NO_EXPIRY
         return (ttl_ms + (buffer.wall_ms if is_time_of_day else 0) + unit_ms // 2) // unit_ms
 
-    return command(f"{name} key", summary, group="generic", act=act, wants_time=True)
+    return KeyCommand(f"{name} key", summary, handler, group="generic", needs_log_time=True)
 
 
 def _persist(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -116,5 +116,5 @@ COMMANDS = (
     _ttl_command("pttl", 1, "The milliseconds that a key has left"),
     _ttl_command("expiretime", 1_000, "When a key expires, in seconds", is_time_of_day=True),
     _ttl_command("pexpiretime", 1, "When a key expires, in milliseconds", is_time_of_day=True),
-    command("persist key", "Let a key live for ever", group="generic", writes=True, act=_persist),
+    KeyCommand("persist key", "Let a key live for ever", _persist, group="generic", writes=True),
 )

@@ -7,7 +7,7 @@ from functools import partial
 
 from vaultdb import limits
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import KeyHandler, command
+from vaultdb.api.resp.command import KeyCommand, KeyHandler
 from vaultdb.api.resp.commands.strings import add_floats, parse_float
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.replies import OK, OVERFLOW, SYNTAX, CommandError, Reply, wrong_arity
@@ -129,27 +129,26 @@ def _hscan(buffer: TxnBuffer, arguments: Arguments) -> Reply:
     return [b"0", [part for pair in found if pattern.matches(pair[0]) for part in pair]]
 
 
-_command = partial(command, group="hash")
+_command = partial(KeyCommand, group="hash")
 
 
 COMMANDS = (
-    _command("hset key (field value)+", "Set fields", act=_hset, writes=True),
-    _command("hmset key (field value)+", "Set fields", act=_hmset, writes=True),
-    _command("hsetnx key field value", "Set a field that is missing", act=_hsetnx, writes=True),
-    _command("hget key field", "The value of a field", act=_reader(lambda fields, names: fields.get(names[0]))),
+    _command("hset key (field value)+", "Set fields", _hset, writes=True),
+    _command("hmset key (field value)+", "Set fields", _hmset, writes=True),
+    _command("hsetnx key field value", "Set a field that is missing", _hsetnx, writes=True),
+    _command("hget key field", "The value of a field", _reader(lambda fields, names: fields.get(names[0]))),
     _command("hmget key field+", "The values of fields",
-        act=_reader(lambda fields, names: [fields.get(name) for name in names])),
-    _command("hgetall key", "All fields and their values", act=_reader(lambda fields, _: dict(fields))),
-    _command("hdel key field+", "Delete fields", act=_hdel, writes=True),
-    _command("hlen key", "How many fields there are", act=_reader(lambda fields, _: len(fields))),
+        _reader(lambda fields, names: [fields.get(name) for name in names])),
+    _command("hgetall key", "All fields and their values", _reader(lambda fields, _: dict(fields))),
+    _command("hdel key field+", "Delete fields", _hdel, writes=True),
+    _command("hlen key", "How many fields there are", _reader(lambda fields, _: len(fields))),
     _command("hstrlen key field", "The length of a field's value",
-        act=_reader(lambda fields, names: len(fields.get(names[0], b"")))),
-    _command("hexists key field", "Whether there is a field",
-        act=_reader(lambda fields, names: int(names[0] in fields))),
-    _command("hkeys key", "The names of the fields", act=_reader(lambda fields, _: list(fields))),
-    _command("hvals key", "The values of the fields", act=_reader(lambda fields, _: list(fields.values()))),
-    _command("hincrby key field increment", "Add to a number in a field", act=_hincrby, writes=True),
+        _reader(lambda fields, names: len(fields.get(names[0], b"")))),
+    _command("hexists key field", "Whether there is a field", _reader(lambda fields, names: int(names[0] in fields))),
+    _command("hkeys key", "The names of the fields", _reader(lambda fields, _: list(fields))),
+    _command("hvals key", "The values of the fields", _reader(lambda fields, _: list(fields.values()))),
+    _command("hincrby key field increment", "Add to a number in a field", _hincrby, writes=True),
     _command("hincrbyfloat key field increment", "Add to a number with a fraction in a field",
-        act=_hincrbyfloat, writes=True),
-    _command("hscan key cursor [MATCH pattern] [COUNT count]", "Fields that match a pattern", act=_hscan),
+        _hincrbyfloat, writes=True),
+    _command("hscan key cursor [MATCH pattern] [COUNT count]", "Fields that match a pattern", _hscan),
 )  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.command import RedisCommand, Subcommands, command
+from vaultdb.api.resp.command import NodeCommand, RedisCommand, SessionCommand, Subcommands
 from vaultdb.api.resp.replies import CommandError, Reply, simple_string
 from vaultdb.api.resp.session import RedisSession
 
@@ -30,11 +30,11 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
             raise CommandError("ERR Invalid command specified")
         if not command.accepts(len(arguments)):
             raise CommandError("ERR Invalid number of arguments specified for command")
-        if not command.keys[0]:
+        if not command.key_positions[0]:
             raise CommandError("ERR The command has no key arguments")
         return command.keys_of(arguments[1:])
 
-    parts = Subcommands(
+    subcommands = Subcommands(
         "command",
         {
             "COUNT": lambda _, __: len(commands),
@@ -45,29 +45,23 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
         },
     )
 
-    def tell(session: RedisSession, arguments: Arguments) -> Reply:
-        return parts(session, arguments) if arguments else info(session, [])
+    def handler(session: RedisSession, arguments: Arguments) -> Reply:
+        return subcommands(session, arguments) if arguments else info(session, [])
 
-    return command("command", "The commands that there are", group="server", arity=-1, parts=parts, tell=tell)
+    summary = "The commands that there are"
+    return SessionCommand("command", summary, handler, group="server", arity=-1, subcommands=subcommands)
 
 
 def _info_entry(command: RedisCommand) -> Reply:
-    flags = [simple_string("write" if command.writes else "readonly")] if command.keys[0] or command.ask else []
-    return [
-        command.name.encode(),
-        command.arity,
-        flags,
-        *command.keys,
-        [simple_string(f"@{command.group}")],
-        [],
-        [],
-        [],
-    ]
+    uses_data = command.key_positions[0] or isinstance(command, NodeCommand)
+    flags = [simple_string("write" if command.writes else "readonly")] if uses_data else []
+    categories = [simple_string(f"@{command.group}")]
+    return [command.name.encode(), command.arity, flags, *command.key_positions, categories, [], [], []]
 
 
 def _docs_entry(command: RedisCommand) -> Reply:
     about = {b"summary": command.summary.encode(), b"group": command.group.encode()}
-    if command.parts is None:
+    if command.subcommands is None:
         return about | {b"arguments": command.arguments}
-    usages = command.parts.usages.items()
-    return about | {b"subcommands": {part: about | {b"arguments": arguments} for part, arguments in usages}}
+    usages = command.subcommands.usages.items()
+    return about | {b"subcommands": {name: about | {b"arguments": arguments} for name, arguments in usages}}

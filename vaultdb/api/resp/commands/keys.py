@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import Subcommands, command
+from vaultdb.api.resp.command import KeyCommand, Subcommands
 from vaultdb.api.resp.commands.hashes import type_of
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string
@@ -110,15 +110,15 @@ _OBJECT = Subcommands(
 _MEMORY = Subcommands("memory", {"USAGE key [SAMPLES count]": _memory_usage})
 
 COMMANDS = (
-    command("del key+", "Delete keys", group="generic", writes=True, plan=_plan_del, act=_del),
-    command("unlink key+", "Delete keys", group="generic", writes=True, plan=_plan_del, act=_del),
-    command("exists key+", "How many of the keys there are", group="generic", plan=_plan_exists, act=_exists),
-    command("touch key+", "How many of the keys there are", group="generic", plan=_plan_exists, act=_exists),
-    command("type key", "The kind of a value", group="generic", act=_type),
-    command("object", "How Redis would keep a value", group="generic", parts=_OBJECT, act=_OBJECT),
-    command("memory", "The size of a key", group="server", parts=_MEMORY, act=_MEMORY),
-    command("rename key newkey", "Give a key another name", group="generic", writes=True, act=_rename),
-    command("renamenx key newkey", "The same if that name is free", group="generic", writes=True, act=_renamenx),
-    command("copy source destination [DB destination-db] [REPLACE]", "Copy a key with its ttl",
-        group="generic", writes=True, act=_copy),
+    KeyCommand("del key+", "Delete keys", _del, group="generic", writes=True, plan=_plan_del),
+    KeyCommand("unlink key+", "Delete keys", _del, group="generic", writes=True, plan=_plan_del),
+    KeyCommand("exists key+", "How many of the keys there are", _exists, group="generic", plan=_plan_exists),
+    KeyCommand("touch key+", "How many of the keys there are", _exists, group="generic", plan=_plan_exists),
+    KeyCommand("type key", "The kind of a value", _type, group="generic"),
+    KeyCommand("object", "How Redis would keep a value", _OBJECT, group="generic", subcommands=_OBJECT),
+    KeyCommand("memory", "The size of a key", _MEMORY, group="server", subcommands=_MEMORY),
+    KeyCommand("rename key newkey", "Give a key another name", _rename, group="generic", writes=True),
+    KeyCommand("renamenx key newkey", "The same if that name is free", _renamenx, group="generic", writes=True),
+    KeyCommand("copy source destination [DB destination-db] [REPLACE]", "Copy a key with its ttl",
+        _copy, group="generic", writes=True),
 )  # fmt: skip

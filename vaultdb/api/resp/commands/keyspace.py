@@ -11,7 +11,7 @@ from vaultdb.api.model.node import Node, write
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.scans import PAGE_KEYS_MAX, ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import command
+from vaultdb.api.resp.command import NodeCommand
 from vaultdb.api.resp.commands.hashes import scan_options, type_of
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
@@ -146,11 +146,11 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
 
 
 COMMANDS = (
-    command("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", "Some of the keys, and where to go on",
-        group="generic", ask=_scan),
-    command("keys pattern", "All keys that match a pattern", group="generic", ask=_keys),
-    command("randomkey", "One of the keys", group="generic", ask=_randomkey),
-    command("dbsize", "How many keys there are", group="server", ask=_dbsize),
-    command("flushdb [ASYNC | SYNC]", "Delete all keys", group="server", writes=True, ask=_flush),
-    command("flushall [ASYNC | SYNC]", "Delete all keys", group="server", writes=True, ask=_flush),
+    NodeCommand("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", "Some of the keys, and where to go on",
+        _scan, group="generic"),
+    NodeCommand("keys pattern", "All keys that match a pattern", _keys, group="generic"),
+    NodeCommand("randomkey", "One of the keys", _randomkey, group="generic"),
+    NodeCommand("dbsize", "How many keys there are", _dbsize, group="server"),
+    NodeCommand("flushdb [ASYNC | SYNC]", "Delete all keys", _flush, group="server", writes=True),
+    NodeCommand("flushall [ASYNC | SYNC]", "Delete all keys", _flush, group="server", writes=True),
 )  # fmt: skip

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any
 
 from vaultdb.api.auth.rights import MESSAGE_PREFIX
 from vaultdb.api.model.node import Node, write_all
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.command import NodeHandler, RedisCommand, SessionHandler, Subcommands, command
+from vaultdb.api.resp.command import KeyCommand, NodeCommand, NodeHandler, SessionCommand, SessionHandler, Subcommands
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode_push
 from vaultdb.api.resp.session import RedisSession
@@ -32,7 +31,7 @@ async def _publish(node: Node, session: RedisSession, arguments: Sequence[bytes]
 
 
 def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
-    async def ask(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    async def handler(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
         subscriber = session.subscriber
         if subscriber.count + len(arguments) > _CHANNELS_MAX:
             raise CommandError(f"ERR at most {_CHANNELS_MAX} channels and patterns")
@@ -46,11 +45,11 @@ def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
             replies.append(encode_push([name.encode(), channel, count], session.protocol))
         return EncodedReply(b"".join(replies))
 
-    return ask
+    return handler
 
 
 def _unsubscribe(name: str, *, are_patterns: bool) -> SessionHandler:
-    def tell(session: RedisSession, arguments: Arguments) -> Reply:
+    def handler(session: RedisSession, arguments: Arguments) -> Reply:
         subscriber = session.subscriber
         chosen = [*(subscriber.patterns if are_patterns else subscriber.channels)]
         replies = []
@@ -63,7 +62,7 @@ def _unsubscribe(name: str, *, are_patterns: bool) -> SessionHandler:
             subscriber.unsubscribe_all()
         return EncodedReply(b"".join(replies))
 
-    return tell
+    return handler
 
 
 def _may_subscribe(session: RedisSession, channel: bytes) -> bool:
@@ -75,7 +74,7 @@ def _may_subscribe(session: RedisSession, channel: bytes) -> bool:
 
 def _channels(session: RedisSession, arguments: Arguments) -> Reply:
     pattern = GlobPattern(arguments[0] if arguments else b"*")
-    channels, _ = session.server.broker.subscriptions()
+    channels = session.server.broker.channels()
     return [channel for channel in channels if pattern.matches(channel) and _may_subscribe(session, channel)]
 
 
@@ -94,24 +93,24 @@ _PUBSUB = Subcommands(
     "pubsub",
     {
         "CHANNELS [pattern]": _channels,
-        "NUMSUB [channel+]": lambda session, names: _numsub_reply(
-            session, names, session.server.messages.subscriptions()[0]
-        ),
-        "NUMPAT": lambda session, _: len(session.server.messages.subscriptions()[1]),
+        "NUMSUB [channel+]": lambda session, names: _numsub_reply(session, names, session.server.broker.channels()),
+        "NUMPAT": lambda session, _: len(session.server.broker.patterns()),
     },
 )
 
 
-def _command(usage: str, summary: str, **ways: Any) -> RedisCommand:
-    return command(usage, summary, group="pubsub", stands_alone="tell" in ways, **ways)
-
-
 COMMANDS = (
-    command("publish channel message", "Send a message to all who listen",
-        group="pubsub", writes=True, act=lambda view, arguments: view.publish(*arguments), ask=_publish),
-    _command("subscribe channel+", "Listen to channels", ask=_subscribe("subscribe", are_patterns=False)),
-    _command("psubscribe pattern+", "Listen to channels that match", ask=_subscribe("psubscribe", are_patterns=True)),
-    command("pubsub", "Who listens", group="pubsub", parts=_PUBSUB, tell=_PUBSUB, ask=_pubsub),
-    _command("unsubscribe [channel+]", "Listen no more", tell=_unsubscribe("unsubscribe", are_patterns=False)),
-    _command("punsubscribe [pattern+]", "Listen no more", tell=_unsubscribe("punsubscribe", are_patterns=True)),
+    NodeCommand.with_variant(_publish,
+        in_transaction=KeyCommand("publish channel message", "Send a message to all who listen",
+            lambda buffer, arguments: buffer.publish(*arguments), group="pubsub", writes=True)),
+    NodeCommand("subscribe channel+", "Listen to channels",
+        _subscribe("subscribe", are_patterns=False), group="pubsub"),
+    NodeCommand("psubscribe pattern+", "Listen to channels that match",
+        _subscribe("psubscribe", are_patterns=True), group="pubsub"),
+    NodeCommand.with_variant(_pubsub,
+        in_transaction=SessionCommand("pubsub", "Who listens", _PUBSUB, group="pubsub", subcommands=_PUBSUB)),
+    SessionCommand("unsubscribe [channel+]", "Listen no more",
+        _unsubscribe("unsubscribe", are_patterns=False), group="pubsub", runs_alone=True),
+    SessionCommand("punsubscribe [pattern+]", "Listen no more",
+        _unsubscribe("punsubscribe", are_patterns=True), group="pubsub", runs_alone=True),
 )  # fmt: skip

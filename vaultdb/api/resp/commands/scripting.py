@@ -2,28 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 
 from vaultdb import limits
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import RedisCommand, Subcommands, command
-from vaultdb.api.resp.replies import OK, CommandError, Reply
+from vaultdb.api.resp.command import KEYLESS_CALL, KeyCommand, NodeCommand, Subcommands
+from vaultdb.api.resp.replies import OK, CommandError, Reply, error_reply
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import CommandCall
 
 
-def _call_for(name: bytes, *, writes: bool) -> Callable[[Arguments], CommandCall]:
-    def make_call(arguments: Arguments) -> CommandCall:
-        count = parse_integer(arguments[1])
-        if count < 0:
-            raise CommandError("ERR Number of keys can't be negative")
-        if count > len(arguments) - 2:
-            raise CommandError("ERR Number of keys can't be greater than number of args")
-        _check_size(arguments[0])
-        return CommandCall(arguments[2 : 2 + count], writes, lambda: None, None, [name, *arguments], is_script=True)
+class _ScriptCommand(KeyCommand):
+    """EVAL or one of its variants: a key command whose handler is a Lua script, which the script process runs."""
 
-    return make_call
+    def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
+        try:
+            keys = _declared_keys(arguments)
+            _check_size(arguments[0])
+        except CommandError as error:
+            if session.queue is None:
+                raise
+            return KEYLESS_CALL._replace(after=partial(error_reply, error))  # as in Redis, the other commands still run
+        request = [self.name.upper().encode(), *arguments]
+        return CommandCall(keys, self.writes, lambda: None, None, request, is_script=True)
+
+    def for_scripts(self) -> None:
+        return None
+
+
+def _declared_keys(arguments: Arguments) -> list[bytes]:
+    """Return the keys in the arguments `script numkeys [key+] [arg+]`. Raises CommandError."""
+    count = parse_integer(arguments[1])
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    if count > len(arguments) - 2:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    return arguments[2 : 2 + count]
 
 
 def _check_size(source: bytes) -> None:
@@ -57,10 +72,8 @@ _SCRIPT = Subcommands(
 )
 
 
-def _command(name: str, what: str, summary: str, *, writes: bool = True) -> RedisCommand:
-    make_call = _call_for(name.upper().encode(), writes=writes)
-    usage = f"{name} {what} numkeys [key+] [arg+]"
-    return command(usage, summary, group="scripting", writes=writes, make_call=make_call)
+def _command(name: str, first_argument: str, summary: str, *, writes: bool = True) -> _ScriptCommand:
+    return _ScriptCommand(f"{name} {first_argument} numkeys [key+] [arg+]", summary, group="scripting", writes=writes)
 
 
 COMMANDS = (
@@ -68,6 +81,6 @@ COMMANDS = (
     _command("evalsha", "sha1", "Run a Lua script by its SHA-1"),
     _command("eval_ro", "script", "Run a Lua script that only reads", writes=False),
     _command("evalsha_ro", "sha1", "Run a Lua script that only reads, by its SHA-1", writes=False),
-    command("script", "LOAD, EXISTS, FLUSH: the scripts that EVALSHA knows",
-        group="scripting", parts=_SCRIPT, ask=_SCRIPT, precedes_transaction=True),
+    NodeCommand("script", "LOAD, EXISTS, FLUSH: the scripts that EVALSHA knows",
+        _SCRIPT, group="scripting", subcommands=_SCRIPT, runs_before_transaction=True),
 )  # fmt: skip

@@ -15,7 +15,7 @@ from vaultdb.api.model.levels import STALE
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import RedisCommand, SessionHandler, Subcommands, command, reply_ok
+from vaultdb.api.resp.command import NodeCommand, SessionCommand, SessionHandler, Subcommands, reply_ok
 from vaultdb.api.resp.replies import OK, CommandError, Reply
 from vaultdb.api.resp.session import DATABASES, REDIS_VERSION, RedisSession
 from vaultdb.errors import Forbidden, VaultError
@@ -67,7 +67,6 @@ _key_count = CachedKeyCount()
 def _sections(session: RedisSession) -> dict[str, dict[str, object]]:
     server = session.server
     identity = server.identity
-    channels, patterns = server.broker.subscriptions()
     memory_bytes = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * resource.getpagesize()
     return {
         "Server": {
@@ -89,8 +88,8 @@ def _sections(session: RedisSession) -> dict[str, dict[str, object]]:
             "uptime_in_seconds": (monotonic_ns() - server.started_ns) // NS_PER_S,
             "total_connections_received": server.accepted,
             "total_commands_processed": server.commands_total,
-            "pubsub_channels": len(channels),
-            "pubsub_patterns": len(patterns),
+            "pubsub_channels": len(server.broker.channels()),
+            "pubsub_patterns": len(server.broker.patterns()),
         },
         "Replication": {"role": "master", "connected_slaves": identity.members - 1},
         "Cluster": {"cluster_enabled": 0},
@@ -103,6 +102,10 @@ async def _info(node: Node, session: RedisSession, arguments: Arguments) -> Repl
         keys = await _key_count.get(node)
         sections["Keyspace"] = {"db0": f"keys={keys},expires=0,avg_ttl=0"} if keys else {}
     return _format_info(sections, arguments)
+
+
+def _info_without_key_count(session: RedisSession, arguments: Arguments) -> Reply:
+    return _format_info(_sections(session), arguments)
 
 
 def _may_read_all(session: RedisSession) -> bool:
@@ -192,28 +195,28 @@ def _always(reply: Reply) -> SessionHandler:
     return lambda _, __: reply
 
 
-_command = partial(command, group="server")
+_command = partial(SessionCommand, group="server")
 
 
-def _group(name: str, summary: str, ways: Mapping[str, SessionHandler]) -> RedisCommand:
-    parts = Subcommands(name, ways)
-    return command(name, summary, group="server", parts=parts, tell=parts)
+def _with_subcommands(name: str, summary: str, handlers: Mapping[str, SessionHandler]) -> SessionCommand:
+    subcommands = Subcommands(name, handlers)
+    return _command(name, summary, subcommands, subcommands=subcommands)
 
 
 COMMANDS = (
-    command("info [section+]", "What this server is",
-        group="server", tell=lambda session, names: _format_info(_sections(session), names), ask=_info),
-    _group("config", "Settings that clients look for",
+    NodeCommand.with_variant(_info,
+        in_transaction=_command("info [section+]", "What this server is", _info_without_key_count)),
+    _with_subcommands("config", "Settings that clients look for",
         {"GET parameter+": _config_get, "SET (parameter value)+": _config_set, "RESETSTAT": reply_ok}),
-    _command("time", "The clock of this node", tell=_time),
-    _command("wait numreplicas timeout", "How many other nodes have each write", tell=_wait),
-    _command("role", "Each node serves everything", tell=_always([b"master", 0, []])),
-    _command("readonly", "Nothing: every node reads", tell=reply_ok),
-    _command("readwrite", "Nothing: every node writes", tell=reply_ok),
-    _group("slowlog", "Nothing: see the metrics of the node",
+    _command("time", "The clock of this node", _time),
+    _command("wait numreplicas timeout", "How many other nodes have each write", _wait),
+    _command("role", "Each node serves everything", _always([b"master", 0, []])),
+    _command("readonly", "Nothing: every node reads", reply_ok),
+    _command("readwrite", "Nothing: every node writes", reply_ok),
+    _with_subcommands("slowlog", "Nothing: see the metrics of the node",
         {"GET [count]": _always([]), "LEN": _always(0), "RESET": reply_ok}),
-    _group("latency", "Nothing: see the metrics of the node",
+    _with_subcommands("latency", "Nothing: see the metrics of the node",
         {"LATEST": _always([]), "HISTORY event": _always([]), "RESET [event+]": _always(0)}),
-    _group("module", "There are no modules", {"LIST": _always([])}),
-    _group("acl", "ACL WHOAMI: the name of the token", {"WHOAMI": lambda session, _: session.user.encode()}),
+    _with_subcommands("module", "There are no modules", {"LIST": _always([])}),
+    _with_subcommands("acl", "ACL WHOAMI: the name of the token", {"WHOAMI": lambda session, _: session.user.encode()}),
 )  # fmt: skip

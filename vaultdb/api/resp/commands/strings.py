@@ -9,7 +9,7 @@ from typing import NamedTuple
 from vaultdb import limits
 from vaultdb.api.model.results import ReadValues, WriteResult
 from vaultdb.api.resp.arguments import Arguments, parse_integer
-from vaultdb.api.resp.command import Planner, RedisCommand, command
+from vaultdb.api.resp.command import KeyCommand, Planner
 from vaultdb.api.resp.commands.expiry import lifetime_ms
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
 from vaultdb.api.resp.replies import NOT_A_FLOAT, OK, SYNTAX, CommandError, Reply, wrong_arity
@@ -61,6 +61,10 @@ def _set_options(arguments: Arguments) -> _SetOptions:
 
 def _values(values: ReadValues) -> list[Reply]:
     return [None if found is None else found[VALUE_FIELD] for found in values.found]
+
+
+def _plan_get(keys: Arguments) -> ReadPlan:
+    return ReadPlan(keys, lambda values: _values(values)[0])
 
 
 def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
@@ -182,7 +186,7 @@ def _setrange(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 _EXPIRY = "EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds"
 
 
-_command = partial(command, group="string")
+_command = partial(KeyCommand, group="string")
 
 
 # Counters.
@@ -195,7 +199,7 @@ _FLOAT_CHARACTERS_MAX = 10_000
 _EXACT = Context(prec=2 * _FLOAT_CHARACTERS_MAX)
 
 
-def _counter_command(usage: str, summary: str, *, sign: int = 1) -> RedisCommand:
+def _counter_command(usage: str, summary: str, *, sign: int = 1) -> KeyCommand:
     has_delta = not usage.endswith(" key")
 
     def plan(arguments: Arguments) -> WritePlan:
@@ -204,7 +208,7 @@ def _counter_command(usage: str, summary: str, *, sign: int = 1) -> RedisCommand
             raise CommandError("ERR decrement would overflow")
         return WritePlan(commands.increment(arguments[0], delta), lambda result: result.body)
 
-    return command(usage, summary, group="string", writes=True, plan=plan)
+    return _command(usage, summary, writes=True, plan=plan)
 
 
 def _incrbyfloat(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -242,11 +246,9 @@ def parse_float(text: bytes, error_message: str = NOT_A_FLOAT) -> Decimal:
 
 
 COMMANDS = (
-    _command("get key", "The value of a key",
-        plan=lambda keys: ReadPlan(keys, lambda values: _values(values)[0]),
-             act=lambda buffer, keys: buffer.value(keys[0])),
-    _command(f"set key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]",
-        "Set a key, with conditions and a ttl", writes=True, plan=_plan_set, act=_set),
+    _command("get key", "The value of a key", lambda buffer, keys: buffer.value(keys[0]), plan=_plan_get),
+    _command(f"set key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", "Set a key, with conditions and a ttl",
+        _set, writes=True, plan=_plan_set),
     _command("setnx key value", "Set a key that is missing", writes=True, plan=_plan_msetnx),
     _command("setex key seconds value", "Set a key for some seconds", writes=True, plan=_setex_planner("setex", b"EX")),
     _command("psetex key milliseconds value", "Set a key for some milliseconds",
@@ -257,17 +259,15 @@ COMMANDS = (
     _command("getset key value", "Set a key, answer what it had",
         writes=True, plan=lambda words: _plan_set([*words, b"GET"])),
     _command("getdel key", "Delete a key, answer its value", writes=True, plan=_plan_getdel),
-    _command(f"getex key [{_EXPIRY} | PERSIST]",
-        "The value of a key, whose ttl may change", writes=True, act=_getex),
-    _command("append key value", "Add to the end of a value", writes=True, act=_append),
-    _command("strlen key", "The length of a value", act=lambda buffer, keys: len(buffer.value(keys[0]) or b"")),
-    _command("getrange key start end", "A part of a value", act=_getrange),
-    _command("substr key start end", "A part of a value", act=_getrange),
-    _command("setrange key offset value", "Write over a part of a value", writes=True, act=_setrange),
+    _command(f"getex key [{_EXPIRY} | PERSIST]", "The value of a key, whose ttl may change", _getex, writes=True),
+    _command("append key value", "Add to the end of a value", _append, writes=True),
+    _command("strlen key", "The length of a value", lambda buffer, keys: len(buffer.value(keys[0]) or b"")),
+    _command("getrange key start end", "A part of a value", _getrange),
+    _command("substr key start end", "A part of a value", _getrange),
+    _command("setrange key offset value", "Write over a part of a value", _setrange, writes=True),
     _counter_command("incr key", "Add 1 to a number"),
     _counter_command("decr key", "Take 1 from a number", sign=-1),
     _counter_command("incrby key increment", "Add to a number"),
     _counter_command("decrby key decrement", "Take from a number", sign=-1),
-    command("incrbyfloat key increment", "Add to a number with a fraction",
-        group="string", writes=True, act=_incrbyfloat),
+    _command("incrbyfloat key increment", "Add to a number with a fraction", _incrbyfloat, writes=True),
 )  # fmt: skip

@@ -6,7 +6,7 @@ from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import PART_KEYS_MAX, Node, read
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.command import command
+from vaultdb.api.resp.command import NodeCommand, SessionCommand
 from vaultdb.api.resp.replies import NULL_ARRAY, OK, CommandError, Reply
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.buffer import state_of
@@ -59,10 +59,10 @@ async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
 
 
 COMMANDS = (
-    command("multi", "Begin a transaction", group="transactions", tell=_multi, ends_queue=True),
-    command("exec", "Carry out the transaction", group="transactions", writes=True, ask=_exec, ends_queue=True),
-    command("discard", "Forget the transaction",
-        group="transactions", tell=_discard, ends_queue=True, stands_alone=True),
-    command("unwatch", "Forget the watched keys", group="transactions", tell=_unwatch, stands_alone=True),
-    command("watch key+", "EXEC only if these keys do not change", group="transactions", ask=_watch, ends_queue=True),
+    SessionCommand("multi", "Begin a transaction", _multi, group="transactions", is_queued=False),
+    NodeCommand("exec", "Carry out the transaction", _exec, group="transactions", writes=True, is_queued=False),
+    SessionCommand("discard", "Forget the transaction",
+        _discard, group="transactions", is_queued=False, runs_alone=True),
+    SessionCommand("unwatch", "Forget the watched keys", _unwatch, group="transactions", runs_alone=True),
+    NodeCommand("watch key+", "EXEC only if these keys do not change", _watch, group="transactions", is_queued=False),
 )  # fmt: skip

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from vaultdb import limits
 from vaultdb.api.auth.rights import Rights, message_key
-from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand
+from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.commands import COMMANDS, lookup_command
 from vaultdb.api.resp.lua.flags import is_read_only
 from vaultdb.api.resp.lua.jobs import (
@@ -75,8 +75,8 @@ class JobExecutor:
             return JobDone(replies, running.buffer.commit_command())
         except (ScriptAborted, LogTimeNeeded):
             return running.missing
-        except Rejected as fault:  # the changes are too large for one command
-            return JobRefused(f"{error_code(fault)} {fault}")
+        except Rejected as exception:  # the changes are too large for one command
+            return JobRefused(f"{error_code(exception)} {exception}")
 
     def _execute_request(self, running: _RunningJob, request: list[bytes]) -> Reply:
         if request[0] not in (SCRIPT, SCRIPT_READ_ONLY, CHECK):
@@ -84,8 +84,8 @@ class JobExecutor:
         source = request[1]
         try:
             running.is_read_only = is_read_only(source, by_command=request[0] == SCRIPT_READ_ONLY)
-        except CommandError as fault:
-            return error_reply(fault)
+        except CommandError as exception:
+            return error_reply(exception)
         if request[0] == CHECK:
             return self._sandbox.check(source) or OK
         count = int(request[2])
@@ -127,7 +127,8 @@ class _RunningJob:
             return None
         if self._rights is None or not command.accepts(len(request)):  # the call would fail for another reason
             return True
-        rights = Rights(tuple(self._rights[0]), tuple(self._rights[1]))
+        readable, writable = self._rights
+        rights = Rights(tuple(readable), tuple(writable))
         if command.name == "publish":
             return rights.may_write(message_key(arguments[0], 0))
         if command.name == "keys":
@@ -148,8 +149,8 @@ class _RunningJob:
             return _READ_ONLY
         try:
             return self.execute(command, request[1:])
-        except LogTimeNeeded as fault:
-            raise ScriptAborted from fault
+        except LogTimeNeeded as exception:
+            raise ScriptAborted from exception
 
     def execute(self, command: RedisCommand, arguments: list[bytes]) -> Reply:
         """Execute a command on the buffer, and return its reply or error reply. Raises ScriptAborted or
@@ -164,7 +165,8 @@ class _RunningJob:
             if arguments[0] not in self._listed:
                 self._fetch(MissingData(patterns=arguments))
             return list(self._listed[arguments[0]])
-        if command.group == NATIVE_GROUP or (command.plan is None and command.act is None):
+        key_command = command.for_scripts()
+        if key_command is None:
             return _NOT_ALLOWED
         try:
             keys = command.keys_of(arguments)
@@ -177,22 +179,22 @@ class _RunningJob:
                 self._fetch(MissingData(keys=missing))
             if self._request_data is not None:
                 self.keys_read.update((key, None) for key in keys if key in self._found)
-            return command.execute(arguments, self.buffer)
-        except (CommandError, Rejected) as fault:
-            return EncodedReply(error_reply(fault))
+            return key_command.execute(arguments, self.buffer)
+        except (CommandError, Rejected) as exception:
+            return EncodedReply(error_reply(exception))
 
     def _count_subscribers(self, channel: bytes) -> int:
         if channel not in self._subscribers:
             self._fetch(MissingData(channels=[channel]))
         return self._subscribers[channel]
 
-    def _fetch(self, wanted: MissingData) -> None:
+    def _fetch(self, missing: MissingData) -> None:
         """Wait for missing data. Raises ScriptAborted unless the job explores, or if the api process could not get the
         data.
         """
-        more = None if self._request_data is None else self._request_data(wanted)
+        more = None if self._request_data is None else self._request_data(missing)
         if more is None or not (more.found or more.listed or more.subscribers):
-            self.missing, self._request_data = wanted, None
+            self.missing, self._request_data = missing, None
             raise ScriptAborted
         self._found.update(more.found)
         self._listed.update(more.listed)

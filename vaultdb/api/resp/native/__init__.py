@@ -1,1 +1,7 @@
-"""VaultDB's own commands, for which Redis has no words. docs/protocol.md is their specification."""
+"""The VAULT.* commands, which offer the features that Redis lacks. docs/protocol.md specifies them.
+
+reads.py, writes.py, watches.py   the commands
+exactly_once.py                   VAULT.ONCE and VAULT.IDEMPOTENT, which wrap another command
+grammar.py                        parses their arguments
+errors.py                         defines a native command, and encodes its errors
+"""

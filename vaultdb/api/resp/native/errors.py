@@ -7,16 +7,19 @@ from collections.abc import Mapping
 from typing import Any
 
 from vaultdb.api.model.errors import error_fields
-from vaultdb.api.resp.command import NATIVE_GROUP, RedisCommand, command
+from vaultdb.api.resp.command import NATIVE_GROUP, KeyCommand, NodeCommand, NodeHandler, RedisCommand
 from vaultdb.api.resp.replies import CommandError, EncodedReply, error, error_code, error_reply
 from vaultdb.errors import VaultError
 
 _INTERNAL = {"code": "internal_error", "outcome": "unknown"}
 
 
-def native_command(usage: str, summary: str, **rest: Any) -> RedisCommand:
-    """Define the command VAULT.<usage>."""
-    return command(f"vault.{usage}", summary, group=NATIVE_GROUP, failure=native_error_reply, **rest)
+def native_command(usage: str, summary: str, handler: NodeHandler | None = None, **options: Any) -> RedisCommand:
+    """Define the command VAULT.<usage>. Without a handler, it must have a plan that never returns None."""
+    options |= {"group": NATIVE_GROUP, "encode_error": native_error_reply}
+    if handler is None:
+        return KeyCommand(f"vault.{usage}", summary, **options)
+    return NodeCommand(f"vault.{usage}", summary, handler, **options)
 
 
 def native_error_reply(exception: Exception, **details: str) -> EncodedReply:

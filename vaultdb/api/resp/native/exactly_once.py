@@ -7,7 +7,7 @@ from collections.abc import Callable
 from vaultdb.api.model.idempotency import IdempotencyKey, from_key, from_session
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.command import RedisCommand
+from vaultdb.api.resp.command import KeyCommand, RedisCommand
 from vaultdb.api.resp.native import grammar, writes
 from vaultdb.api.resp.native.errors import native_command
 from vaultdb.api.resp.plans import WritePlan
@@ -33,29 +33,27 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
             if inner.name == _BATCH:
                 return None
             if inner.name in _KEY_DEPENDENT_PLANNERS:
-                return _KEY_DEPENDENT_PLANNERS[inner.name](rest, idempotency_key)._replace(
-                    idempotency_key=idempotency_key
-                )
-            change = inner.plan(rest) if inner.writes and inner.plan is not None else None
-            if isinstance(change, WritePlan) and change.idempotency_key is None:
-                return change._replace(idempotency_key=idempotency_key)
-            if inner.writes and inner.ask is None and change is None and idempotency_key.key:
+                planner = _KEY_DEPENDENT_PLANNERS[inner.name]
+                return planner(rest, idempotency_key)._replace(idempotency_key=idempotency_key)
+            inner_plan = inner.plan(rest) if inner.writes and inner.plan is not None else None
+            if isinstance(inner_plan, WritePlan) and inner_plan.idempotency_key is None:
+                return inner_plan._replace(idempotency_key=idempotency_key)
+            writes_keys = inner.writes and isinstance(inner, KeyCommand)
+            if writes_keys and inner_plan is None and idempotency_key.key:
                 return None
-            hint = (
-                "; VAULT.IDEMPOTENT takes it" if idempotency_key.session and inner.writes and inner.ask is None else ""
-            )
+            hint = "; VAULT.IDEMPOTENT takes it" if idempotency_key.session and writes_keys else ""
             raise BadRequest(f"{inner.name.upper()} cannot be carried out exactly once{hint}")
 
-        async def ask(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+        async def handler(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
+            """Execute a wrapped command that has no plan: a batch, or a write that must read first."""
             idempotency_key, request = parse_key(arguments[:words]), arguments[words:]
             inner = lookup_command(request)
             if inner.name == _BATCH:
                 return await writes.execute_batch(node, session, request[1:], idempotency_key)
-            return await session.server.transactions.execute_idempotent(
-                node, session, inner.on_keys(request[1:]), idempotency_key
-            )
+            call = inner.bind(session, request[1:])
+            return await session.server.transactions.execute_idempotent(node, session, call, idempotency_key)
 
-        return native_command(f"{usage} command [arg+]", summary, writes=True, plan=plan, ask=ask)
+        return native_command(f"{usage} command [arg+]", summary, handler, writes=True, plan=plan)
 
     return (
         wrapper("once session sequence lowest", "A write under a number of a session", _session_key),

@@ -140,12 +140,12 @@ async def _leader(node: Node, _: RedisSession, __: Arguments) -> Reply:
 
 COMMANDS = (
     native_command("get level key+", "Values and revisions of keys, at a read level",
-        plan=partial(_plan_single_read, _get_reply), ask=_get),
-    native_command("values level key+", "Values of keys, at a read level", plan=partial(_plan_single_read,
-             _values_reply), ask=_values),
+        _get, plan=partial(_plan_single_read, _get_reply)),
+    native_command("values level key+", "Values of keys, at a read level",
+        _values, plan=partial(_plan_single_read, _values_reply)),
     native_command(f"scan level [{RANGE_USAGE}] [LIMIT count] [REVERSE] [KEYS]",
-        "The first keys of a range, with their values and revisions", ask=_scan),
-    native_command("next cursor [LIMIT count]", "The next ones of the same state", ask=_next),
-    native_command("cluster", "The id of the node's cluster", ask=_cluster),
-    native_command("leader", "The node that leads", ask=_leader),
+        "The first keys of a range, with their values and revisions", _scan),
+    native_command("next cursor [LIMIT count]", "The next ones of the same state", _next),
+    native_command("cluster", "The id of the node's cluster", _cluster),
+    native_command("leader", "The node that leads", _leader),
 )  # fmt: skip

@@ -97,6 +97,6 @@ async def _unwatch(_: Node, session: RedisSession, arguments: Arguments) -> Repl
 
 COMMANDS = (
     native_command(f"watch id [{RANGE_USAGE}] [FROM revision] [CONFLATE] [KEYS] [AUTHORS]",
-        "Push every change of a range", ask=_watch),
-    native_command("unwatch id", "End a watch", ask=_unwatch),
+        "Push every change of a range", _watch),
+    native_command("unwatch id", "End a watch", _unwatch),
 )  # fmt: skip

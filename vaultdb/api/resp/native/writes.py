@@ -189,9 +189,9 @@ COMMANDS = (
     _command(f"deleterange ({RANGE_USAGE}) [LIMIT count]", "Delete the first keys of a range", plan=_plan_delete_range),
     _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Compare, then do all of several operations",
         plan=_plan_txn),
-    _command("batch operation+", "Operations that have nothing to do with each other", arity=-3, ask=execute_batch),
+    _command("batch operation+", "Operations that have nothing to do with each other", execute_batch, arity=-3),
     _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, keep or revoke a lease",
-             plan=plan_lease),
+        plan=plan_lease),
     _command("session (OPEN milliseconds | KEEP session | CLOSE session)", "Open, keep or close a session",
         plan=plan_session),
 )  # fmt: skip

@@ -195,12 +195,13 @@ class PubSubBroker:
         self._notification_subscribers = None
         self.on_change()
 
-    def subscriptions(self) -> tuple[Counter[bytes], set[bytes]]:
-        """Return the subscribed channels, each with its number of subscribers at this node, and the subscribed
-        patterns.
-        """
-        channels = Counter(name for subscriber in self._subscribers for name in subscriber.channels)
-        return channels, {name for subscriber in self._subscribers for name in subscriber.patterns}
+    def channels(self) -> Counter[bytes]:
+        """Return the subscribed channels, each with its number of subscribers at this node."""
+        return Counter(name for subscriber in self._subscribers for name in subscriber.channels)
+
+    def patterns(self) -> set[bytes]:
+        """Return the patterns that are subscribed at this node."""
+        return {name for subscriber in self._subscribers for name in subscriber.patterns}
 
     def matches(self, channel: bytes) -> list[_Match]:
         """Return the subscriptions at this node that receive a message on this channel."""

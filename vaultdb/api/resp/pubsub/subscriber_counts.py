@@ -50,7 +50,7 @@ class SubscriberCounts:
         """Return the subscriber counts summed over all nodes. Those of other nodes may be slightly stale. Raises
         Rejected.
         """
-        found = Counter(self._broker.subscriptions()[0])
+        found = self._broker.channels()
         for group in {_group_of(channel) for channel in channels}:
             async for rows in self._node.scans.rows(ScanSpec(Range.of_prefix(_key(group, b"")))):
                 for key, value, _ in rows:
@@ -64,7 +64,7 @@ class SubscriberCounts:
 
     def _on_change(self) -> None:
         self._change.set()
-        if self._task is None and self._broker.subscriptions()[0]:
+        if self._task is None and self._broker.channels():
             self._task = asyncio.ensure_future(self._publish_counts())
 
     async def _publish_counts(self) -> None:
@@ -98,7 +98,7 @@ class SubscriberCounts:
     def _local_counts(self) -> dict[int, bytes]:
         """Return the packed subscriber counts of this node, by group."""
         groups: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
-        for channel, count in sorted(self._broker.subscriptions()[0].items()):
+        for channel, count in sorted(self._broker.channels().items()):
             groups[_group_of(channel)][channel] = count
         return {group: pack(counts) for group, counts in groups.items()}
 

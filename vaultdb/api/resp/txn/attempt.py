@@ -54,22 +54,23 @@ class TxnAttempt:
     """The mutable state of a transaction in flight. It is reset for each new attempt."""
 
     __slots__ = (
-        "attempt", "found", "fresh", "is_alone", "is_script", "keys", "listed", "log_ms", "now_ms", "replies",
-        "requests", "runs", "seed", "subscribers", "then", "transaction",
+        "callback", "conflicts", "found", "is_script", "keys", "listed", "log_ms", "now_ms", "read_level",
+        "reads_alone", "replies", "requests", "runs", "seed", "subscribers", "transaction",
     )  # fmt: skip
 
-    def __init__(self, transaction: RedisTxn, then: TxnCallback) -> None:
+    def __init__(self, transaction: RedisTxn, callback: TxnCallback) -> None:
         self.transaction = transaction
-        self.then = then
+        self.callback = callback
         self.keys = transaction.keys
         self.is_script = any(call.is_script for call in transaction.calls)
         self.requests: list[Sequence[bytes]] = []
         """The calls as requests for the script process."""
-        self.attempt = 0
+        self.conflicts = 0
+        """The number of earlier attempts that have failed because a key had changed."""
         # A commit fails if it was computed from stale values, so the first attempt of a write can read this node's
         # local state.
-        self.fresh = STALE if transaction.writes and not transaction.watched else transaction.level
-        self.is_alone = False
+        self.read_level = STALE if transaction.writes and not transaction.watched else transaction.level
+        self.reads_alone = False
         """Whether it needs a round of its own, because a read shared with other transactions has failed."""
         self.found: dict[bytes, Versioned | None] = {}
         self.seed = random.getrandbits(31)
@@ -84,6 +85,7 @@ class TxnAttempt:
         self.now_ms = wall_ms()
         self.log_ms: int | None = None
         self.listed: dict[bytes, list[bytes]] = {}
+        """The results of KEYS that scripts have asked for, by pattern."""
         self.subscribers: dict[bytes, int] = {}
         self.runs = 0
         """The number of reruns in this attempt that missing data has caused."""
@@ -97,7 +99,7 @@ class TxnAttempt:
         return ScriptJob(
             self.requests, self.found, self.now_ms, self.log_ms, transaction.protocol, self.listed, self.seed,
             transaction.node.commands_in_use, self.subscribers if has_subscribers else None,
-            None if transaction.rights is None else transaction.rights[:2],
+            None if transaction.rights is None else (transaction.rights.read, transaction.rights.write),
         )  # fmt: skip
 
     def execute(self, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
@@ -113,7 +115,7 @@ class TxnAttempt:
 
 
 def _execute_call(call: CommandCall, buffer: TxnBuffer) -> Reply:
-    assert call.execute is not None, "scripts have a process of their own"
+    assert call.execute is not None, "scripts run in the script process"
     return reply_or_error(call.execute, buffer)
 
 
@@ -136,11 +138,11 @@ def validation_command(attempt: TxnAttempt) -> commands.Txn:
 # Transactions with an idempotency key.
 
 
-def attempt_key(idempotency_key: IdempotencyKey, attempt: int) -> IdempotencyKey:
+def attempt_key(idempotency_key: IdempotencyKey, number: int) -> IdempotencyKey:
     """Return the idempotency key of one attempt. Each needs its own, because the result of a conflicting attempt is
     remembered too.
     """
-    return idempotency_key.nth(attempt) if attempt else idempotency_key
+    return idempotency_key.nth(number) if number else idempotency_key
 
 
 def with_stored_reply(command: commands.Txn, reply: bytes) -> commands.Txn:

@@ -13,12 +13,16 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from vaultdb.api.model.idempotency import IdempotencyKey
-from vaultdb.api.model.levels import LINEARIZABLE
+from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import Node, write
+from vaultdb.api.resp.login import RedisLogin
+from vaultdb.api.resp.lua.process_client import ScriptProcess
+from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.plans import ReadPlan
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode, error_reply
 from vaultdb.api.resp.txn.attempt import (
     RedisTxn,
@@ -36,16 +40,22 @@ from vaultdb.kv import commands
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.wire.codec import pack
 
-if TYPE_CHECKING:
-    from vaultdb.api.resp.lua.process_client import ScriptProcess
-    from vaultdb.api.resp.lua.script_store import ScriptStore
-    from vaultdb.api.resp.pubsub.broker import PubSubBroker
-    from vaultdb.api.resp.session import RedisSession
-
 _MERGED_MAX = 100
 """The maximum number of waiting transactions that are merged into one write."""
 
 _Waiting = list[tuple[RedisTxn, TxnCallback]]
+
+
+class TxnSession(Protocol):
+    """The part of a connection's session that transactions use."""
+
+    protocol: int
+    login: RedisLogin | None
+    revision: int
+    """The revision of the connection's last write. Transactions advance it."""
+
+    @property
+    def level(self) -> ConsistencyLevel: ...
 
 
 class TxnCoordinator:
@@ -60,8 +70,72 @@ class TxnCoordinator:
         it.
         """
 
+    def begin(
+        self,
+        node: Node,
+        session: TxnSession,
+        calls: Sequence[CommandCall],
+        watched: Mapping[bytes, KeyState],
+        callback: TxnCallback,
+    ) -> None:
+        """Begin to execute `calls` as one optimistic transaction. Raises BadRequest or TooLarge for an invalid key."""
+        self._begin_or_wait(_make_transaction(node, session, calls, watched), partial(_finish, session, callback))
+
+    def _begin_or_wait(self, transaction: RedisTxn, callback: TxnCallback) -> None:
+        """Begin a transaction, or queue it if another write to the same keys is in flight."""
+        if transaction.watched or not transaction.writes:
+            self._executor.begin(transaction, callback)
+            return
+        queue_key = (id(transaction.node), frozenset(transaction.keys), transaction.protocol)
+        waiting = self._waiting.get(queue_key)
+        if waiting is None:
+            self._waiting[queue_key] = []
+            self._executor.begin(transaction, partial(self._begin_waiting, queue_key, callback))
+        else:
+            waiting.append((transaction, callback))
+
+    def _begin_waiting(self, queue_key: Any, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
+        """Finish the transaction in flight, and begin those that waited behind it as one merged transaction."""
+        waiting = self._waiting[queue_key]
+        if waiting:
+            merged, self._waiting[queue_key] = waiting[:_MERGED_MAX], waiting[_MERGED_MAX:]
+            combined = merged[0][0]._replace(calls=[call for transaction, _ in merged for call in transaction.calls])
+            self._executor.begin(
+                combined, partial(self._begin_waiting, queue_key, partial(self._split_outcome, merged))
+            )
+        else:
+            del self._waiting[queue_key]
+        callback(outcome)
+
+    def _split_outcome(self, merged: _Waiting, outcome: TxnResult | Exception) -> None:
+        """Give each merged transaction its replies. If the merged one was rejected, nothing was done, and each is
+        retried alone.
+        """
+        if isinstance(outcome, TxnResult):
+            rest = iter(outcome.replies or ())
+            for transaction, callback in merged:
+                callback(TxnResult([next(rest) for _ in transaction.calls], outcome.revision))
+        elif len(merged) > 1 and isinstance(outcome, Rejected | CommandError):
+            self._execute_serially(deque(merged))
+        else:
+            for _, callback in merged:
+                callback(outcome)
+
+    def _execute_serially(self, rest: deque[tuple[RedisTxn, TxnCallback]]) -> None:
+        """Execute transactions one after another. Concurrently, they would conflict on their keys and have to retry."""
+        transaction, callback = rest.popleft()
+
+        def on_done(outcome: TxnResult | Exception) -> None:
+            if rest:
+                self._execute_serially(rest)
+            callback(outcome)
+
+        self._executor.begin(transaction, on_done)
+
+    # MULTI and EXEC.
+
     async def execute(
-        self, node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
+        self, node: Node, session: TxnSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
     ) -> list[Reply] | None:
         """Execute `calls` atomically and return their replies, or None if a watched key has changed.
 
@@ -89,13 +163,13 @@ class TxnCoordinator:
         return call._replace(after=lambda: reply)
 
     async def _execute(
-        self, node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
+        self, node: Node, session: TxnSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
     ) -> list[Reply] | None:
         if (
             any(call.writes for call in calls)
-            and (whole := _as_one_command(calls, watched, node.commands_in_use)) is not None
+            and (combined := _as_one_command(calls, watched, node.commands_in_use)) is not None
         ):
-            command, replies_from = whole
+            command, replies_from = combined
             # The state machine fails the whole transaction where Redis fails only one command, such as INCR of a
             # non-number. Such transactions fall back to a buffer.
             with contextlib.suppress(NotANumber, OutOfRange, AnswerTooLarge, TooMuchAtOnce):
@@ -107,19 +181,10 @@ class TxnCoordinator:
         self.begin(node, session, calls, watched, partial(_resolve_future, future))
         return (await future).replies
 
-    def begin(
-        self,
-        node: Node,
-        session: RedisSession,
-        calls: Sequence[CommandCall],
-        watched: Mapping[bytes, KeyState],
-        callback: TxnCallback,
-    ) -> None:
-        """Begin to execute `calls` atomically on a buffer. Raises BadRequest or TooLarge for an invalid key."""
-        self._begin_or_wait(_make_transaction(node, session, calls, watched), partial(_finish, session, callback))
+    # Writes with an idempotency key.
 
     async def execute_idempotent(
-        self, node: Node, session: RedisSession, call: CommandCall, idempotency_key: IdempotencyKey
+        self, node: Node, session: TxnSession, call: CommandCall, idempotency_key: IdempotencyKey
     ) -> Reply:
         """Execute a write at most once and return its reply. A repeated request gets the reply of the first. Raises the
         same errors as `execute`.
@@ -149,58 +214,9 @@ class TxnCoordinator:
                 return stored
         return EncodedReply(reply)  # every attempt's key is used up, so the write cannot happen any more
 
-    def _begin_or_wait(self, transaction: RedisTxn, callback: TxnCallback) -> None:
-        """Begin a transaction, or queue it if another write to the same keys is in flight."""
-        if transaction.watched or not transaction.writes:
-            self._executor.begin(transaction, callback)
-            return
-        place = (id(transaction.node), frozenset(transaction.keys), transaction.protocol)
-        waiting = self._waiting.get(place)
-        if waiting is None:
-            self._waiting[place] = []
-            self._executor.begin(transaction, partial(self._begin_waiting, place, callback))
-        else:
-            waiting.append((transaction, callback))
-
-    def _begin_waiting(self, place: Any, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
-        """Finish the transaction in flight, and begin those that waited behind it as one merged transaction."""
-        waiting = self._waiting[place]
-        if waiting:
-            merged, self._waiting[place] = waiting[:_MERGED_MAX], waiting[_MERGED_MAX:]
-            whole = merged[0][0]._replace(calls=[call for transaction, _ in merged for call in transaction.calls])
-            self._executor.begin(whole, partial(self._begin_waiting, place, partial(self._split_outcome, merged)))
-        else:
-            del self._waiting[place]
-        callback(outcome)
-
-    def _split_outcome(self, merged: _Waiting, outcome: TxnResult | Exception) -> None:
-        """Give each merged transaction its replies. If the merged one was rejected, nothing was done, and each is
-        retried alone.
-        """
-        if isinstance(outcome, TxnResult):
-            rest = iter(outcome.replies or ())
-            for transaction, callback in merged:
-                callback(TxnResult([next(rest) for _ in transaction.calls], outcome.revision))
-        elif len(merged) > 1 and isinstance(outcome, Rejected | CommandError):
-            self._execute_serially(deque(merged))
-        else:
-            for _, callback in merged:
-                callback(outcome)
-
-    def _execute_serially(self, rest: deque[tuple[RedisTxn, TxnCallback]]) -> None:
-        """Execute transactions one after another. Concurrently, they would conflict on their keys and have to retry."""
-        transaction, callback = rest.popleft()
-
-        def end(outcome: TxnResult | Exception) -> None:
-            if rest:
-                self._execute_serially(rest)
-            callback(outcome)
-
-        self._executor.begin(transaction, end)
-
 
 def _make_transaction(
-    node: Node, session: RedisSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
+    node: Node, session: TxnSession, calls: Sequence[CommandCall], watched: Mapping[bytes, KeyState]
 ) -> RedisTxn:
     """Build a transaction with the session's read level and rights. Raises BadRequest or TooLarge for an invalid
     key.
@@ -215,7 +231,7 @@ def _make_transaction(
     return RedisTxn(node, calls, keys, writes, watched, level, session.protocol, rights=rights)
 
 
-def _finish(session: RedisSession, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
+def _finish(session: TxnSession, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
     if isinstance(outcome, TxnResult):
         session.revision = max(session.revision, outcome.revision)
     callback(outcome)
@@ -252,7 +268,7 @@ def _as_one_command(
         buffers: dict[tuple[int, ...], TxnBuffer] = {}  # commands that read the same hash decode it only once
         replies = []
         for call, plan, positions in zip(calls, plans, positions_by_call, strict=True):
-            found = [results[place] for place in positions]
+            found = [results[position] for position in positions]
             if isinstance(plan, ReadPlan) and call.execute is not None:
                 if positions not in buffers:
                     buffers[positions] = TxnBuffer(dict(zip(plan.keys, found, strict=True)), wall_ms())
@@ -271,7 +287,7 @@ def _without_repeated_reads(parts: list[list[commands.Op]]) -> tuple[list[comman
     operations: list[commands.Op] = []
     reads: dict[bytes, int] = {}
 
-    def place_of(operation: commands.Op) -> int:
+    def position_of(operation: commands.Op) -> int:
         kind, key = operation[:2]
         if kind != commands.GET:
             reads.pop(key, None)
@@ -280,4 +296,4 @@ def _without_repeated_reads(parts: list[list[commands.Op]]) -> tuple[list[comman
         operations.append(operation)
         return len(operations) - 1
 
-    return operations, [tuple(map(place_of, part)) for part in parts]
+    return operations, [tuple(map(position_of, part)) for part in parts]

@@ -25,8 +25,7 @@ from vaultdb.api.auth.rights import MESSAGE_PREFIX
 from vaultdb.api.gateway.ipc.batcher import TickBatcher
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read_parts
-from vaultdb.api.model.results import ReadValues, Versioned, WriteResult
-from vaultdb.api.model.results import WriteOutcome as Written
+from vaultdb.api.model.results import ReadValues, Versioned, WriteOutcome, WriteResult
 from vaultdb.api.resp.key_listing import matching_keys
 from vaultdb.api.resp.lua.jobs import ExploredKeys, JobDone, JobOutcome, JobRefused, MissingData, ScriptJob
 from vaultdb.api.resp.lua.process_client import ScriptProcess
@@ -99,11 +98,6 @@ class OptimisticExecutor:
         """Begin a transaction in the next round. `callback` gets its result or error."""
         self._schedule(TxnAttempt(transaction, callback))
 
-    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
     def _schedule(self, attempt: TxnAttempt) -> None:
         """Add an attempt to the next round."""
         if self._batcher is None:
@@ -115,9 +109,8 @@ class OptimisticExecutor:
         scheduled, self._next_round = self._next_round, []
         groups: defaultdict[Any, list[TxnAttempt]] = defaultdict(list)
         for attempt in scheduled:
-            groups[
-                id(attempt.transaction.node), attempt.fresh, attempt.is_script, attempt.is_alone and id(attempt)
-            ].append(attempt)
+            separate_id = attempt.reads_alone and id(attempt)
+            groups[id(attempt.transaction.node), attempt.read_level, attempt.is_script, separate_id].append(attempt)
         for attempts in groups.values():
             self._spawn(self._run_round(attempts))
 
@@ -127,7 +120,7 @@ class OptimisticExecutor:
         """
         if self._broker.pending_subscriptions:
             await self._broker.wait_for_subscriptions()
-        node, read_level, is_script = attempts[0].transaction.node, attempts[0].fresh, attempts[0].is_script
+        node, read_level, is_script = attempts[0].transaction.node, attempts[0].read_level, attempts[0].is_script
         if is_script:
             attempts = [attempt for attempt in attempts if attempt.requests or await self._resolve_scripts(attempt)]
         try:
@@ -135,9 +128,9 @@ class OptimisticExecutor:
         except Exception as error:  # noqa: BLE001  it is passed to the client
             for attempt in attempts:
                 if len(attempts) == 1:
-                    attempt.then(error)
+                    attempt.callback(error)
                 else:
-                    attempt.is_alone = True
+                    attempt.reads_alone = True
                     self._schedule(attempt)
             return
         found = iter([one for part in parts for one in part.found])
@@ -151,7 +144,7 @@ class OptimisticExecutor:
             try:
                 self._handle_outcome(attempt, outcome or attempt.execute(self._count_subscribers), parts)
             except Exception as error:  # noqa: BLE001  one client's bug must not hold up the others
-                attempt.then(error)
+                attempt.callback(error)
         self._propose_commits()
 
     def _store_values(self, attempt: TxnAttempt, values: Iterable[Versioned | None], parts: list[ReadValues]) -> bool:
@@ -161,7 +154,7 @@ class OptimisticExecutor:
         before, attempt.found = attempt.found, dict(zip(attempt.keys, values, strict=False))
         watched = attempt.transaction.watched
         if watched and any(state_of(attempt.found[key]) != state for key, state in watched.items()):
-            attempt.then(TxnResult(None))
+            attempt.callback(TxnResult(None))
             return True
         if attempt.replies is None or any(state_of(before[key]) != state_of(attempt.found[key]) for key in before):
             attempt.replies = None  # they were computed from older values
@@ -175,20 +168,131 @@ class OptimisticExecutor:
         """
         assert not isinstance(outcome, ExploredKeys), "rounds do not explore"
         if isinstance(outcome, JobRefused):
-            attempt.then(CommandError(outcome.reason))
+            attempt.callback(CommandError(outcome.reason))
         elif isinstance(outcome, MissingData):
             self._spawn(self._fetch_and_rerun(attempt, outcome))
         elif outcome.command is not None or attempt.transaction.idempotency_key is not None:
             self._commits.append(
                 _PendingCommit(attempt, outcome.replies, outcome.command or validation_command(attempt))
             )
-        elif attempt.fresh is not attempt.transaction.level:
-            attempt.fresh, attempt.replies = attempt.transaction.level, outcome.replies
+        elif attempt.read_level is not attempt.transaction.level:
+            attempt.read_level, attempt.replies = attempt.transaction.level, outcome.replies
             self._schedule(attempt)
-        elif attempt.fresh is not LINEARIZABLE or is_consistent_snapshot(parts):
-            attempt.then(TxnResult(outcome.replies))
+        elif attempt.read_level is not LINEARIZABLE or is_consistent_snapshot(parts):
+            attempt.callback(TxnResult(outcome.replies))
         else:  # the values may come from different instants, so validate them through the log
             self._commits.append(_PendingCommit(attempt, outcome.replies, validation_command(attempt)))
+
+    def _propose_commits(self) -> None:
+        """Propose the commits of a round, merging those of first attempts with disjoint keys into one command."""
+        commits, self._commits = self._commits, []
+        merged: list[_PendingCommit] = []
+        keys: set[bytes] = set()
+        for commit in commits:
+            attempt = commit.attempt
+            is_first = (
+                not attempt.conflicts
+                and attempt.transaction.idempotency_key is None
+                and not _message_keys(commit.command)
+            )
+            written_keys = [operation[commands.OP_KEY_FIELD] for operation in commit.command.then]
+            used_keys = [*attempt.keys, *written_keys]  # a blind write changes a key that was not read
+            if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
+                merged.append(commit)
+                keys.update(used_keys)
+            else:
+                self._commit(*commit)
+        try:
+            command = commands.txn(
+                [compare for commit in merged for compare in commit.command.compares],
+                [operation for commit in merged for operation in commit.command.then],
+            )
+        except Rejected:  # there is nothing to merge, or the command is too large
+            self._commit_each(merged)
+        else:
+            merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
+
+    def _on_merged_commit(self, commits: list[_PendingCommit], outcomes: list[WriteOutcome]) -> None:
+        (outcome,) = outcomes
+        if isinstance(outcome, WriteResult) and outcome.succeeded:
+            self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
+            for attempt, replies, _ in commits:
+                attempt.callback(TxnResult(replies, outcome.revision))
+        elif len(commits) == 1 or isinstance(outcome, Unknown):
+            for attempt, replies, _ in commits:
+                self._on_commit(attempt, replies, outcomes)
+        else:  # the merged command had no effect
+            self._merged_max = max(1, self._merged_max // 2)
+            self._commit_each(commits)
+
+    def _commit_each(self, commits: list[_PendingCommit]) -> None:
+        for commit in commits:
+            self._commit(*commit)
+
+    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Txn) -> None:
+        """Propose the commit of one attempt. The keys of its pub/sub messages are deleted in the same proposal, so that
+        no read finds them.
+        """
+        transaction, idempotency_key = attempt.transaction, None
+        if transaction.idempotency_key is not None:
+            idempotency_key = attempt_key(transaction.idempotency_key, attempt.conflicts)
+            reply = encode(replies[0], transaction.protocol)
+            if len(reply) > limits.ANSWER_BYTES_MAX:
+                attempt.callback(
+                    CommandError(f"ERR {limits.ANSWER_BYTES_MAX} bytes are the most that is kept of an answer")
+                )
+                return
+            command = with_stored_reply(command, reply)
+        proposal: list[commands.Command] = [command]
+        if sent := _message_keys(command):
+            proposal.append(commands.delete(sent))
+        idempotency_keys = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
+        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies), idempotency_keys)
+
+    def _on_commit(self, attempt: TxnAttempt, replies: list[Reply], outcomes: list[WriteOutcome]) -> None:
+        outcome = outcomes[0]
+        if isinstance(outcome, VaultError):
+            attempt.callback(outcome)
+        elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
+            attempt.callback(TxnResult([reply], outcome.revision))
+        elif outcome.succeeded:
+            attempt.callback(TxnResult(replies, outcome.revision))
+        else:
+            self._retry(attempt)
+
+    def _retry(self, attempt: TxnAttempt) -> None:
+        """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
+        attempt.conflicts += 1
+        if attempt.conflicts == ATTEMPTS_MAX:
+            reason = f"others changed the same keys {ATTEMPTS_MAX} times meanwhile; nothing was done"
+            advice = "" if attempt.transaction.idempotency_key is None else "; send it again under another name"
+            attempt.callback(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
+            return
+        attempt.read_level = attempt.transaction.level
+        attempt.reset()
+        doublings = min(attempt.conflicts - _IMMEDIATE_ATTEMPTS, _BACKOFF_DOUBLINGS_MAX)
+        if doublings > 0:
+            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, self._schedule, attempt)
+        else:
+            self._schedule(attempt)
+
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.ensure_future(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _count_subscribers(self, channel: bytes) -> int:
+        return len(self._broker.matches(channel))
+
+    # Scripts, and other transactions that turn out to need more data.
+
+    async def _resolve_scripts(self, attempt: TxnAttempt) -> bool:
+        """Resolve the sources of a transaction's scripts. If that fails, fail the transaction and return False."""
+        try:
+            attempt.requests = [(await self._script_store.resolve(call)).request for call in attempt.transaction.calls]
+        except Exception as error:  # noqa: BLE001  it is passed to the client
+            attempt.callback(error)
+        return bool(attempt.requests)
 
     def _job(self, attempt: TxnAttempt) -> ScriptJob:
         return attempt.job(has_subscribers=self._broker.has_subscribers)
@@ -209,7 +313,7 @@ class OptimisticExecutor:
             else:
                 attempt.keys = [*attempt.keys, *await self._resolve_missing(attempt, missing)]
         except Exception as error:  # noqa: BLE001  it is passed to the client
-            attempt.then(error)
+            attempt.callback(error)
         else:
             self._schedule(attempt)
         finally:
@@ -245,112 +349,6 @@ class OptimisticExecutor:
 
         read = await self._script_process.explore(job, fetch)
         attempt.keys = list(dict.fromkeys([*attempt.transaction.keys, *(attempt.found if read is None else read)]))
-
-    def _propose_commits(self) -> None:
-        """Propose the commits of a round, merging those of first attempts with disjoint keys into one command."""
-        commits, self._commits = self._commits, []
-        merged: list[_PendingCommit] = []
-        keys: set[bytes] = set()
-        for commit in commits:
-            attempt = commit.attempt
-            is_first = (
-                not attempt.attempt
-                and attempt.transaction.idempotency_key is None
-                and not _message_keys(commit.command)
-            )
-            used_keys = [
-                *attempt.keys,
-                *[operation[commands.OP_KEY_FIELD] for operation in commit.command.then],
-            ]  # includes blind writes
-            if is_first and len(merged) < self._merged_max and keys.isdisjoint(used_keys):
-                merged.append(commit)
-                keys.update(used_keys)
-            else:
-                self._commit(*commit)
-        try:
-            command = commands.txn(
-                [compare for commit in merged for compare in commit.command.compares],
-                [operation for commit in merged for operation in commit.command.then],
-            )
-        except Rejected:  # there is nothing to merge, or the command is too large
-            self._commit_each(merged)
-        else:
-            merged[0].attempt.transaction.node.propose([command], partial(self._on_merged_commit, merged))
-
-    def _commit_each(self, commits: list[_PendingCommit]) -> None:
-        for commit in commits:
-            self._commit(*commit)
-
-    def _on_merged_commit(self, commits: list[_PendingCommit], outcomes: list[Written]) -> None:
-        (outcome,) = outcomes
-        if isinstance(outcome, WriteResult) and outcome.succeeded:
-            self._merged_max = min(self._merged_max + 1, _MERGED_MAX)
-            for attempt, replies, _ in commits:
-                attempt.then(TxnResult(replies, outcome.revision))
-        elif len(commits) == 1 or isinstance(outcome, Unknown):
-            for attempt, replies, _ in commits:
-                self._on_commit(attempt, replies, outcomes)
-        else:  # the merged command had no effect
-            self._merged_max = max(1, self._merged_max // 2)
-            self._commit_each(commits)
-
-    def _commit(self, attempt: TxnAttempt, replies: list[Reply], command: commands.Txn) -> None:
-        """Propose the commit of one attempt. The keys of its pub/sub messages are deleted in the same proposal, so that
-        no read finds them.
-        """
-        transaction, idempotency_key = attempt.transaction, None
-        if transaction.idempotency_key is not None:
-            idempotency_key = attempt_key(transaction.idempotency_key, attempt.attempt)
-            reply = encode(replies[0], transaction.protocol)
-            if len(reply) > limits.ANSWER_BYTES_MAX:
-                attempt.then(
-                    CommandError(f"ERR {limits.ANSWER_BYTES_MAX} bytes are the most that is kept of an answer")
-                )
-                return
-            command = with_stored_reply(command, reply)
-        proposal: list[commands.Command] = [command]
-        if sent := _message_keys(command):
-            proposal.append(commands.delete(sent))
-        names = None if idempotency_key is None else [idempotency_key, None][: len(proposal)]
-        transaction.node.propose(proposal, partial(self._on_commit, attempt, replies), names)
-
-    def _on_commit(self, attempt: TxnAttempt, replies: list[Reply], outcomes: list[Written]) -> None:
-        outcome = outcomes[0]
-        if isinstance(outcome, VaultError):
-            attempt.then(outcome)
-        elif attempt.transaction.idempotency_key is not None and (reply := stored_reply(outcome)) is not None:
-            attempt.then(TxnResult([reply], outcome.revision))
-        elif outcome.succeeded:
-            attempt.then(TxnResult(replies, outcome.revision))
-        else:
-            self._retry(attempt)
-
-    def _retry(self, attempt: TxnAttempt) -> None:
-        """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
-        attempt.attempt += 1
-        if attempt.attempt == ATTEMPTS_MAX:
-            reason = f"others changed the same keys {ATTEMPTS_MAX} times meanwhile; nothing was done"
-            advice = "" if attempt.transaction.idempotency_key is None else "; send it again under another name"
-            attempt.then(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
-            return
-        attempt.fresh = attempt.transaction.level
-        attempt.reset()
-        doublings = min(attempt.attempt - _IMMEDIATE_ATTEMPTS, _BACKOFF_DOUBLINGS_MAX)
-        if doublings > 0:
-            asyncio.get_running_loop().call_later(random.random() * _BACKOFF_S * 2**doublings, self._schedule, attempt)
-        else:
-            self._schedule(attempt)
-
-    def _count_subscribers(self, channel: bytes) -> int:
-        return len(self._broker.matches(channel))
-
-    async def _resolve_scripts(self, attempt: TxnAttempt) -> bool:
-        """Resolve the sources of a transaction's scripts. If that fails, fail the transaction and return False."""
-        try:
-            attempt.requests = [(await self._script_store.resolve(call)).request for call in attempt.transaction.calls]
-        except Exception as error:  # noqa: BLE001  it is passed to the client
-            attempt.then(error)
-        return bool(attempt.requests)
 
 
 def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[bytes]:
