@@ -110,7 +110,7 @@ class Damage(NamedTuple):
 
 
 def _flip_byte(path: Path, start: int, end: int, rng: random.Random) -> Damage:
-    """Changes one byte of the file in [start, end)."""
+    """Change one byte of the file in [start, end)."""
     offset = rng.randrange(start, end)
     before = path.read_bytes()[offset]
     damage = Damage(path, offset, before, before ^ rng.randrange(1, 256))
@@ -134,7 +134,7 @@ class NodeFlips:
         """The number of refusals that did not name the damaged file."""
 
     def prepare(self) -> None:
-        """Writes the keys that are read after each flip, so that every level of the database and the log hold some of
+        """Write the keys that are read after each flip, so that every level of the database and the log hold some of
         them.
         """
         for node, key in enumerate(self._fixed):
@@ -175,7 +175,7 @@ class NodeFlips:
         return kind, outcome, violations + self._check()
 
     def _stop(self, node: int) -> None:
-        """Stops the node with kill -9 or, just as often, cleanly. After a clean stop the log has no torn end, and
+        """Stop the node with kill -9 or, just as often, cleanly. After a clean stop the log has no torn end, and
         RocksDB has everything that was applied.
         """
         config = self._config.node(node)
@@ -204,7 +204,10 @@ class NodeFlips:
         return kind, _flip_byte(path, start, len(content), rng)
 
     def _start_and_read(self, node: int, goal: int) -> tuple[FlipOutcome, str]:
-        """Starts the node and reads from it. Once it has applied `goal`, it has all fixed keys."""
+        """Start the node, wait until it has applied the index `goal`, and read all fixed keys from it.
+
+        Returns the outcome, and the node's error message or the wrong values.
+        """
         config = self._config.node(node)
         try:
             node_control.restart(self._config, config)
@@ -268,7 +271,7 @@ class NodeFlips:
         return True
 
     def _repair(self, node: int, kind: str, damage: Damage, outcome: FlipOutcome) -> None:
-        """Repairs the node. Returns when all nodes serve and have the same state."""
+        """Repair the node. Returns when all nodes serve and have the same state."""
         if outcome is FlipOutcome.HARMLESS:
             if damage.is_present():
                 damage.write(damage.before)
@@ -283,7 +286,7 @@ class NodeFlips:
         self._cluster.digests(within_ms=_SETTLES_WITHIN_MS)
 
     def _check(self) -> list[str]:
-        """Checks between two flips that every write acknowledged in the meantime is there."""
+        """Check between two flips that every write acknowledged in the meantime is there."""
         self.ledger.nodes = list(range(self._cluster.nodes))
         violations = [*self.ledger.violations, *self.ledger.check()]
         self.ledger.violations = []

@@ -36,10 +36,9 @@ from vaultdb.limits import KIB
 from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 HANDOVER_WITHIN_MS = STALLED_MS + 1_000
-"""The time limit from the start of a write that the leader's disk does not complete until another node leads."""
+"""The time limit for another node to become leader after the leader's disk has stalled."""
 STALL_TIMEOUT_MS = 25_000
-"""The time after which a stalled process ends by itself. It is long enough to see first whether the leader hands over.
-"""
+"""The time after which a process with a stalled disk exits. It is long, so that the handover is seen first."""
 SETTINGS = {
     "storage.flush_interval_ms": "1000",
     "log.memory_bytes": str(64 * KIB),
@@ -59,6 +58,8 @@ _POLL_MS = 10
 
 
 class DiskFaultOutcome(NamedTuple):
+    """The measurements and violations of one scenario."""
+
     exit_code: int | None
     """The exit code of the consensus process that had the fault."""
     gap_ms: float
@@ -70,7 +71,7 @@ class DiskFaultOutcome(NamedTuple):
 
 
 class DiskFaultScenarios:
-    """The scenarios. Each one starts on a healthy cluster under load, and leaves it healthy."""
+    """Has one method per disk fault. Each starts with a healthy cluster under load, and leaves it healthy."""
 
     def __init__(self, cluster: LocalCluster, writer: Writer, *, is_timed: bool) -> None:
         """With `is_timed`, exceeding a documented time limit counts as a violation."""
@@ -137,7 +138,7 @@ class DiskFaultScenarios:
         return DiskFaultOutcome(injection.exit_code, gap_ms, None, faults + self._await_recovery())
 
     def slow_everywhere(self) -> DiskFaultOutcome:
-        """Slows down all disks. A write is acknowledged only after a sync on a majority, with or without the leader, so
+        """Slow down all disks. A write is acknowledged only after a sync on a majority, with or without the leader, so
         none may be faster than a sync.
         """
         with contextlib.ExitStack() as stack:
@@ -162,7 +163,7 @@ class DiskFaultScenarios:
         return self._slow_down(self._cluster.leader())
 
     def stalled_leader(self) -> DiskFaultOutcome:
-        """Stalls the leader's disk for 30 s."""
+        """Stall the leader's disk for 30 s."""
         leader = self._cluster.leader()
         began_ns = monotonic_ns()
         with self._injection(leader, "fdatasync", "delay_enter=30000000:when=1") as injection:
@@ -257,7 +258,7 @@ SOLE_NODE = "sole-node"
 
 
 def sole_node() -> list[str]:
-    """Checks that with a single node no write is acknowledged by the process whose sync failed."""
+    """Check that with a single node no write is acknowledged by the process whose sync failed."""
     with LocalCluster(1) as cluster:
         cluster.leader()
         pid = cluster.pids(0)["consensus"]

@@ -121,7 +121,7 @@ class TradingLoad:
             self.values.append(int(answer["value"]))
 
     def _next_increment(self) -> int | None:
-        """Returns the number of an increment that is still to be done, or None."""
+        """Return the number of an increment that is still to be done, or None."""
         self._next += 1
         return self._next if self._next <= self._increments else None
 
@@ -165,7 +165,7 @@ class TradingLoad:
     async def _transition(
         self, client: RetryingClient, gateway: int, order: str, before: str | None, after: str
     ) -> bool:
-        """Moves an order from one state to the next. Returns whether this gateway did it."""
+        """Move an order from one state to the next. Returns whether this gateway did it."""
         compare = {"key": order, "exists": False} if before is None else {"key": order, "value": before}
         then: list[dict[str, Any]] = [{"put": order, "value": after}]
         if after == "SENT":
@@ -184,21 +184,21 @@ class TradingLoad:
             found.append(f"the counter is {counter} after {self._increments} increments")
         if sorted(self.values) != list(range(1, self._increments + 1)):
             doubles = len(self.values) - len(set(self.values))
-            found.append(f"the increments were told {len(set(self.values))} different values; {doubles} of them twice")
+            found.append(f"the increments returned {len(set(self.values))} different values; {doubles} of them twice")
         for number in range(self._orders):
             order = f"order-{number}"
             state, executions = cluster.get(0, order), cluster.get(0, f"executions-{order}")
             confirmed = len(self.executed.get(order, []))
             if (state, executions, confirmed) != ("FILLED", "1", 1):
-                found.append(
-                    f"{order} is {state}, executed {executions} times; {confirmed} gateways were told that they did"
-                )
+                found.append(f"{order} is {state}, executed {executions} times; {confirmed} gateways got a success")
         return found
 
 
 def kill_leaders(cluster: LocalCluster, trading: TradingLoad) -> int:
-    """Kills whole nodes and consensus processes in turn. Each kill comes after a fixed number of increments, so that a
-    fast machine gets as many. Returns the number of kills, with all nodes up.
+    """Kill the leader until the load is done, alternating between its whole node and its consensus process.
+
+    Each kill comes after a fixed number of increments, so the machine's speed does not matter. Returns the number of
+    kills, once all nodes are up again.
     """
     kills = 0
     while not trading.is_done.wait(_POLL_S):

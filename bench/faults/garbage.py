@@ -56,7 +56,7 @@ _TLS_ANSWER_S = 0.2
 _WAITING_MAX = 64
 _HELD_MS = 3_000
 _MEMORY_GROWTH_MAX = 1.25
-"""The largest allowed growth of memory from the end of the first half of the garbage to the end of the second."""
+"""The factor by which the nodes' memory may grow during the second half of the run."""
 _SETTLED_WITHIN_MS = 60_000
 _BUGS = {"http": re.compile(rb"HTTP/1\.1 5(?!01|03)\d\d"), "native": re.compile(rb"internal error"), "peer": None}
 """Patterns of replies that reveal a bug, by port. 501 (unknown method) and 503 (too many connections) are
@@ -126,7 +126,7 @@ class GarbageSender:
         return self._cluster.trust.context().wrap_socket(connection, server_hostname=self._cluster.host)
 
     def _exchange(self, connection: socket.socket, data: bytes) -> bytes:
-        """Sends the data, and returns the answer up to the end of the connection."""
+        """Send the data, and return the answer up to the end of the connection."""
         got = b""
         with connection, contextlib.suppress(OSError):
             connection.sendall(data)
@@ -145,7 +145,7 @@ class GarbageSender:
             self.faults.append(f"{port}: {found[0]!r} in the answer to {data[:500]!r}")
 
     def _hold_open(self, connection: socket.socket) -> None:
-        """Keeps the connection open, and closes the one that has waited longest."""
+        """Leave the connection open. If too many are open, close the oldest."""
         with self._lock:
             self._waiting.append(connection)
             gone = self._waiting.popleft() if len(self._waiting) > _WAITING_MAX else None
@@ -174,8 +174,9 @@ class GarbageSender:
             self.bytes += size
 
     def flood_connections(self, connections: int) -> None:
-        """Opens this many connections to each port of each node for some seconds. Every other one stops within a
-        message.
+        """Hold this many connections to each port of each node for some seconds.
+
+        Half of them send the beginning of a message, and the others send nothing.
         """
         held = []
         for node in range(NODES):
@@ -194,7 +195,7 @@ class GarbageSender:
 
 
 def _names_address(frame: bytes) -> bool:
-    """Returns whether a node would accept the frame as a HELLO, and might connect to the address in it."""
+    """Return whether a node would accept the frame as a HELLO, and might connect to the address in it."""
     try:
         return any(isinstance(item, peers.Hello) for item in peers.decode(frame).items)
     except BadRequest:

@@ -117,7 +117,7 @@ class FaultRounds:
         self.violations: list[str] = []
 
     def run(self, name: str) -> None:
-        """Injects one fault. Raises TimeoutError if some nodes have not come back since the previous one."""
+        """Inject one fault. Raises TimeoutError if some nodes have not come back since the previous one."""
         leader = self._cluster.leader_of_all()
         sleep_ms(SETTLE_MS)
         begun_ns = monotonic_ns()
@@ -138,7 +138,7 @@ class FaultRounds:
         )
 
     def _wait_for_success(self, name: str) -> None:
-        """Waits until a request of each load that starts now has succeeded. Reports a fault if that takes too long."""
+        """Wait until a request of each load that starts now has succeeded. Reports a fault if that takes too long."""
         now_ns, deadline_ns = monotonic_ns(), deadline_after_ms(_GIVE_UP_MS)
         while any(load.gap_ms(now_ns) is None for load in self.loads):
             if ms_until(deadline_ns) < 0:
@@ -148,7 +148,7 @@ class FaultRounds:
 
 
 def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, store: str) -> CampaignResult:
-    """Injects the faults in turns, so that other activity on the machine affects all of them alike."""
+    """Inject the faults in turns, so that other activity on the machine affects all of them alike."""
     made = (
         EtcdCluster(NODES, network=Network(NODES + 1))
         if store == "etcd"

@@ -24,6 +24,8 @@ _SETTLE_MS = 1_000
 
 
 class LeaderKill(NamedTuple):
+    """One kill of a leader, and the gaps in writes and reads that it caused."""
+
     what: str
     node: int
     gap_ms: float
@@ -31,6 +33,8 @@ class LeaderKill(NamedTuple):
 
 
 class KillCampaign(NamedTuple):
+    """The kills of a run, its loads with their statistics, and the keys that were lost."""
+
     kills: list[LeaderKill]
     writer: Writer
     reader: Reader | None
@@ -38,7 +42,7 @@ class KillCampaign(NamedTuple):
 
 
 def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Reader | None) -> list[LeaderKill]:
-    """Kills leaders while the loads run. Returns with all nodes up."""
+    """Kill leaders while the loads run. Returns with all nodes up."""
     results = []
     for number in range(kills):
         sleep_ms(_SETTLE_MS)
@@ -59,7 +63,7 @@ def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Read
 
 
 def campaign(kills: int, rate: float, read_rate: float = 0) -> KillCampaign:
-    """Starts five nodes, kills leaders, and looks for lost writes. At the end the digests of all nodes are equal."""
+    """Start five nodes, kill leaders, and look for lost writes. At the end the digests of all nodes are equal."""
     with LocalCluster(5, settings=QUICK_RESTARTS) as cluster:
         writer = Writer(cluster, rate)
         reader = Reader(cluster, read_rate, writer) if read_rate else None

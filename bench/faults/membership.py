@@ -34,7 +34,7 @@ FOUNDERS = 3
 NODES = 5
 SETTINGS = QUICK_RESTARTS
 _KILLED_WITHIN_MS = 60
-"""The leader is killed within this time after the start of a joint change, which takes about as long."""
+"""The usual duration of a joint change. The leader is killed at a random moment within this time."""
 _SETTLE_MS = 500
 """Time after a step that still counts as part of it, since its effects may come a little later."""
 _CALM_MS = 3_000
@@ -46,6 +46,8 @@ Document = dict[str, Any]
 
 
 class MeasuredStep(NamedTuple):
+    """The duration of an administrative step, and its effect on writes."""
+
     what: str
     took_ms: float
     gap_ms: float
@@ -66,7 +68,7 @@ class Administrator:
 
     @contextlib.contextmanager
     def step(self, what: str) -> Iterator[None]:
-        """Measures and prints what happens inside the block and shortly after it."""
+        """Measure and print what happens inside the block and shortly after it."""
         failed = self.writer.refused + self.writer.unknown
         begun_ns = monotonic_ns()
         yield
@@ -81,7 +83,7 @@ class Administrator:
         return self.writer.nodes
 
     def members(self) -> Document:
-        """Returns the members as the leader knows them. Raises Unavailable if no running node knows a leader."""
+        """Return the members as the leader knows them. Raises Unavailable if no running node knows a leader."""
         for node in self.active_nodes:
             with contextlib.suppress(Unavailable, Unknown):
                 reply = self.cluster.request(node, "GET", "/cluster/members")
@@ -133,7 +135,7 @@ class Administrator:
         self.wait_until(lambda: (self.row(node) or {}).get("caught_up"), f"node{node} as a learner that has caught up")
 
     def promote(self, nodes: Sequence[int]) -> None:
-        """Promotes the nodes together, which takes a joint change if there are several. Repeats the request if a leader
+        """Promote the nodes together, which takes a joint change if there are several. Repeats the request if a leader
         died during it.
         """
 
@@ -147,7 +149,7 @@ class Administrator:
 
     @contextlib.contextmanager
     def leader_killed_after(self, ms: float) -> Iterator[None]:
-        """Kills the leader's consensus process after `ms`, during the block or at its end."""
+        """Kill the leader's consensus process after `ms`, during the block or at its end."""
         pids = self.cluster.pids(self.leader())
         timer = threading.Timer(ms / 1000, kill_now, (pids, "consensus"))
         timer.start()
@@ -155,15 +157,16 @@ class Administrator:
         timer.join()
 
     def remove(self, node: int) -> None:
-        """Removes the node from the cluster. Its process keeps running."""
+        """Remove the node from the cluster. Its process keeps running."""
         member = self.id_of(node)
         self.writer.nodes = [other for other in self.active_nodes if other != node]
         self.request(self.active_nodes[0], "DELETE", f"/cluster/members/{member}", None)
         self.wait_until(lambda: self.row(node) is None and not self.members()["joint"], f"the removal of node{node}")
 
     def transfer(self, node: int) -> None:
-        """Transfers the leadership to the node. Raises Unavailable if the leader did not or could not hand over. A
-        node that stalls may miss its turn, so it gets three attempts.
+        """Transfer the leadership to the node. Raises Unavailable if that fails.
+
+        The transfer is attempted three times, because it times out if the node stalls for a moment.
         """
         for _ in range(3):
             reply = self.request(self.active_nodes[0], "POST", "/cluster/leader", {"id": self.id_of(node)})
@@ -173,19 +176,19 @@ class Administrator:
             raise Unavailable(f"no transfer to node{node}: {reply.status} {reply.body.decode()}")
 
     def change(self, changes: list[Document]) -> None:
-        """Requests changes of members. Raises Unavailable if they were refused."""
+        """Request changes of members. Raises Unavailable if they were refused."""
         reply = self.request(self.active_nodes[0], "POST", "/cluster/members", {"changes": changes})
         if reply.status not in (200, 504):  # after 504 the change may have happened; the caller checks
             raise Unavailable(f"{changes} were refused: {reply.status} {reply.body.decode()}")
 
     def request(self, node: int, method: str, path: str, body: Document | None) -> HttpReply:
-        """Sends a request to one node and returns the answer, whatever it is."""
+        """Send a JSON request to one node and return the reply, without checking its status."""
         sent = None if body is None else json.dumps(body).encode()
         return self.cluster.request(node, method, path, sent, {"Content-Type": "application/json"}, timeout_s=20)
 
 
 def grow(admin: Administrator, kill_after_ms: float | None = None) -> None:
-    """Grows the cluster from three voters to five. With `kill_after_ms`, the leader is killed so long after the start
+    """Grow the cluster from three voters to five. With `kill_after_ms`, the leader is killed so long after the start
     of the promotion.
     """
     joining = [node for node in range(NODES) if node not in admin.active_nodes]
@@ -231,7 +234,7 @@ def wipe_removed(admin: Administrator) -> None:
 
 
 def hand_over(admin: Administrator, transfers: int) -> list[float]:
-    """Transfers the leadership from voter to voter in turn. Returns the gap of each transfer."""
+    """Transfer the leadership from voter to voter in turn. Returns the gap of each transfer."""
     for number in range(transfers):
         voters = admin.voters()
         target = voters[(voters.index(admin.leader()) + 1) % len(voters)]
@@ -242,7 +245,7 @@ def hand_over(admin: Administrator, transfers: int) -> list[float]:
 
 
 def stop_cleanly(admin: Administrator) -> None:
-    """Stops the leader's node with SIGTERM, while writes go to the others."""
+    """Stop the leader's node with SIGTERM, while writes go to the others."""
     leader = admin.leader()
     admin.writer.nodes = [node for node in admin.active_nodes if node != leader]
     with admin.step(f"the leader's node{leader} is stopped"):

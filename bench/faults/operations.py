@@ -55,6 +55,8 @@ _SCAN_TIMEOUT_S = 300
 
 
 class StepResult(NamedTuple):
+    """The measurements of one step, which make one row of the printed table."""
+
     step: str
     took_s: float
     failed: int
@@ -107,7 +109,7 @@ class OperatorRun:
         return self.writer.given_up + self.reader.given_up + self.reader.stale
 
     def lost(self) -> list[str]:
-        """Returns the writes that were acknowledged so far and are missing."""
+        """Return the writes that were acknowledged so far and are missing."""
         acknowledged = dict(self.writer.acknowledged)
         found = _rows(self.cluster.request(self.members[0], "GET", _SCAN, headers=_SCAN_HEADERS).body)
         return [key for key, value in acknowledged.items() if found.get(key) != value]
@@ -121,7 +123,7 @@ class OperatorRun:
     # The steps.
 
     def upgrade(self) -> None:
-        """Upgrades from the released program to this one, downgrades again, and upgrades once more."""
+        """Upgrade from the released program to this one, downgrade again, and upgrade once more."""
         released, n = self.cluster.program_of(0), len(self.members)
         for what, program in (("to this program", ROOT), (f"back to {RELEASED}", released), ("up again", ROOT)):
             with self.step(f"upgrading {n} hosts: {what}"):
@@ -152,7 +154,7 @@ class OperatorRun:
             cluster.cli(0, "status")
 
     def replacement(self) -> None:
-        """Replaces the dead machine by a new one with an empty disk and the same name."""
+        """Replace the dead machine by a new one with an empty disk and the same name."""
         cluster = self.cluster
         with self.step("its replacement, with another address"):
             cluster.move(4, SPARE)
@@ -180,7 +182,7 @@ class OperatorRun:
             cluster.wait_until_healthy(0)
 
     def backup_and_restore(self) -> None:
-        """Makes a backup and restores it on a separate machine, as a cluster of one node."""
+        """Make a backup and restore it on a separate machine, as a cluster of one node."""
         cluster, copy = self.cluster, self.cluster.directory / "backup"
         trial, data = ("--config", str(ROOT / "config" / "single.toml")), ("--data", str(cluster.directory / "trial"))
         with self.step("backup, verified and restored elsewhere"):
@@ -205,7 +207,7 @@ class OperatorRun:
             return connection.getresponse().read()
 
     def invalid_config(self) -> None:
-        """Puts a mistake into the new configuration file. The first host to get it stays down until it is corrected."""
+        """Put a mistake into the new configuration file. The first host to get it stays down until it is corrected."""
         cluster, file = self.cluster, self.cluster.config_of(1)
         with self.step("a wrong configuration file on one host"):
             right = file.read_text(encoding="utf-8")
@@ -220,7 +222,7 @@ class OperatorRun:
 
     def full_disk(self) -> None:
         cluster = self.cluster
-        filling = cluster.disk_of(SMALL_DISK) / "somebody else's"
+        filling = cluster.disk_of(SMALL_DISK) / "filler"
         with self.step("a full disk"):
             with filling.open("wb") as file:
                 free = os.statvfs(cluster.disk_of(SMALL_DISK))
@@ -235,8 +237,10 @@ class OperatorRun:
             cluster.wait_until_healthy(0)
 
     def lost_quorum(self) -> None:
-        """Loses one host after another for good, until the last one cannot continue alone. It has every acknowledged
-        write, since after the loss before the last each write needed all remaining nodes.
+        """Destroy all hosts but one, one after another, and recover the cluster from the survivor.
+
+        The survivor has every acknowledged write, because after the second to last loss each write needed all remaining
+        nodes.
         """
         cluster, (survivor, *others) = self.cluster, self.members
         machines = cluster.free_machines(self.members)
@@ -258,7 +262,7 @@ class OperatorRun:
 
 
 def _rows(stream: bytes) -> dict[str, str]:
-    """Returns the rows of a scan. Raises Unavailable if it is incomplete."""
+    """Return the rows of a scan. Raises Unavailable if it is incomplete."""
     _, *rows, last = [json.loads(line) for line in stream.splitlines()]
     if "count" not in last:
         raise Unavailable(f"the scan is not whole: {last}")
@@ -287,7 +291,7 @@ QUICK: list[Callable[[OperatorRun], None]] = [
 
 
 def run(steps: Sequence[Callable[[OperatorRun], None]], rate: float) -> OperatorRun:
-    """Runs the steps under load. Passes on the exception of a step that fails."""
+    """Start a cluster and run the steps on it under load. An exception in a step ends the run."""
     with contextlib.ExitStack() as owned:
         disks = {SMALL_DISK: owned.enter_context(LoopDisk(DISK_BYTES)).path} if OperatorRun.full_disk in steps else {}
         cluster = Deployment(SPARE + 1, FOUNDERS, disks=disks)

@@ -42,15 +42,13 @@ OVERLOAD = 3
 GOODPUT_MIN = 0.7
 MEMORY_MB_MAX = 256
 GROWTH_MB_MAX = 16
-"""The largest allowed memory growth from the second quarter of the overload, when all buffers have been used, to its
-end.
-"""
+"""The limit for `MemorySampler.growth_mb`."""
 ANSWER_MS_MAX = 4_500
 """The time limit for any reply, which allows for a node's `api.request_timeout_ms`."""
 _REQUESTS = 20_000
 """The number of requests that are prepared; they are sent repeatedly."""
 _CONNECTIONS = 2_500
-"""Connections to each node."""
+"""The number of connections to each node."""
 _FIRST_RATE = 2_000.0
 _STEP = 1.5
 _STEP_S = 3.0
@@ -169,6 +167,8 @@ def find_peak(clients: PacedClients, requests: Sequence[bytes]) -> float:
 
 
 class OverloadOutcome(NamedTuple):
+    """The measurements before, during and after one overload."""
+
     peak: float
     """The highest throughput, in requests per second."""
     before: LoadStats
@@ -185,13 +185,13 @@ class OverloadOutcome(NamedTuple):
         return self.during.done_per_second / self.peak
 
     @property
-    def not_begun(self) -> float:
+    def not_started_share(self) -> float:
         """The share of requests that never started, because every connection was waiting."""
         return self.during.not_started / (self.during.not_started + sum(self.during.counts().values()))
 
     @property
     def recovery_s(self) -> float | None:
-        """Returns the time from the end of the overload until the p99 of a second is back to normal, or None if it
+        """The time from the end of the overload until the p99 of a second is back to normal, or None if it
         never is.
         """
         usual_ms = max(_p99_ms(second) for second in self.before.ended if second)
@@ -220,7 +220,7 @@ class OverloadOutcome(NamedTuple):
             "peak_per_second": self.peak,
             "goodput_percent": 100 * self.goodput,
             "refused_percent": 100 - 100 * self.during.counts().get(DONE, 0) / begun,
-            "never_begun_percent": 100 * self.not_begun,
+            "never_begun_percent": 100 * self.not_started_share,
             "answer_ms_max": self.during.slowest_ms,
             "memory_mb_max": self.memory.peak_mb[0],
             "recovery_s": _AFTER_S if self.recovery_s is None else self.recovery_s,
@@ -264,7 +264,7 @@ def measure(cluster: AnyCluster, protocol: OverloadProtocol, mix: str, seconds: 
 
 
 def _leader(cluster: AnyCluster) -> tuple[int, int]:
-    """Returns the leader and its term."""
+    """Return the leader and its term."""
     leader = cluster.leader()
     status = cluster.status(leader)
     return leader, int(status["raftTerm"] if "raftTerm" in status else status["term"])

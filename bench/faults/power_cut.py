@@ -14,7 +14,7 @@ is 0 only then.
 
 With --control, strace makes the fdatasync of the logs succeed without doing anything. The test must then lose writes,
 or else it is useless: exit status 0 means that it did. The control cuts only under plain load, where the nodes usually
-lose the same writes, so none can tell. After an election or a restart they often lose different amounts, notice it
+lose the same writes, so none notices. After an election or a restart they often lose different amounts, notice it
 themselves and refuse to serve, so that the harness never gets to read the keys.
 
 Planted bugs that this test caught (docs/durability.md): a log that is not synced; a log that is truncated beyond what
@@ -56,9 +56,7 @@ SETTINGS = {
 }
 """Tiny limits, so that files are created and closed all the time."""
 FLUSH_INTERVALS_MS = (100, 1_000, 10_000)
-"""Chosen at random for each start: data that is flushed often and data that is hardly ever flushed fail in different
-ways.
-"""
+"""The flush intervals from which each start picks one. Frequent and rare flushes expose different bugs."""
 UP_WITHIN_MS = 60_000
 FRESH_EVERY = 10
 _SITUATIONS = ("under load", "under load", "leader killed", "node absent", "node coming back")
@@ -92,19 +90,19 @@ class PowerCuts:
         self._output = self.directory / "launcher.out"
         self.acknowledged = self.unknown = self.reads = 0
         self.snapshots = 0
-        """Snapshots received from other nodes between a start and the check that follows."""
+        """The number of snapshots that nodes received from each other while they recovered."""
         self.states_compared = self.states_differing = 0
         self.cuts = 0
         self.starts: list[StartTimes] = []
         self._set_up()
 
     def _set_up(self) -> None:
-        """Sets up a new cluster without data."""
+        """Set up a new cluster without data."""
         self._cluster = self._create_cluster(self._disk.path / "cluster")
         self._ledger = Ledger(self._cluster, self._generator, value_bytes_max=2_000)
 
     def reset_disk(self) -> None:
-        """Starts again with an empty disk."""
+        """Start again with an empty disk."""
         kill_all()
         self._reap()
         self._disk.unmount()
@@ -138,7 +136,7 @@ class PowerCuts:
         return violations
 
     def finish(self) -> list[str]:
-        """Starts the cluster once more after the last cut, and checks it."""
+        """Start the cluster once more after the last cut, and check it."""
         self._start_and_wait()
         return self._check()
 
@@ -193,7 +191,7 @@ class PowerCuts:
 
     @contextlib.contextmanager
     def _fake_syncs(self) -> Iterator[None]:
-        """Makes the logs' syncs succeed without doing anything, for the control."""
+        """Make the logs' syncs succeed without doing anything, for the control."""
         with contextlib.ExitStack() as stack:
             for node in range(self._nodes if self._is_control else 0):
                 pids = self._cluster.pids(node)
@@ -202,7 +200,7 @@ class PowerCuts:
 
     @contextlib.contextmanager
     def _power_cut(self) -> Iterator[None]:
-        """Cuts the power at the end of the block, however it ends. Everything else keeps running during the block."""
+        """Cut the power at the end of the block, however it ends. Everything else keeps running during the block."""
         try:
             yield
         finally:
@@ -229,12 +227,12 @@ class PowerCuts:
         return cluster
 
     def _launch(self) -> None:
-        """Starts all nodes without waiting for them."""
+        """Start all nodes without waiting for them."""
         interval_ms = self._generator.choice(FLUSH_INTERVALS_MS[-1:] if self._is_control else FLUSH_INTERVALS_MS)
         self._command("start", "--detach", "--set", f"storage.flush_interval_ms={interval_ms}")
 
     def _bring_back(self, node: int) -> None:
-        """Starts the node again without waiting for it."""
+        """Start the node again without waiting for it."""
         self._command("restart", f"node{node}")
 
     def _command(self, *arguments: str) -> None:
@@ -247,7 +245,7 @@ class PowerCuts:
         kill_now(self._cluster.pids(self._cluster.leader()), self._log_writer)
 
     def _has_failed(self) -> bool:
-        """Returns whether the start has failed with an error message."""
+        """Return whether the start has failed with an error message."""
         return self._commands[-1].poll() not in (None, 0)
 
     def _snapshots_received(self) -> int:
@@ -279,7 +277,7 @@ class PowerCuts:
         return start
 
     def _last_output(self) -> str:
-        """Returns the last output of the launcher, without the table that it prints first."""
+        """Return the last output of the launcher, without the table that it prints first."""
         output = self._output.read_text(encoding="utf-8", errors="replace")
         return output[output.rfind("Error: ") :].strip() if "Error: " in output else output[-500:]
 
@@ -335,7 +333,10 @@ class EtcdPowerCuts(PowerCuts):
 
 
 def campaign(cuts: PowerCuts, cycles: int, *, is_control: bool, evidence: Path | None) -> CampaignResult:
-    """Runs the cycles. After a fault it continues with an empty disk, and keeps the first faulty disk as evidence."""
+    """Run the cycles, and return the result.
+
+    After a violation the run continues with an empty disk. The first faulty disk is copied to `evidence`.
+    """
     lost: list[str] = []
     failed_recoveries: list[str] = []
     print(f"data in {cuts.directory}", flush=True)
@@ -363,7 +364,7 @@ def campaign(cuts: PowerCuts, cycles: int, *, is_control: bool, evidence: Path |
         "writes_unknown": cuts.unknown,
         "writes_lost": len(lost),
         "reads": cuts.reads,
-        "nodes_needing_a_hand": len(failed_recoveries),
+        "manual_repairs": len(failed_recoveries),
         "snapshots_installed": cuts.snapshots,
         "states_compared": cuts.states_compared,
         "states_differing": cuts.states_differing,

@@ -22,14 +22,16 @@ from bench.load.steady import Writer, lost_writes, running
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 TIMEOUTS = 100
-"""The number of election timeouts for which a follower is away."""
+"""The duration of a follower's partition, in election timeouts."""
 _WINDOW_TIMEOUTS = 15
-"""The window after healing in which the largest gap is measured. It has room for an election, and for another one after
-a split vote.
+"""How long the gap is measured after healing, in election timeouts. This allows for an election, and for another one
+after a split vote.
 """
 
 
 class ReturnRound(NamedTuple):
+    """The effect of one follower's return on the rest of the cluster."""
+
     baseline_ms: float
     gap_ms: float
     leader_changed: bool
@@ -38,7 +40,7 @@ class ReturnRound(NamedTuple):
 
 
 def timings(election_ms: int) -> dict[str, str]:
-    """Returns settings with the default ratios for a shortest election timeout of `election_ms`."""
+    """Return settings with the default ratios for a shortest election timeout of `election_ms`."""
     return {
         "raft.tick_ms": str(max(1, election_ms // 30)),
         "raft.heartbeat_ms": str(election_ms // 3),
@@ -51,7 +53,7 @@ def timings(election_ms: int) -> dict[str, str]:
 def isolate_and_return(
     cluster: StandaloneCluster, writer: Writer, timeout_ms: int, timeouts: int = TIMEOUTS
 ) -> ReturnRound:
-    """Runs one round. `timeout_ms` is the longest election timeout. Returns with all nodes in one term."""
+    """Run one round. `timeout_ms` is the longest election timeout. Returns with all nodes in one term."""
     leader = cluster.leader()
     term = cluster.full_status(leader)["term"]
     away = (leader + 1) % cluster.nodes
@@ -69,7 +71,7 @@ def isolate_and_return(
 
 
 def campaign(nodes: int, rounds: int, election_ms: int, rate: float, *, pre_vote: bool) -> CampaignResult:
-    """Runs the rounds. With PreVote, a return that costs a leader or a term is a fault."""
+    """Run the rounds. With PreVote, it is a violation if a follower's return changes the leader or the term."""
     settings = {**timings(election_ms), "raft.pre_vote": str(pre_vote).lower()}
     with StandaloneCluster(nodes, settings=settings, is_relayed=True) as cluster:
         writer, found = Writer(cluster, rate), []

@@ -41,12 +41,12 @@ SETTINGS = {
 _RESTARTS_MAX = 5
 """The number of restarts in the crash loop."""
 _SETTLE_MS = (50, 600)
-"""The time of load between two kills: from less to more than it takes to reapply what was not flushed."""
+"""The range of the pause between two kills. It may be shorter or longer than a node needs to reapply its log."""
 _POLL_MS = 2
 
 
 def kill_processes(cluster: LocalCluster, kills: int, processes: Sequence[str], rng: random.Random) -> list[float]:
-    """Kills processes while the load runs. Returns the times to serving, in ms, with all nodes serving."""
+    """Kill random processes while the load runs. Return the time in ms that each node took to serve again."""
     times = []
     for number in range(1, kills + 1):
         sleep_ms(rng.uniform(*_SETTLE_MS))
@@ -60,12 +60,12 @@ def kill_processes(cluster: LocalCluster, kills: int, processes: Sequence[str], 
 
 
 def _wait_until_served(cluster: LocalCluster, node: int) -> None:
-    """Waits until the node deletes a missing key, which goes through the log and adds no revision. A read would not do,
+    """Wait until the node deletes a missing key, which goes through the log and adds no revision. A read would not do,
     because a leader's api answers reads for as long as the lease lasts, even if consensus is down.
     """
     wait_until(
         lambda: cluster.request(node, "DELETE", "/key/nothing").status in (200, 404),
-        f"node{node} carries out a write after a kill",
+        f"node{node} executes a write after a kill",
         poll_ms=_POLL_MS,
     )
 

@@ -33,7 +33,7 @@ _SOCKET_TIMEOUT_S = 10
 
 
 class ReportedOutcomes(NamedTuple):
-    """The marks of transactions, by the reported outcome."""
+    """The marks (unique keys) of transactions, grouped by the outcome that the client saw."""
 
     done: set[str]
     refused: set[str]
@@ -78,7 +78,7 @@ def count(cluster: LocalCluster, worker: int, is_over: threading.Event) -> Repor
 
 
 def kill_leaders(cluster: LocalCluster, minutes: float, every_s: float) -> int:
-    """Kills leaders, and returns how many, with all nodes up."""
+    """Kill leaders, and return how many, with all nodes up."""
     ends_ns = monotonic_ns() + int(minutes * 60 * NS_PER_S)
     kills = 0
     while monotonic_ns() < ends_ns:
@@ -96,9 +96,9 @@ def faults_of(reported: ReportedOutcomes, marks: set[str], counter: int) -> list
     """Return a message for each way in which the stored marks and counter contradict the reported outcomes."""
     found = []
     if lost := reported.done - marks:
-        found.append(f"{len(lost)} transactions were told as done and are not there, such as {min(lost)}")
+        found.append(f"{len(lost)} transactions were reported as done and are not there, such as {min(lost)}")
     if ghosts := marks & reported.refused:
-        found.append(f"{len(ghosts)} transactions were told as refused and are there, such as {min(ghosts)}")
+        found.append(f"{len(ghosts)} transactions were reported as refused and are there, such as {min(ghosts)}")
     if counter != len(marks):
         found.append(f"the counter is {counter}, and {len(marks)} transactions are there")
     return found

@@ -37,7 +37,7 @@ from vaultdb.runtime.clock import sleep_ms
 
 _WRITERS = 8
 _KEYS = 100
-"""Keys per prefix."""
+"""The number of keys under each prefix."""
 _PREFIXES = ("a", "b", "c")
 _VALUE_BYTES_MAX = 300
 _BATCH = 25
@@ -81,7 +81,7 @@ class HistoryWriter:
         self._count = 0
         self.history: dict[int, Changes] = {}
         self.last = 0
-        """The last revision that took effect. It is stored because every watcher asks for it after every event."""
+        """The highest revision that took effect. It is cached because every watcher needs it after every event."""
         self.violations: list[str] = []
         self.is_done = threading.Event()
 
@@ -138,7 +138,7 @@ class HistoryWriter:
                 self._record(result["revision"], {operation["delete"]: None})
 
     async def _pairs(self, client: RetryingClient) -> None:
-        """Writes several keys of all prefixes at once."""
+        """Write several keys of all prefixes at once."""
         pairs: dict[str, str | None] = {self._key(): self._value() for _ in range(6)}
         answer = await self._post(client, "/key", pairs)
         if answer:
@@ -156,7 +156,7 @@ class HistoryWriter:
 
     def _record(self, revision: int, changes: Changes) -> None:
         if revision in self.history:
-            self.violations.append(f"revision {revision} was told of two writes")
+            self.violations.append(f"revision {revision} was returned for two writes")
         self.history[revision] = changes
         self.last = max(self.last, revision)
 
@@ -173,9 +173,9 @@ class WatcherGroup:
         self._writer = writer
         self._sleep_revisions = sleep_revisions
         self._done_at: float | None = None
-        """When the first watcher found that everything was written."""
+        """The time at which a watcher first noticed that the writer was done."""
         self.lag_s = 0.0
-        """How long the watchers continued after that."""
+        """How long the watchers took to finish after the writer was done."""
         self._steps: dict[ResumingWatcher, tuple[int | None, float]] = {}
         """The last position of each watcher, and when it got there."""
         self.is_over = False
@@ -248,7 +248,7 @@ class NodeKiller:
         self.snapshots = 0
 
     def run(self) -> None:
-        """Disturbs the nodes until everything is written. All nodes are up afterwards."""
+        """Kill and restart nodes until everything is written. All nodes are up afterwards."""
         kinds = itertools.cycle(("away", "leader", "storage", "follower", "api", "consensus"))
         while not self._writer.is_done.is_set():
             sleep_ms(_SETTLE_MS)
@@ -297,7 +297,7 @@ def campaign(revisions: int, watchers: int, seed: int, nodes: int) -> CampaignRe
         violations.append("no history was compacted under a watcher, or no snapshot installed: the run is void")
     figures = {
         "revisions": digest["revision"],
-        "events_told": sum(len(story.told) for story in group.stories()),
+        "events_received": sum(len(story.told) for story in group.stories()),
         "events_wrong": events_wrong,
         "connections": sum(len(watcher.watchings) for watcher in group.watchers),
         "gaps_announced": gaps,

@@ -43,6 +43,8 @@ more than the last, and finally give up.
 
 
 class HttpReply(NamedTuple):
+    """A complete HTTP response from a node."""
+
     status: int
     headers: dict[str, str]
     """The response headers, with names in lower case."""
@@ -163,7 +165,7 @@ class Cluster(ABC):
         return int(found.pop() or 0)
 
     def pause(self, node: int) -> list[int]:
-        """Pauses all processes of a node with SIGSTOP. Returns their pids for `resume`."""
+        """Pause all processes of a node with SIGSTOP. Returns their pids for `resume`."""
         pids = [pid for _, pid in sorted(self.pids(node).items(), reverse=True)]  # the supervisor first
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
@@ -237,7 +239,7 @@ class LocalCluster(Cluster):
     # Starting and stopping.
 
     def start(self) -> None:
-        """Starts the cluster, and returns once it serves."""
+        """Start the cluster, and return once it serves."""
         # Killed nodes must stay down. Earlier releases never restart them, and reject this setting.
         stays_down = ("--set", "cluster.self_healing=false") if self._program == PROGRAM else ()
         self.launch("start", "--detach", *stays_down)
@@ -247,15 +249,15 @@ class LocalCluster(Cluster):
         self.launch("stop")
 
     def kill(self, node: int, process: str | None = None) -> None:
-        """Kills a node, or one of its processes, with SIGKILL."""
+        """Kill a node, or one of its processes, with SIGKILL."""
         self.launch("kill", f"node{node}", *([process] if process else []))
 
     def restart(self, node: int) -> None:
-        """Restarts the node, and returns once it serves."""
+        """Restart the node, and return once it serves."""
         self.launch("restart", f"node{node}")
 
     def launch(self, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
-        """Runs a launcher command on this cluster. Raises Unavailable with its output if it fails."""
+        """Run a launcher command on this cluster. Raises Unavailable with its output if it fails."""
         environment = {**os.environ, "XDG_CACHE_HOME": str(self.directory / "cache")}
         done = subprocess.run(
             self.command(*arguments), capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, env=environment
@@ -265,12 +267,12 @@ class LocalCluster(Cluster):
         return done
 
     def command(self, *arguments: str) -> list[str]:
-        """Returns the launcher's command line for this cluster."""
+        """Return the launcher's command line for this cluster."""
         options = ["--config", str(self.config_path), *self._settings]
         return [sys.executable, str(self._program / "launcher.py"), *arguments, *options]
 
     def close(self) -> None:
-        """Stops everything, cleanly if possible, and deletes the data."""
+        """Stop everything, cleanly if possible, and delete the data."""
         self.launch("stop", is_checked=False)
         for process in self.processes():
             with contextlib.suppress(psutil.Error):
@@ -292,7 +294,7 @@ class LocalCluster(Cluster):
         return found
 
     def pids(self, node: int) -> dict[str, int]:
-        """Returns the pids of a node's processes by name, from its own /status. While a process restarts, /status has
+        """Return the pids of a node's processes by name, from its own /status. While a process restarts, /status has
         no pid for it, or the old one; this waits for the new one.
         """
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
@@ -317,7 +319,7 @@ class LocalCluster(Cluster):
             sleep_ms(_POLL_MS)
 
     def digests(self, *, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS) -> dict[str, Any]:
-        """Waits until `among` (default: all nodes) have the same digest at the same applied index, and returns it."""
+        """Wait until `among` (default: all nodes) have the same digest at the same applied index, and return it."""
         queried = range(self.nodes) if among is None else among
         deadline_ns = deadline_after_ms(within_ms)
         found: list[dict[str, Any]] = []
@@ -374,14 +376,14 @@ class LocalCluster(Cluster):
         return connection
 
     def connection(self, node: int, timeout_s: float) -> Connection:
-        """Returns a connection for many requests, for use in an event loop."""
+        """Return a keep-alive connection to the node, for use in an event loop."""
         return Connection(self.host, self.base_port + node, timeout_s=timeout_s, trust=self.trust, token=self.token)
 
     def put(self, node: int, key: str, value: str) -> HttpReply:
         return self.request(node, "PUT", f"/key/{key}", value.encode())
 
     def get(self, node: int, key: str, consistency: str = "linearizable") -> str | None:
-        """Returns the value, or None if the key does not exist. Raises Unavailable on any other answer."""
+        """Return the value, or None if the key does not exist. Raises Unavailable on any other answer."""
         reply = self.request(node, "GET", f"/key/{key}?consistency={consistency}")
         if reply.status == 404:
             return None
@@ -391,7 +393,7 @@ class LocalCluster(Cluster):
         return value
 
     def config_text(self, nodes: Iterable[int], peer_ports: Mapping[int, int] | None = None) -> str:
-        """Returns a configuration that lists `nodes`. `peer_ports` replaces the peer ports of some of them."""
+        """Return a configuration that lists `nodes`. `peer_ports` replaces the peer ports of some of them."""
         lines = [f'data_dir = "{self.directory}"', "[monitor]", f'host = "{self.host}"', f"port = {self.monitor_port}"]
         for node in nodes:
             ports = self.ports(node)
@@ -403,8 +405,9 @@ class LocalCluster(Cluster):
         return "\n".join([*lines, ""])
 
     def host_of(self, _node: int) -> str:
-        """Returns the host of a node as the configuration names it."""
+        """Return the host name or address that the configuration lists for a node."""
         return self.host
 
     def ports(self, node: int) -> dict[str, int]:
+        """Return the node's ports under the names "http", "peer" and "native"."""
         return {kind: self.base_port + 100 * n + node for n, kind in enumerate(("http", "peer", "native"))}

@@ -58,14 +58,14 @@ class Deployment(HostCluster):
         return self.disk_of(self.machine_of(node)) / f"node{node}"
 
     def write_configs(self, nodes: int) -> None:
-        """Writes the same configuration, with the first `nodes`, to every machine."""
+        """Write a configuration that lists the first `nodes` nodes, and copy it to every machine."""
         hosts = ",".join(self.host_of(node) for node in range(nodes))
         self.vaultdb(0, "config", "init", "--force", *self._init_options, "--hosts", hosts, str(self.config_path))
         for node in range(self.nodes):
             shutil.copy(self.config_path, self.config_of(node))
 
     def install_release(self, commit: str, nodes: Iterable[int]) -> None:
-        """Installs a commit of this repository on the nodes. Raises CalledProcessError if the repository does not have
+        """Install a commit of this repository on the nodes. Raises CalledProcessError if the repository does not have
         it.
         """
         program = checkout(commit, self.directory / commit)
@@ -73,7 +73,7 @@ class Deployment(HostCluster):
             self.install(node, program)
 
     def vaultdb(self, node: int, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
-        """Runs a command of this program on the machine of `node`. Raises Unavailable with its output if it fails."""
+        """Run this checkout's `vaultdb` on the machine of `node`. Raises Unavailable with its output if it fails."""
         command = self.spawn_vaultdb(node, *arguments)
         output, _ = command.communicate(timeout=_COMMAND_TIMEOUT_S)
         if is_checked and command.returncode != 0:
@@ -95,11 +95,11 @@ class Deployment(HostCluster):
             )
 
     def cli(self, node: int, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
-        """Runs `vaultdb` with the machine's configuration file."""
+        """Run `vaultdb` with the machine's configuration file."""
         return self.vaultdb(node, *arguments, "--config", str(self.config_of(node)), is_checked=is_checked)
 
     def rebuild(self, node: int) -> None:
-        """Rebuilds the node, and starts its service when the command asks for that."""
+        """Rebuild the node, and start its service when the command asks for that."""
         command = self.spawn_vaultdb(node, "rebuild", f"node{node}", "--config", str(self.config_of(node)))
         assert command.stdout is not None
         output = ""
@@ -111,21 +111,21 @@ class Deployment(HostCluster):
             raise Unavailable(f"vaultdb rebuild node{node}: exit {command.returncode}: {output}")
 
     def wait_until_healthy(self, node: int) -> None:
-        """Waits until all members are healthy, as seen from the node's machine."""
+        """Wait until all members are healthy, as seen from the node's machine."""
         self.cli(node, "status", "--wait", str(int(_COMMAND_TIMEOUT_S) - 10))
 
     def free_machines(self, members: Iterable[int]) -> list[int]:
-        """Returns the machines that have power and run none of `members`."""
+        """Return the machines that have power and run none of `members`."""
         taken = self._dead.union(map(self.machine_of, members))
         return [machine for machine in range(self.nodes) if machine not in taken]
 
     def restart_service(self, node: int) -> None:
-        """Restarts the service like `systemctl restart`, without waiting for the node to serve."""
+        """Restart the service like `systemctl restart`, without waiting for the node to serve."""
         self.terminate(node)
         self.run(node)
 
     def wait_for_exit(self, node: int) -> int:
-        """Waits for a node that ends by itself, and returns its exit status."""
+        """Wait for a node that ends by itself, and return its exit status."""
         return self._processes.pop(node).wait(_COMMAND_TIMEOUT_S)
 
     def cut_power(self, node: int) -> None:
@@ -143,7 +143,7 @@ class Deployment(HostCluster):
         return super()._spawn(node, ["env", *settings, *command], output)
 
     def _environment(self, node: int) -> dict[str, str]:
-        """Returns the environment variables that differ between machines that share a file system."""
+        """Return the environment variables that differ between machines that share a file system."""
         machine = self.machine_of(node)
         return {
             "VAULTDB_DATA_DIR": str(self.disk_of(machine)),

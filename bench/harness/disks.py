@@ -56,7 +56,7 @@ class LoopDisk:
         self.close()
 
     def format(self, size_bytes: int) -> None:
-        """Creates an empty file system. It must not be mounted."""
+        """Create an empty file system. It must not be mounted."""
         with open(self.image, "wb") as file:
             file.truncate(size_bytes)
         _run("mkfs.ext4", "-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", str(self.image))
@@ -66,8 +66,9 @@ class LoopDisk:
         self.is_mounted = True
 
     def cut_power(self) -> None:
-        """Cuts the power. Nothing reaches the disk from now on, not even the unwritten end of the journal, and I/O in
-        progress fails.
+        """Simulate a power cut.
+
+        Nothing reaches the disk from now on, not even the unwritten end of the journal, and I/O in progress fails.
         """
         fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -76,9 +77,7 @@ class LoopDisk:
             os.close(fd)
 
     def unmount(self) -> None:
-        """Unmounts the file system, after waiting for processes that are just ending. Raises OSError if it is still in
-        use.
-        """
+        """Unmount the file system, waiting for exiting processes to release it. Raises OSError if it stays in use."""
         deadline_ns = deadline_after_ms(_UNMOUNT_WITHIN_MS)
         while True:
             try:
@@ -92,7 +91,7 @@ class LoopDisk:
                 return
 
     def close(self) -> None:
-        """Unmounts the file system, even if it is in use, and deletes the image."""
+        """Unmount the file system, even if it is in use, and delete the image."""
         if self.is_mounted:
             with contextlib.suppress(OSError):
                 _run("umount", "--lazy", str(self.path))

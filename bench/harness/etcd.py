@@ -78,17 +78,17 @@ class EtcdCluster(Cluster):
     # Starting and stopping.
 
     def start(self) -> None:
-        """Starts the cluster, and returns once it serves."""
+        """Start the cluster, and return once it serves."""
         self.start_members()
         self.leader()
 
     def start_members(self) -> None:
-        """Starts all members without waiting for them."""
+        """Start all members without waiting for them."""
         for node in range(self.nodes):
             self.run(node)
 
     def run(self, node: int) -> None:
-        """Starts a member and returns at once."""
+        """Start a member and return at once."""
         client, peer = self._url(node, _CLIENT_PORT), self._url(node, _PEER_PORT)
         members = ",".join(f"m{other}={self._url(other, _PEER_PORT)}" for other in range(self.nodes))
         command = ["etcd", "--name", f"m{node}", "--data-dir", str(self.directory / f"m{node}")]
@@ -105,12 +105,12 @@ class EtcdCluster(Cluster):
         return {"etcd": self._processes[node].pid}
 
     def kill(self, node: int) -> None:
-        """Kills the member with SIGKILL."""
+        """Kill the member with SIGKILL."""
         kill_now(self.pids(node))
         self._processes.pop(node).wait(_STOP_TIMEOUT_S)
 
     def restart(self, node: int) -> None:
-        """Restarts the member, and returns once it knows a leader. Raises Unavailable if it does not come up."""
+        """Restart the member, and return once it knows a leader. Raises Unavailable if it does not come up."""
         self.run(node)
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while True:
@@ -139,7 +139,7 @@ class EtcdCluster(Cluster):
     # Inspection.
 
     def status(self, node: int) -> dict[str, Any]:
-        """Returns the status. As in VaultDB's /status, `leader_id` is the number of a node in this cluster, or None."""
+        """Return the status. As in VaultDB's /status, `leader_id` is the number of a node in this cluster, or None."""
         found = self._status(node)
         if len(self._numbers) < self.nodes:
             self._numbers = {self._status(n)["header"]["member_id"]: n for n in range(self.nodes)}
@@ -149,7 +149,7 @@ class EtcdCluster(Cluster):
         return self.post(node, "/v3/maintenance/status", {})
 
     def digests(self, *, within_ms: float = TIMEOUT_MS) -> dict[str, Any]:
-        """Waits until all members have the same hash at the same revision, and returns it."""
+        """Wait until all members have the same hash at the same revision, and return it."""
         deadline_ns = deadline_after_ms(within_ms)
         found: list[tuple[str, int]] = []
         while ms_until(deadline_ns) > 0:
@@ -167,7 +167,7 @@ class EtcdCluster(Cluster):
         return EtcdConnection(*self.http_address(node), timeout_s=timeout_s)
 
     def post(self, node: int, path: str, document: dict[str, Any]) -> dict[str, Any]:
-        """Sends a request and returns the answer. Raises Unavailable if it was refused or not sent, and Unknown if no
+        """Send a request and return the answer. Raises Unavailable if it was refused or not sent, and Unknown if no
         answer came.
         """
         connection = http.client.HTTPConnection(*self.http_address(node), timeout=_STATUS_TIMEOUT_S)
@@ -192,7 +192,7 @@ class EtcdCluster(Cluster):
         self.post(node, "/v3/kv/put", {"key": _b64(key.encode()), "value": _b64(value.encode())})
 
     def get(self, node: int, key: str, consistency: str = "linearizable") -> str | None:
-        """Returns the value, or None if the key does not exist."""
+        """Return the value, or None if the key does not exist."""
         document = {"key": _b64(key.encode()), "serializable": consistency == "stale"}
         rows = self.post(node, "/v3/kv/range", document).get("kvs", [])
         return base64.b64decode(rows[0].get("value", "")).decode() if rows else None
@@ -204,7 +204,7 @@ class EtcdConnection(TimedConnection):
     async def request(
         self, method: str, path: str, body: bytes = b"", headers: tuple[tuple[str, str], ...] = ()
     ) -> Response:
-        """Handles PUT and GET of /key/KEY. A write that etcd refuses with 5xx may still happen ("request timed out"),
+        """Handle PUT and GET of /key/KEY. A write that etcd refuses with 5xx may still happen ("request timed out"),
         so it is answered with 504.
         """
         path, _, query = path.removeprefix("/key/").partition("?")

@@ -55,7 +55,7 @@ class HostCluster(StandaloneCluster):
         return f"vault{node}.internal"
 
     def machine_of(self, node: int) -> int:
-        """Returns the node's host number in the network: the node's own number, until it is moved."""
+        """Return the node's host number in the network: the node's own number, until it is moved."""
         return self._machines.get(node, node)
 
     def move(self, node: int, machine: int) -> None:
@@ -76,7 +76,7 @@ class HostCluster(StandaloneCluster):
         return self._programs.get(node, super().program_of(node))
 
     def install(self, node: int, program: Path) -> None:
-        """Sets the checkout that the node runs from its next start on."""
+        """Set the checkout that the node runs from its next start on."""
         self._programs[node] = program
 
     def write_etc_hosts(self, node: int, **other: str) -> None:

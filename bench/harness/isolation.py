@@ -80,9 +80,10 @@ def isolated(main: Callable[[], int]) -> int:
 
 
 def keep_mounts_private() -> None:
-    """Limits the mounts that this thread makes from now on to this thread and the threads and processes that it starts.
-    The kernel unmounts them after the last of these has ended. An unmount by this thread also takes effect in the
-    namespaces that are slaves of its own. Raises OSError or CalledProcessError.
+    """Move this thread to a new mount namespace, which the threads and processes that it starts inherit.
+
+    The kernel unmounts whatever is mounted there once the last of them has ended. An unmount by this thread also takes
+    effect in namespaces that are slaves of the new one. Raises OSError or CalledProcessError on failure.
     """
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(_CLONE_NEWNS) != 0:

@@ -75,7 +75,7 @@ class LossyProxy:
 
 @contextlib.contextmanager
 def served(proxies: Sequence[LossyProxy]) -> Iterator[None]:
-    """Runs the proxies in a separate thread, for programs without an event loop."""
+    """Run the proxies in a separate thread, for programs without an event loop."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()

@@ -98,15 +98,16 @@ class MachineCluster(deployment.Deployment):
         return self.network.address(self.machine_of(node))
 
     def addresses(self) -> dict[int, MemberAddress]:
-        """Returns the addresses of the current members, by node. Some of them may be down."""
+        """Return the addresses of the current members, by node. Some of them may be down."""
         ports = {node: self.ports(node) for node in sorted(self.members)}
         return {
             node: MemberAddress(self.host_of(node), found["http"], found["native"]) for node, found in ports.items()
         }
 
     def released(self) -> Path:
-        """Returns the path of the program of RELEASED. Raises CalledProcessError if this repository does not have the
-        commit.
+        """Return the path of a checkout of RELEASED, extracting it on first use.
+
+        Raises CalledProcessError if this repository does not have the commit.
         """
         program = self.directory / RELEASED
         if not program.exists():
@@ -119,7 +120,7 @@ class MachineCluster(deployment.Deployment):
         return node in self._processes and self._processes[node].poll() is None
 
     def pids(self, node: int) -> dict[str, int]:
-        """Returns the pids of the node's current processes, by name."""
+        """Return the pids of the node's current processes, by name."""
         if not self.is_running(node):
             return {}
         supervisor = psutil.Process(self._processes[node].pid)
@@ -130,26 +131,26 @@ class MachineCluster(deployment.Deployment):
         return found
 
     def probe(self, node: int) -> dict[str, Any] | None:
-        """Returns the node's /status, or None if it does not answer within a second."""
+        """Return the node's /status, or None if it does not answer within a second."""
         if self.is_running(node):
             with contextlib.suppress(Unavailable, Unknown, json.JSONDecodeError, http.client.HTTPException):
                 return self.request(node, "GET", "/status", timeout_s=_PROBE_TIMEOUT_S).json
         return None
 
     def probe_all(self) -> dict[int, dict[str, Any] | None]:
-        """Returns the status of each member, all requested at the same time."""
+        """Return the status of each member, all requested at the same time."""
         members = sorted(self.members)
         with ThreadPoolExecutor(len(members)) as threads:
             return dict(zip(members, threads.map(self.probe, members), strict=True))
 
     def leader_now(self) -> int | None:
-        """Returns the node that reports itself as leader in the highest term, or None."""
+        """Return the node that reports itself as leader in the highest term, or None."""
         seen = self.probe_all()
         leading = [(found["term"], node) for node, found in seen.items() if found and found["role"] == "leader"]
         return max(leading)[1] if leading else None
 
     def unready_members(self) -> dict[int, str]:
-        """Returns the members that do not serve, each with the reason."""
+        """Return the members that do not serve, each with the reason."""
         seen = self.probe_all()
         return {
             node: "does not answer" if found is None else str(found["not_ready_reason"])
@@ -158,11 +159,11 @@ class MachineCluster(deployment.Deployment):
         }
 
     def digests(self, *, among: Sequence[int] | None = None, within_ms: float = TIMEOUT_MS) -> dict[str, Any]:
-        """Like the base class, but waits for the current members by default."""
+        """Wait until `among` (default: the current members) have the same digest, and return it."""
         return super().digests(among=sorted(self.members) if among is None else among, within_ms=within_ms)
 
     def bugs(self) -> list[str]:
-        """Returns the log lines about bugs that ended a process."""
+        """Return the log lines about bugs that ended a process."""
         logs = {node: (self.directory / f"node{node}.err") for node in range(self.nodes)}
         return [
             f"node{node}: {line}"
@@ -175,12 +176,12 @@ class MachineCluster(deployment.Deployment):
     # Starting and stopping.
 
     def kill(self, node: int, process: str | None = None) -> None:
-        """Kills the node or one of its processes, if it runs."""
+        """Kill the node or one of its processes, if it runs."""
         if node in self._processes:
             super().kill(node, process)
 
     def stop_service(self, node: int) -> None:
-        """Stops the node like `systemctl stop`, and kills it if it does not stop in time."""
+        """Stop the node like `systemctl stop`, and kill it if it does not stop in time."""
         if self.is_running(node):
             self._processes[node].send_signal(signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -188,7 +189,7 @@ class MachineCluster(deployment.Deployment):
         self.kill(node)
 
     def revive(self, node: int) -> None:
-        """Starts the node unless it runs."""
+        """Start the node unless it runs."""
         if not self.is_running(node):
             self.run(node)
 
@@ -209,7 +210,7 @@ class MachineCluster(deployment.Deployment):
         return final
 
     def empty_disk(self, node: int) -> None:
-        """Deletes the data of a node that is no longer a member."""
+        """Delete the data of a node that is no longer a member."""
         self.kill(node)
         shutil.rmtree(self.data_of(node), ignore_errors=True)
 

@@ -90,16 +90,16 @@ class Network:
         return f"10.0.0.{host + 1}"
 
     def inside(self, host: int) -> contextlib.AbstractContextManager[None]:
-        """Puts this thread on `host`: its sockets and child processes are created there."""
+        """Return a context in which this thread is on `host`. Its sockets and child processes are created there."""
         return _in_namespace(self._hosts[host])
 
     def cut(self, *links: Link, percent: int = _ALL) -> None:
-        """Drops the packets on these links from now on, or `percent` of them. Without links, applies to all links."""
+        """Drop `percent` of the packets on these links (default: all links) from now on."""
         self.losses.update((link, percent) for link in links or self._links())
         self._enforce(links or self._links())
 
     def heal(self, *links: Link, percent: int = _ALL) -> None:
-        """Undoes one `cut` of each of these links; other cuts remain. Without links, undoes all cuts."""
+        """Undo one `cut` of each of these links, and keep any other cuts. Without links, undo all cuts."""
         if links:
             self.losses -= collections.Counter((link, percent) for link in links)
         else:
@@ -110,7 +110,7 @@ class Network:
         return list(itertools.permutations(range(len(self._hosts)), 2))
 
     def _enforce(self, links: Iterable[Link]) -> None:
-        """Applies the rules on the hosts where the links end."""
+        """Rewrite the nftables rules on the receiving hosts of these links."""
         for host in sorted({dst for _, dst in links}):
             rules = [
                 f"ip saddr {self.address(src)} {'' if percent == _ALL else f'numgen random mod 100 < {percent} '}drop"
@@ -130,7 +130,7 @@ def _run(*command: str, stdin: str = "") -> None:
 
 
 def _new_namespace() -> int:
-    """Returns the descriptor of a new namespace. Raises OSError."""
+    """Return the descriptor of a new namespace. Raises OSError."""
     found: list[int | OSError] = []
 
     def make() -> None:

@@ -62,7 +62,7 @@ class StandaloneCluster(LocalCluster):
         return self.directory / f"node{node}"
 
     def program_of(self, _node: int) -> Path:
-        """Returns the checkout that the node runs."""
+        """Return the checkout that the node runs."""
         return ROOT
 
     # Starting and stopping.
@@ -76,7 +76,7 @@ class StandaloneCluster(LocalCluster):
         wait_until(self._is_formed, "the cluster is formed", _START_TIMEOUT_MS)
 
     def run(self, node: int, *options: str) -> None:
-        """Starts the process of a node and returns at once. `options` replace its configuration file and id."""
+        """Start the process of a node and return at once. `options` replace its configuration file and id."""
         arguments = options or ("--config", str(self.config_of(node)), "--id", str(node))
         launcher = self.program_of(node) / "launcher.py"
         command = [sys.executable, *self._relay_prefix(node), str(launcher), "node", *arguments, *self._settings]
@@ -108,7 +108,7 @@ class StandaloneCluster(LocalCluster):
         self.wait_until_up([node])
 
     def wait_until_up(self, nodes: Iterable[int]) -> None:
-        """Waits until the consensus process of each node answers. Raises Unavailable, with the node's last output, if
+        """Wait until the consensus process of each node answers. Raises Unavailable, with the node's last output, if
         one has ended.
         """
         deadline_ns = deadline_after_ms(_START_TIMEOUT_MS)
@@ -127,7 +127,7 @@ class StandaloneCluster(LocalCluster):
         return False
 
     def _is_formed(self) -> bool:
-        """Returns whether every founder knows all founders from its log."""
+        """Return whether every founder knows all founders from its log."""
         for node in self.founders:
             reply = self.request(node, "GET", "/cluster/members?consistency=stale")
             if reply.status != 200 or not all(row["incarnation"] for row in reply.json["members"]):
@@ -140,13 +140,13 @@ class StandaloneCluster(LocalCluster):
             self._processes.pop(node).wait(_STOP_TIMEOUT_S)
 
     def terminate(self, node: int) -> None:
-        """Stops the node cleanly with SIGTERM. Returns once it has ended."""
+        """Stop the node cleanly with SIGTERM. Returns once it has ended."""
         process = self._processes.pop(node)
         process.terminate()
         process.wait(_STOP_TIMEOUT_S)
 
     def restart(self, node: int) -> None:
-        """Starts a founder again, and returns once it is up."""
+        """Start a founder again, and return once it is up."""
         self.run(node)
         self.wait_until_up([node])
 

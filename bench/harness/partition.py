@@ -41,12 +41,13 @@ Link = tuple[int, int]
 
 
 class Partitions:
-    """Owns the relay process. Every method returns once it has taken effect, and raises Unavailable if the relay has
-    died.
+    """Cuts and heals links between nodes, through a relay process that it owns.
+
+    Every method returns once it has taken effect, and raises Unavailable if the relay has died.
     """
 
     def __init__(self, peer_ports: Mapping[int, int]) -> None:
-        """Starts a relay for every ordered pair of nodes. `peer_ports` says where each node really listens."""
+        """Start a relay for every ordered pair of nodes. `peer_ports` says where each node really listens."""
         self.nodes = tuple(sorted(peer_ports))
         self.links: tuple[Link, ...] = tuple(itertools.permutations(self.nodes, 2))
         self._process = subprocess.Popen(
@@ -67,28 +68,28 @@ class Partitions:
         self.close()
 
     def cut(self, *links: Link) -> None:
-        """Cuts these links: nothing passes them from now on."""
+        """Cut these links: nothing passes them from now on."""
         self._command("cut", links)
 
     def heal(self, *links: Link) -> None:
-        """Restores these links, or all links if none are given."""
+        """Restore these links, or all links if none are given."""
         self._command("heal", links or self.links)
 
     def reset(self, *links: Link) -> None:
-        """Closes the current connections of these links at both ends. A cut link stays cut."""
+        """Close the current connections of these links at both ends. A cut link stays cut."""
         self._command("reset", links)
 
     def between(self, one_side: Iterable[int], other_side: Iterable[int]) -> list[Link]:
-        """Returns the links in both directions between two sets of nodes."""
+        """Return the links in both directions between two sets of nodes."""
         others = tuple(other_side)
         return [link for a in one_side for b in others if a != b for link in ((a, b), (b, a))]
 
     def around(self, node: int) -> list[Link]:
-        """Returns every link to and from `node`."""
+        """Return every link to and from `node`."""
         return self.between([node], self.nodes)
 
     def close(self) -> None:
-        """Ends the relay process, and with it every connection through it."""
+        """End the relay process, and with it every connection through it."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         with contextlib.suppress(OSError):
@@ -146,12 +147,12 @@ class RelayedConnection:
             yield self.server
 
     def interest(self, end: socket.socket) -> int:
-        """Returns the events that `end` waits for."""
+        """Return the selector events to wait for on the socket `end`."""
         reads = not self.is_ended and len(self.unsent[self.other(end)]) < _BUFFER_BYTES_MAX
         return (selectors.EVENT_READ if reads else 0) | (selectors.EVENT_WRITE if self.unsent[end] else 0)
 
     def move(self, end: socket.socket, events: int) -> bool:
-        """Reads and writes what `end` is ready for. Returns False if nothing more will come."""
+        """Read from `end` if it is readable, and send buffered data. Return False if the connection is done."""
         try:
             if events & selectors.EVENT_READ and not self.is_ended:
                 found = end.recv(_BUFFER_BYTES_MAX)
@@ -169,8 +170,9 @@ class RelayedConnection:
 
 
 class Relay:
-    """One link: a listening socket and its connections. It registers each with the selector, with the method to call as
-    `data`.
+    """Forwards the connections of one link from a listening socket to the target node.
+
+    Each socket is registered with the selector, with its event handler as `data`.
     """
 
     def __init__(self, selector: selectors.BaseSelector, port: int) -> None:
@@ -210,7 +212,7 @@ class Relay:
         self._open(connection)
 
     def _open(self, connection: RelayedConnection) -> None:
-        """Starts the connection if the link is open, and otherwise stalls it."""
+        """Connect to the target node and start forwarding, unless the link is cut."""
         if connection.server is None and not self._is_cut:
             try:
                 connection.connect(self._target_port)
@@ -260,7 +262,7 @@ class RelayProcess:
         self._is_done = False
 
     def run(self) -> None:
-        """Runs until the input ends."""
+        """Run until the input ends."""
         self._selector.register(sys.stdin.fileno(), selectors.EVENT_READ, lambda _: self._read_commands())
         while not self._is_done:
             for key, events in self._selector.select():

@@ -12,10 +12,10 @@ _TRIES = 1_000
 
 
 class _PortRange:
-    """This process's share of the ports. Each worker of a test run has its own share.
+    """The ports that this process may use. Each worker of a test run has its own range.
 
-    Ports are handed out in order. A node's ports are free whenever it is down, so the next cluster must not get them,
-    although nothing listens there.
+    Ports are handed out in order. A node's ports are unbound whenever it is down, so an unbound port is not necessarily
+    available to the next cluster.
     """
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ _share = _PortRange()
 
 
 def free_ports(count: int) -> int:
-    """Returns the first of `count` consecutive ports on which nothing listens now."""
+    """Return the first of `count` consecutive ports on which nothing listens now."""
     return _share.take(count)
 
 

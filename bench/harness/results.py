@@ -24,6 +24,8 @@ _SHOWN_MAX = 20
 
 @dataclass(frozen=True, slots=True)
 class CampaignResult:
+    """The measurements and violations of one run of a campaign."""
+
     figures: Mapping[str, float]
     """The measured numbers. Each name includes the unit: `writes_acknowledged`, `gap_ms_max`."""
     faults: Sequence[str] = field(default_factory=list)
@@ -33,8 +35,9 @@ class CampaignResult:
 
 
 def spread(name: str, values: Sequence[float]) -> dict[str, float]:
-    """Returns the median, 99th percentile and maximum as figures, or nothing if there are no values. `name` ends in the
-    unit.
+    """Return the median, 99th percentile and maximum of `values` as figures, such as `gap_ms_median`.
+
+    `name` must end in the unit. The result is empty if there are no values.
     """
     if not values:
         return {}
@@ -44,7 +47,7 @@ def spread(name: str, values: Sequence[float]) -> dict[str, float]:
 
 
 def parser(doc: str | None) -> argparse.ArgumentParser:
-    """Returns a parser with the options that every harness has. `doc` is the docstring of its module."""
+    """Return an argument parser with --seed and --json. `doc` is the description for --help."""
     made = argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
     made.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10_000), help="default: drawn")
     made.add_argument("--json", type=Path, metavar="FILE", help="where the result goes as JSON")
@@ -52,16 +55,14 @@ def parser(doc: str | None) -> argparse.ArgumentParser:
 
 
 def parse(made: argparse.ArgumentParser) -> argparse.Namespace:
-    """Parses the arguments. From now on SIGTERM ends the program like Ctrl-C, so that it stops everything that it has
-    started.
-    """
+    """Parse the arguments, and make SIGTERM raise KeyboardInterrupt so that the program can clean up."""
     arguments = made.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     return arguments
 
 
 def report(result: CampaignResult, path: Path | None = None) -> int:
-    """Prints the result, writes it to `path`, and returns the exit status: 0 if there are no faults."""
+    """Print the result, write it to `path`, and return the exit status: 0 if there are no faults."""
     seed = {} if result.seed is None else {"seed": str(result.seed)}
     for name, shown in (seed | {name: _shown(value) for name, value in result.figures.items()}).items():
         print(f"{name:32} {shown:>14}")

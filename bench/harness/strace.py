@@ -74,7 +74,7 @@ class SyscallFault:
 
     @property
     def calls_after_the_first_fault(self) -> list[str]:
-        """Returns the traced calls after the first fault, without the ends of threads."""
+        """The lines of the trace after the first injected fault, except those about exiting threads."""
         lines = self.trace.splitlines()
         faulty = next((at for at, line in enumerate(lines) if "(INJECTED)" in line), len(lines))
         return [line for line in lines[faulty + 1 :] if "+++" not in line]
@@ -88,7 +88,7 @@ class SyscallFault:
             self._strace.wait()
 
     def _is_attached(self) -> bool:
-        """Returns whether strace is attached to every thread of the process."""
+        """Return whether strace is attached to every thread of the process."""
         try:
             tasks = [task / "status" for task in Path(f"/proc/{self.pid}/task").iterdir()]
             return all("\nTracerPid:\t0\n" not in task.read_text(encoding="utf-8") for task in tasks)

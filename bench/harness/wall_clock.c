@@ -65,7 +65,7 @@ time_t time(time_t *result) {
     return now.tv_sec;
 }
 
-/* A condition does not tell which clock it was made for; the deadline does. */
+/* A condition variable does not reveal its clock, so infer the clock from the deadline. */
 int pthread_cond_timedwait(pthread_cond_t *restrict condition, pthread_mutex_t *restrict mutex,
                            const struct timespec *restrict deadline) {
     if (deadline->tv_sec < SINCE_1970)

@@ -21,7 +21,7 @@ _OFFSET = struct.Struct("=q")
 
 
 def library(directory: Path) -> Path:
-    """Compiles the library into the directory, and returns its path. Raises CalledProcessError with the compiler's
+    """Compile the library into the directory, and return its path. Raises CalledProcessError with the compiler's
     output.
     """
     made = directory / "wall_clock.so"
@@ -40,6 +40,6 @@ class WallClock:
         self.environment = {"LD_PRELOAD": str(library), "WALL_CLOCK": str(file)}
 
     def set_ahead(self, seconds: float) -> None:
-        """Sets the clock ahead of the machine's clock, or behind it if `seconds` is negative."""
+        """Set the clock ahead of the machine's clock, or behind it if `seconds` is negative."""
         with self._file.open("r+b", buffering=0) as file:
             file.write(_OFFSET.pack(int(seconds * NS_PER_S)))

@@ -19,7 +19,7 @@ KEYS_PER_REQUEST = 100
 
 @cache
 def key_of(record: int) -> str:
-    """Returns the key of a record, as YCSB names it. Records that were written one after another are scattered among
+    """Return the key of a record, as YCSB names it. Records that were written one after another are scattered among
     the others.
     """
     return f"user{scrambled(record)}"
@@ -27,11 +27,13 @@ def key_of(record: int) -> str:
 
 @cache
 def value_of(key: str) -> str:
-    """Returns a value of 100 characters that differs from key to key."""
+    """Return a value of 100 characters that differs from key to key."""
     return shake_128(key.encode()).hexdigest(50)
 
 
 class WorkloadOperation(NamedTuple):
+    """One operation of a YCSB workload, independent of the protocol."""
+
     kind: str
     """The kind of operation, as vaultdb/cli/data/workloads.py names it."""
     key: str
@@ -52,13 +54,13 @@ class Dialect(Protocol):
     def read(self, key: str) -> bytes: ...
 
     def write(self, keys: Sequence[str]) -> bytes:
-        """Returns a request that writes all keys at once."""
+        """Return a request that writes all keys at once."""
         ...
 
     def scan(self, key: str, limit: int) -> bytes: ...
 
     def expected(self, key: str) -> bytes:
-        """Returns text that the answer to a read of the key must contain."""
+        """Return text that the answer to a read of the key must contain."""
         ...
 
 

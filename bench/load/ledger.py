@@ -96,7 +96,7 @@ class Ledger:
                 await asyncio.wait_for(until.wait(), seconds)
 
     async def _write(self, connection: Connection, key: str, rng: random.Random) -> bool:
-        """Writes the key, and returns whether the write was acknowledged."""
+        """Write the key, and return whether the write was acknowledged."""
         self._count += 1
         value = f"{self._count}/" + "v" * rng.randrange(self._value_bytes_max)
         allowed = self.allowed[key]
@@ -155,7 +155,7 @@ class Ledger:
 
 
 def _rotated(keys: list[str], rng: random.Random) -> Iterator[str]:
-    """Yields all keys in turn, starting with a random one."""
+    """Yield all keys in turn, starting with a random one."""
     start = rng.randrange(len(keys))
     yield from keys[start:]
     yield from keys[:start]

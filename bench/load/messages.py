@@ -69,7 +69,7 @@ _WATCHES = (WatchRequest(KeyRange(prefix="p")), WatchRequest(KeyRange(start="a")
 
 
 def http() -> list[bytes]:
-    """Returns HTTP requests of every kind except watches, which have no end."""
+    """Return HTTP requests of every kind except watches, which have no end."""
     found = [http_format.encode_request(request, None, "127.0.0.1") for request in (*READS, ListMembers(), *WRITES)]
     found += [
         http_format.encode_request(write, _IDEMPOTENCY_KEY, "127.0.0.1")
@@ -86,7 +86,7 @@ def http() -> list[bytes]:
 
 
 def native() -> list[bytes]:
-    """Returns VaultDB's own commands, and those of Redis."""
+    """Return Redis protocol requests, both for VaultDB's native commands and for standard Redis commands."""
     found = [native_format.encode_request(request, None) for request in (*READS, *WRITES, *_WATCHES)]
     found += [
         native_format.encode_request(write, _IDEMPOTENCY_KEY) for write in WRITES if not isinstance(write, OpenSession)
@@ -135,5 +135,5 @@ PEER_ITEMS: tuple[peers.PeerItem, ...] = (
 
 
 def peer_frames(sender: peers.Sender = SENDER) -> list[bytes]:
-    """Returns one frame for each item, and one with all of them."""
+    """Return a peer frame for each of PEER_ITEMS, and one frame that contains all of them."""
     return [peers.encode(sender, 1, [item]) for item in PEER_ITEMS] + [peers.encode(sender, 1, [*PEER_ITEMS])]

@@ -29,6 +29,8 @@ SPECIAL_BYTES = (
 
 
 class Edit(NamedTuple):
+    """A replacement of some bytes in a message."""
+
     at: int
     """The position of the edit. It wraps around at the end of the message."""
     delete: int
@@ -45,7 +47,7 @@ def apply_edits(message: bytes, edits: Iterable[Edit]) -> bytes:
 
 
 def mutate(rng: random.Random, messages: Sequence[bytes], words: Sequence[bytes] = SPECIAL_BYTES) -> bytes:
-    """Returns one of `messages` with one to four edits. Sometimes a piece of it is repeated, or another message is
+    """Return one of `messages` with one to four edits. Sometimes a piece of it is repeated, or another message is
     inserted.
     """
     message = rng.choice(messages)

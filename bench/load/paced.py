@@ -31,8 +31,10 @@ _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 
 
 def classify_http(answer: bytes) -> str | None:
-    """Returns DONE for 200, and for 404, which means that the key does not exist. Otherwise returns the status, and
-    whether the answer says when to retry.
+    """Classify an HTTP response, or return None if it is incomplete.
+
+    200 and 404 (a missing key) are DONE. Any other response is classified by its status, with a remark if it lacks
+    Retry-After.
     """
     end = answer.find(b"\r\n\r\n")
     if end < 0:
@@ -62,7 +64,7 @@ class LoadStats:
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
         self.not_started = 0
-        """Requests that never started, because every connection was waiting for an answer at their time."""
+        """The number of requests that never started because no connection was free."""
         self.slowest_ms = 0.0
         """The longest time from sending a request to its answer."""
         self.late_s = 0.0
@@ -92,7 +94,7 @@ class LoadStats:
 
     @property
     def done_per_second(self) -> float:
-        """Returns the rate while requests were being started. Later answers do not count."""
+        """The successful requests per second during the load. Replies that arrived after its end do not count."""
         return sum(len(second.get(DONE, ())) for second in self.ended[: int(self.seconds)]) / int(self.seconds)
 
 
@@ -218,7 +220,7 @@ class PacedClients:
                     self._idle.append(client)
 
     def _send_rest(self, client: _PacedConnection) -> None:
-        """Sends the rest of a large request."""
+        """Send the rest of a large request."""
         client.unsent = client.unsent[client.socket.send(client.unsent) :]
         if not client.unsent:
             self._epoll.modify(client.socket, select.EPOLLIN)
@@ -238,7 +240,7 @@ class PacedClients:
         self._idle.append(client)
 
     def _replace(self, client: _PacedConnection) -> None:
-        """Replaces a connection that was closed by the node, or gets no answer."""
+        """Replace a connection that was closed by the node, or gets no answer."""
         del self._clients[client.socket.fileno()]
         if client in self._idle:
             self._idle.remove(client)

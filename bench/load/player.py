@@ -25,16 +25,20 @@ _SHOWN_BYTES = 500
 
 
 class TapeRequest(NamedTuple):
+    """One encoded request on a RequestTape."""
+
     kind: int
     """A number below 8. Latencies are reported separately for each kind."""
     text: bytes
     expected: bytes = b""
     """Text that the answer must contain."""
     is_part: bool = False
-    """Whether the operation continues with the next request."""
+    """Whether this request and the next form one operation, such as a read-modify-write, and are timed together."""
 
 
 class TapeCall(NamedTuple):
+    """One call of a Python client on a CallTape."""
+
     number: int
     """A number below 8. Latencies are reported separately for each number."""
     kind: str
@@ -46,17 +50,21 @@ class TapeCall(NamedTuple):
 
 
 class Latencies(NamedTuple):
+    """The number of completed operations of one kind, and their median and 99th percentile latency."""
+
     answered: int
     p50_ms: float
     p99_ms: float
 
 
 class PlayResult(NamedTuple):
+    """The measurements from playing a tape once."""
+
     kinds: dict[int, Latencies]
     seconds: float
     """The length of the measurement, without the warm-up."""
     answers: int
-    """Answers to all requests, including those before and after the measured time."""
+    """The number of all replies, including those before and after the measured time."""
     faults: list[str]
     """Messages about requests that were refused or got a wrong reply."""
 
@@ -70,22 +78,25 @@ class PlayResult(NamedTuple):
 
 
 class Tape(Protocol):
+    """A prepared sequence of requests that can be sent at full speed."""
+
     def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
-        """Plays the tape repeatedly for this many seconds, starting at the share `begin` of its length. Without
-        `seconds`, plays all of it once. Raises OSError if a server does not answer.
+        """Play the tape repeatedly for `seconds`, starting at the fraction `begin` of its length.
+
+        Without `seconds`, play all of it once. Raises OSError if a server does not answer.
         """
         ...
 
 
 def compile_player(directory: Path) -> Path:
-    """Compiles player.c and returns the path of the program. Raises OSError if there is no C compiler."""
+    """Compile player.c and return the path of the program. Raises OSError if there is no C compiler."""
     program = directory / "player"
     subprocess.run(["cc", "-O2", "-o", program, Path(__file__).with_suffix(".c")], check=True)
     return program
 
 
 class RequestTape:
-    """Plays requests as bytes. Every 251st answer is checked completely, and the others only for refusals."""
+    """A tape of encoded requests, played by player.c. It verifies every 251st reply, and checks all for errors."""
 
     def __init__(
         self,
@@ -165,7 +176,7 @@ def _player_directory() -> TemporaryDirectory[str]:
 
 
 class CallTape:
-    """Plays calls of a Python client. Every answer is checked."""
+    """A tape of calls of a Python client, played by client_player.py. It verifies every result."""
 
     def __init__(self, calls: Sequence[TapeCall], concurrency: int, vaultdb: Path | None) -> None:
         """`vaultdb` is the checkout whose client is used. None means redis-py."""

@@ -21,7 +21,7 @@ def _to_port(port: int, timeout_s: float) -> Connection:
 
 
 class RetryingClient:
-    """Sends one request at a time. Every request must be safe to repeat."""
+    """An HTTP client that sends one request at a time, and retries it. Every request must be safe to repeat."""
 
     def __init__(
         self, targets: Sequence[int], first: int = 0, *, connect: Callable[[int, float], Connection] = _to_port
@@ -35,7 +35,7 @@ class RetryingClient:
         """The number of retries after an attempt of unknown outcome."""
 
     async def request(self, method: str, path: str, body: bytes = b"", headers: HeaderList = ()) -> Response:
-        """Returns the first answer that is neither 429 nor 5xx. Raises Unavailable if there is none."""
+        """Return the first answer that is neither 429 nor 5xx. Raises Unavailable if there is none."""
         deadline_ns = deadline_after_ms(_GIVE_UP_MS)
         last = "nothing was tried"
         while ms_until(deadline_ns) > 0:

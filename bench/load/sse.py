@@ -17,13 +17,15 @@ _READ_BYTES = 65_536
 
 
 class SseEvent(NamedTuple):
+    """One Server-Sent Event, with its data parsed as JSON."""
+
     kind: str
     id: int | None
     data: dict[str, Any]
 
 
 class SseWatch:
-    """One connection with one watch. Raises Unavailable if the watch cannot be started or is refused."""
+    """An open watch on its own connection. `open` raises Unavailable if the node is unreachable or refuses."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -51,7 +53,7 @@ class SseWatch:
         return cls(reader, writer)
 
     async def events(self) -> AsyncIterator[SseEvent]:
-        """Yields events until the node ends the watch or the connection breaks."""
+        """Yield events until the node ends the watch or the connection breaks."""
         while chunk := await self._chunk():
             self._buffer += chunk
             *blocks, self._buffer = self._buffer.split(b"\n\n")
@@ -59,7 +61,7 @@ class SseWatch:
                 yield _event(block)
 
     async def raw_chunks(self) -> AsyncIterator[bytes]:
-        """Yields chunks as they arrive, for callers that only count."""
+        """Yield the unparsed chunks of the body, for callers that only count events."""
         while chunk := await self._chunk():
             yield chunk
 
@@ -67,7 +69,7 @@ class SseWatch:
         self._writer.transport.abort()
 
     async def _chunk(self) -> bytes:
-        """Returns the next piece of the body, or nothing at its end."""
+        """Return the next piece of the body, or nothing at its end."""
         try:
             size = int(await self._reader.readuntil(b"\r\n"), 16)
             return (await self._reader.readexactly(size + 2))[:-2]

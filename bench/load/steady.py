@@ -28,7 +28,7 @@ _BETWEEN_TRIES_S = 0.002
 _CONNECTIONS_MAX = 64
 _FINISH_TIMEOUT_S = 30.0
 _READS_AT_ONCE = 8
-"""Concurrent reads from each node in the search for lost writes."""
+"""The number of concurrent reads per node in `lost_writes`."""
 
 
 class Runnable(Protocol):
@@ -43,7 +43,7 @@ class LoadTarget(Protocol):
     nodes: int
 
     def connection(self, node: int, timeout_s: float) -> Connection:
-        """Returns a connection that understands PUT and GET of /key/KEY."""
+        """Return a connection that understands PUT and GET of /key/KEY."""
         ...
 
 
@@ -76,14 +76,14 @@ class SteadyLoad(ABC):
         self.unknown = 0
         """The number of attempts that got no reply, or 504."""
         self.times: list[tuple[int, int]] = []
-        """(begun, ended) of each request that succeeded, in monotonic nanoseconds, in the order of their ends."""
+        """The start and end of each successful request, in monotonic nanoseconds, ordered by their ends."""
 
     def set_members(self, nodes: Sequence[int]) -> None:
         """Send requests to these nodes from now on."""
         self._members = self.nodes = list(nodes)
 
     async def run(self, until: asyncio.Event) -> None:
-        """Starts requests until the event is set, then waits for those in progress."""
+        """Start requests until the event is set, then wait for those in progress."""
         loop = asyncio.get_running_loop()
         next_at = loop.time()
         while not until.is_set():
@@ -157,13 +157,13 @@ class SteadyLoad(ABC):
 
     @abstractmethod
     def _prepare(self, number: int) -> tuple[str, str, str]:
-        """Returns the method, key and value of request `number` when it starts."""
+        """Return the method, key and value of request `number` when it starts."""
 
     @abstractmethod
     def _on_success(self, prepared: tuple[str, str, str], response: Response) -> None: ...
 
     def gap_ms(self, since_ns: int) -> float | None:
-        """Returns the time from `since_ns` to the first success of a request that started after it, or None if there is
+        """Return the time from `since_ns` to the first success of a request that started after it, or None if there is
         none yet.
         """
         ends = [ended for begun, ended in self.times if begun >= since_ns]
@@ -202,7 +202,7 @@ class Writer(SteadyLoad):
 
 
 class Reader(SteadyLoad):
-    """Linearizable reads. Each one reads the key whose write was the last to be acknowledged when the read started."""
+    """Sends linearizable reads. Each checks the last write of `writer` that was acknowledged before it started."""
 
     def __init__(
         self,
@@ -231,23 +231,21 @@ class Reader(SteadyLoad):
 
 
 def longest_gap_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:
-    """Returns the longest time between the two moments in which no request of any load succeeded."""
+    """Return the longest time between the two moments in which no request of any load succeeded."""
     ends = sorted(ended for load in loads for _, ended in list(load.times) if from_ns <= ended <= to_ns)
     moments = [from_ns, *ends, to_ns]
     return max(after - before for before, after in itertools.pairwise(moments)) / NS_PER_MS
 
 
 def slowest_ms(loads: Sequence[SteadyLoad], from_ns: int, to_ns: int) -> float:
-    """Returns the longest time that a request took, including all tries, among those that ended between the two
-    moments.
-    """
+    """Return the longest latency, including retries, of the requests that ended between the two moments."""
     took = [ended - begun for load in loads for begun, ended in list(load.times) if from_ns <= ended <= to_ns]
     return max(took, default=0) / NS_PER_MS
 
 
 @contextlib.contextmanager
 def running(*loads: Runnable) -> Iterator[None]:
-    """Runs the loads in a separate thread during the block. Everything that they started has ended afterwards."""
+    """Run the loads in a separate thread during the block. Everything that they started has ended afterwards."""
     loop, done = asyncio.new_event_loop(), asyncio.Event()
 
     async def run_all() -> None:
@@ -266,9 +264,11 @@ def running(*loads: Runnable) -> Iterator[None]:
 
 
 def lost_writes(cluster: LoadTarget, writer: Writer, nodes: Sequence[int] | None = None) -> list[str]:
-    """Returns the acknowledged keys that a linearizable read does not show. Each key is read from one of `nodes`
-    (default: all). Stale reads come first, since they are faster, and a key that they show is there. A node that cannot
-    serve a read at the moment has lost nothing, and is readers again. Raises Unavailable if that continues.
+    """Return the keys whose acknowledged value a linearizable read does not show.
+
+    Each key is read from one of `nodes` (default: all). A stale read is tried first because it is faster, and a value
+    that it shows is not lost. Reads that a node cannot serve at the moment are retried. Raises Unavailable if they keep
+    failing.
     """
     readers = list(range(cluster.nodes) if nodes is None else nodes) * _READS_AT_ONCE
 

@@ -17,7 +17,7 @@ from vaultdb.runtime.clock import monotonic_ns
 
 _CONNECT_TIMEOUT_S = 5.0
 _SILENCE_S = 12.0
-"""A connection that is silent for so long is given up. Progress marks come more often."""
+"""The time without data after which a connection is abandoned. Nodes send progress events more often than this."""
 _BETWEEN_TRIES_S = 0.05
 _CHUNK_BYTES = 1 << 16
 
@@ -71,7 +71,7 @@ class ResumingWatcher:
         return False
 
     async def _frames(self, host: str, port: int) -> AsyncGenerator[Frame]:
-        """Yields the frames that a node sends after the position, until the connection ends. Raises OSError."""
+        """Yield the frames that a node sends after the position, until the connection ends. Raises OSError."""
         headers = "" if self.position is None else f"Last-Event-ID: {self.position}\r\n"
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)
@@ -108,7 +108,7 @@ class _ResponseBody:
 
 
 async def _events(reader: asyncio.StreamReader) -> AsyncGenerator[Frame]:
-    """Yields the complete events of a stream. Raises ConnectionError if the status is not 200, and TimeoutError if
+    """Yield the complete events of a stream. Raises ConnectionError if the status is not 200, and TimeoutError if
     nothing arrives.
     """
     stream = _ResponseBody()

@@ -21,6 +21,8 @@ end
 
 
 class WrkResult(NamedTuple):
+    """The throughput, latencies and number of failed requests that wrk reports."""
+
     per_second: float
     p50_ms: float
     p99_ms: float
@@ -28,7 +30,7 @@ class WrkResult(NamedTuple):
 
 
 def measure(url: str, requests: Iterable[bytes], connections: int, seconds: int) -> WrkResult:
-    """Sends the requests in turn, again and again."""
+    """Run wrk for `seconds`, sending the requests in rotation."""
     with tempfile.NamedTemporaryFile() as prepared, tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
         prepared.write(b"\0".join(requests))
         prepared.flush()
@@ -39,7 +41,7 @@ def measure(url: str, requests: Iterable[bytes], connections: int, seconds: int)
 
 
 def median_of(figures: list[WrkResult]) -> WrkResult:
-    """Returns the median of several runs."""
+    """Return the median of several runs."""
     per_second, p50_ms, p99_ms, _ = (statistics.median(column) for column in zip(*figures, strict=True))
     return WrkResult(per_second, p50_ms, p99_ms, failed=sum(figure.failed for figure in figures))
 

@@ -35,7 +35,7 @@ _HANDSHAKES = 200
 
 
 def connect_ms(cluster: EncryptedCluster, node: int) -> float:
-    """Returns the median time of a request on a new connection."""
+    """Return the median time of a request on a new connection."""
     durations = []
     for _ in range(_HANDSHAKES):
         begun_ns = monotonic_ns()

@@ -33,7 +33,7 @@ _PAUSE_MS = 5
 
 
 def rates(ports: list[int], clients: int, count: int) -> tuple[float, float]:
-    """Returns how many SETs and how many scripts finish in a second."""
+    """Return how many SETs and how many scripts finish in a second."""
     sha = redis.Redis(port=ports[0]).script_load(COMPARE_AND_DELETE)
     keys = [f"lock:{number}" for number in range(count)]
     sets = [redis_command("SET", key, "token") for key in keys]
@@ -42,7 +42,7 @@ def rates(ports: list[int], clients: int, count: int) -> tuple[float, float]:
 
 
 def p99s_ms(port: int, script: str, seconds: float) -> list[float]:
-    """Returns the 99th percentile of the latency of GET and of SET, while another client runs the script."""
+    """Return the 99th percentile of the latency of GET and of SET, while another client runs the script."""
     until_ns = monotonic_ns() + int(seconds * NS_PER_S)
     times_ms: list[list[float]] = [[], []]
 

@@ -40,7 +40,7 @@ STEP_KEYS = 100_000
 LARGE_STEP_KEYS = 1_000_000
 READ_KEYS = 100_000
 _SCATTER = 0x9E3779B97F4A7C15
-"""An odd factor: multiplying by it modulo 2**64 yields every key once, in an order that does not help RocksDB."""
+"""An odd multiplier that scrambles key numbers. Modulo 2**64 it maps distinct numbers to distinct keys."""
 
 
 def main() -> None:
@@ -67,7 +67,7 @@ def key_of(number: int) -> bytes:
 
 
 def steps(keys_count: int) -> Iterator[tuple[int, int]]:
-    """Yields (first, end) of the keys between two lines of output."""
+    """Yield (first, end) of the keys between two lines of output."""
     first = 0
     while first < keys_count:
         size = STEP_KEYS if first < LARGE_STEP_KEYS else LARGE_STEP_KEYS
@@ -107,7 +107,7 @@ def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: in
 
 
 def measure_reads(engine: Engine, keys_count: int, keys_per_read: int) -> None:
-    """Measures reads from RocksDB that bypass VaultDB's own cache."""
+    """Measure reads from RocksDB that bypass VaultDB's own cache."""
     source = random.Random(keys_per_read)
     wanted = [key_of(source.randrange(keys_count)) for _ in range(min(keys_count, READ_KEYS))]
     cpu = time.thread_time()

@@ -69,7 +69,7 @@ class CpuUsage(NamedTuple):
     """The context switches and CPU time of a group of processes, in total or between two measurements."""
 
     switches: float = 0
-    """Voluntary context switches."""
+    """The number of voluntary context switches."""
     cpu_us: float = 0
 
     @classmethod

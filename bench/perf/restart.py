@@ -54,7 +54,7 @@ def stop_cleanly(cluster: LocalCluster) -> None:
 
 
 def start_ms(cluster: LocalCluster, configuration: Config, node: int = _NODE) -> tuple[float, float]:
-    """Returns the times in ms from the start of the node to its first stale read, and to its first linearizable one."""
+    """Return the times in ms from the start of the node to its first stale read, and to its first linearizable one."""
     begun_ns = monotonic_ns()
     control.send_command(configuration, "restart", node=f"node{node}", timeout_ms=_STARTS_WITHIN_MS)
     stale = _until(lambda: cluster.get(node, "key-000000001", "stale"), begun_ns)

@@ -144,7 +144,7 @@ class SimulatedDays:
             self._watch()
 
     def read_us(self) -> float:
-        """Reads keys at random times of the last day. Returns the processor time of one read."""
+        """Read keys at random times of the last day. Returns the processor time of one read."""
         engine = self._storage.engine
         now_ms = engine.position().clock_ms
         begin_ms = max(self._time_ms(self._first + BATCH_SIZE) + SECOND_MS, now_ms - DAY_MS + SECOND_MS)
@@ -159,7 +159,7 @@ class SimulatedDays:
         return (time.thread_time() - started) * 1e6 / READS
 
     def replay(self) -> int:
-        """Compares the whole hours of the last day with what the watch has seen. Returns the number of changes."""
+        """Compare the whole hours of the last day with what the watch has seen. Returns the number of changes."""
         self._watch()
         position = self._storage.engine.position()
         first_hour = (position.clock_ms - DAY_MS) // HOUR_MS + 1

@@ -48,6 +48,8 @@ _TRANSACTIONS = 10
 
 
 class WorkCost(NamedTuple):
+    """The resources that one workload used for its units of work."""
+
     units: int
     seconds: float
     """The CPU time of the node and the client together."""
@@ -88,7 +90,7 @@ class MeasuredNode:
         return WorkCost(units, seconds, grown_mb)
 
     def request_lines(self, method: str, path: str, body: object = None, **headers: str) -> Iterator[bytes]:
-        """Sends a request and yields the lines of the answer."""
+        """Send a request and yield the lines of the answer."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=120)
         with contextlib.closing(connection):
             connection.request(method, path, None if body is None else json.dumps(body), headers)
@@ -101,12 +103,12 @@ class MeasuredNode:
 
 
 def _cpu_seconds(pid: int) -> float:
-    """Returns the processor time of all threads, including those that have ended: clock_getcpuclockid(3)."""
+    """Return the processor time of all threads, including those that have ended: clock_getcpuclockid(3)."""
     return time.clock_gettime(~pid << 3 | 2)
 
 
 def _client_cpu_seconds() -> float:
-    """Returns the processor time of this process and of its children that have ended."""
+    """Return the processor time of this process and of its children that have ended."""
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.process_time() + children.ru_utime + children.ru_stime
 
@@ -146,7 +148,7 @@ def backup(node: MeasuredNode, _: int) -> int:
 
 
 def start(node: MeasuredNode, _: int) -> int:
-    """Restarts the node after kill -9, and waits until it answers."""
+    """Restart the node after kill -9, and wait until it answers."""
     node.cluster.kill(0)
     restart.start_ms(node.cluster, node.configuration, node=0)
     return node.keys
@@ -201,7 +203,7 @@ def _import(node: MeasuredNode, name: str, lines: list[str], size: int) -> int:
 
 
 def transaction(node: MeasuredNode, size: int) -> int:
-    """Sends transactions one after another, with `size` keys each."""
+    """Send transactions one after another, with `size` keys each."""
     for _ in range(_TRANSACTIONS):
         node.request_json(
             "POST", "/txn", {"then": [{"put": f"txn-{number}", "value": _VALUE} for number in range(size)]}
@@ -210,21 +212,23 @@ def transaction(node: MeasuredNode, size: int) -> int:
 
 
 def history(node: MeasuredNode, size: int) -> int:
-    """Writes `size` revisions, and then reads them again with a watch."""
-    revision = node.request_json("POST", "/key", {"told": "0"})["revision"]
+    """Write `size` revisions, and then read them again with a watch."""
+    revision = node.request_json("POST", "/key", {"replayed": "0"})["revision"]
     for first in range(0, size, 1_000):
-        puts = [{"put": "told", "value": str(number)} for number in range(first, min(first + 1_000, size))]
+        puts = [{"put": "replayed", "value": str(number)} for number in range(first, min(first + 1_000, size))]
         node.request_json("POST", "/batch", {"operations": puts})
 
     async def read() -> None:
-        await _read_changes(await SseWatch.open("127.0.0.1", node.port, f"key=told&from_revision={revision + 1}"), size)
+        await _read_changes(
+            await SseWatch.open("127.0.0.1", node.port, f"key=replayed&from_revision={revision + 1}"), size
+        )
 
     asyncio.run(read())
     return size
 
 
 async def _read_changes(watch: SseWatch, changes: int) -> None:
-    """Reads this many changes, and closes the watch."""
+    """Read this many changes, and close the watch."""
     async for raw in watch.raw_chunks():
         changes -= raw.count(b"event: change")
         if changes == 0:
@@ -234,6 +238,8 @@ async def _read_changes(watch: SseWatch, changes: int) -> None:
 
 
 class WorkKind(NamedTuple):
+    """A workload and its usual size."""
+
     work: Callable[[MeasuredNode, int], int]
     usual: int
 
@@ -281,7 +287,7 @@ class ScalingResult(NamedTuple):
 
 
 def measure(share: float) -> list[ScalingResult]:
-    """Measures everything at its usual size, and then everything at ten times that, since a large store is part of the
+    """Measure everything at its usual size, and then everything at ten times that, since a large store is part of the
     test.
     """
     with LocalCluster(1, settings={"api.cache_percent": "0"}) as cluster:  # the cache must fit into CAP_BYTES

@@ -76,6 +76,8 @@ def main() -> None:
 
 
 class ScanPass(NamedTuple):
+    """The time and memory that one scan of all keys took."""
+
     keys: int
     seconds: float
     cpu_seconds: float
@@ -116,7 +118,7 @@ class StorageUnderTest:
             self._receive_report(TIMEOUT_MS)
 
     def load(self, keys_count: int, value_bytes: int) -> None:
-        """Writes all keys once, in random order, and flushes them."""
+        """Write all keys once, in random order, and flush them."""
         self._keys_count = keys_count
         numbers = random.Random(1).sample(range(keys_count), keys_count)
         for first in range(0, keys_count, KEYS_PER_ENTRY):
@@ -125,7 +127,7 @@ class StorageUnderTest:
             self._receive_report(TIMEOUT_MS)
 
     def measure(self, flags: int, pages: Iterator[int]) -> ScanPass:
-        """Consumes all `pages`, which are numbers of keys, and returns the measurements."""
+        """Consume all `pages`, which are numbers of keys, and return the measurements."""
         before_bytes = most_bytes = self._watched.memory_info().rss
         cpu, started = self._cpu_seconds(), time.perf_counter()
         keys = 0
@@ -139,7 +141,7 @@ class StorageUnderTest:
         return ScanPass(keys, seconds, cpu_seconds, before_bytes, after_bytes, max(most_bytes, after_bytes))
 
     def scan(self, flags: int, overwrite_bytes: int = 0) -> Iterator[int]:
-        """Yields the number of keys in each page of the whole range. The next page is always requested in advance.
+        """Yield the number of keys in each page of the whole range. The next page is always requested in advance.
         Checks that all pages are from one view and in order.
         """
         start = end = b""

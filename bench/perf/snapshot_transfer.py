@@ -67,7 +67,7 @@ def figures(cluster: StandaloneCluster, node: int) -> Figures:
 
 
 def fill(cluster: StandaloneCluster, node: int, mib: int) -> None:
-    """Writes values that do not compress, each under a new key."""
+    """Write values that do not compress, each under a new key."""
     headers = {"Content-Type": "application/octet-stream"}
     for number in range(mib * MIB // _VALUE_BYTES):
         reply = cluster.request(node, "PUT", f"/key/fill/{number}", os.urandom(_VALUE_BYTES), headers, timeout_s=30)
@@ -87,7 +87,7 @@ def latencies(writer: Writer, from_ns: int, to_ns: int) -> str:
 
 
 def common_digest(cluster: StandaloneCluster) -> Figures:
-    """Returns the digest that all nodes share. It reads all data, so it takes some time."""
+    """Return the digest that all nodes share. It reads all data, so it takes some time."""
     found: list[Figures] = []
 
     def is_common() -> bool:
@@ -140,9 +140,7 @@ def transfer(cluster: StandaloneCluster, mib: int, rate: float) -> bool:
         f" {(received_ns - started_ns) / 1e9:.1f} s, to having caught up {(caught_up_ns - started_ns) / 1e9:.1f} s"
     )
     print(f"leader   : log at most {sampler.log_bytes / MIB:.0f} MiB, process {sampler.rss_bytes / MIB:.0f} MiB RSS")
-    print(
-        f"term     : {before['term']} before, {after['term']} after: {'nobody else led' if is_stable else 'DISTURBED'}"
-    )
+    print(f"term     : {before['term']} before, {after['term']} after: {'same leader' if is_stable else 'DISTURBED'}")
     digest = common_digest(cluster)
     lost = lost_writes(cluster, writer, cluster.founders)
     print(f"writes   : {len(writer.acknowledged):,} acknowledged, {writer.given_up} given up, {len(lost)} LOST")

@@ -103,7 +103,7 @@ def measure(path: Path, keys_count: int, value_bytes: int) -> None:
 
 
 def measure_checkpoints(directory: Path, engine: Engine, flusher: Flusher, machine: StateMachine, value: bytes) -> None:
-    """Makes checkpoints one after another while writes continue at full speed."""
+    """Make checkpoints one after another while writes continue at full speed."""
     disk_space = DiskSpace(directory.parent, reserve_bytes=0)
     checkpoints = CheckpointMaker(directory, "bench", 0, engine, flusher, disk_space)
     answers: list[list[object]] = []

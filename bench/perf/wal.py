@@ -77,7 +77,7 @@ class Layout:
         os.fsync(self.fd)
 
     def prepare(self) -> None:
-        """Prepares the file. This is not measured."""
+        """Prepare the file. This is not measured."""
 
     def write(self, record: bytes) -> None:
         self.size += os.pwrite(self.fd, record, self.size)
@@ -85,11 +85,15 @@ class Layout:
 
 
 class Fallocated(Layout):
+    """Allocates the whole segment in advance with fallocate."""
+
     def prepare(self) -> None:
         os.posix_fallocate(self.fd, 0, SEGMENT_BYTES + RECORD_BYTES[1])
 
 
 class Recycled(Layout):
+    """Overwrites a file that was fully written before, as if an old segment were reused."""
+
     def prepare(self) -> None:
         os.pwrite(self.fd, os.urandom(SEGMENT_BYTES + RECORD_BYTES[1]), 0)
 
@@ -128,6 +132,8 @@ LAYOUTS: dict[str, type[Layout]] = {
 
 
 class LayoutTiming(NamedTuple):
+    """The rate and latency of syncs in one run of a layout."""
+
     syncs_per_s: float
     p50_us: float
     p99_us: float
@@ -171,7 +177,7 @@ def run_layout(directory: Path, name: str, writers: int, seconds: float) -> Layo
 
 
 def write_for(seconds: float, path: Path, layout: Layout) -> list[float]:
-    """Writes and syncs records one after another. Returns the microseconds that each took."""
+    """Write and sync records one after another. Returns the microseconds that each took."""
     rng = random.Random(os.getpid())
     data = rng.randbytes(RECORD_BYTES[1])
     times: list[float] = []
@@ -217,7 +223,7 @@ def measure_recovery(directory: Path, size: int) -> None:
 
 
 def measure_memory(directory: Path) -> None:
-    """Measures the memory that the index uses per entry."""
+    """Measure the memory that the index uses per entry."""
     before = resident_bytes()
     entries = write_log(directory / "log", 64 * limits.MIB, 0)
     log = open_log(directory / "log")
@@ -238,7 +244,7 @@ def open_log(path: Path) -> WriteAheadLog:
 
 
 def write_log(path: Path, size: int, payload_bytes: int) -> int:
-    """Writes a log of `size` bytes with one entry per record, without syncs. Returns the number of entries."""
+    """Write a log of `size` bytes with one entry per record, without syncs. Returns the number of entries."""
     log = open_log(path)
     tail = log.tail()
     payload = random.Random(1).randbytes(payload_bytes)

@@ -81,7 +81,7 @@ def _measure(cluster: LocalCluster, options: argparse.Namespace) -> None:
 
 
 async def _put(port: int, seconds: float) -> float:
-    """Writes for this many seconds, and returns writes per second."""
+    """Write for this many seconds, and return writes per second."""
     done = 0
     end_ns = deadline_after_ms(seconds * 1_000)
 
@@ -137,7 +137,7 @@ def _wait_for(cluster: LocalCluster, node: int, watches: int) -> None:
 
 
 async def _hold(port: int, count: int, matching: float) -> None:
-    """Reads `count` watches. For each line of input, prints the number of changes so far, and how old the last change
+    """Read `count` watches. For each line of input, print the number of changes so far, and how old the last change
     of the slowest watch was when it arrived.
     """
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(count + 100, 1_024), resource.getrlimit(resource.RLIMIT_NOFILE)[1]))

@@ -36,7 +36,7 @@ class Unmeasured(Exception):
 
 
 class ScorecardRunner:
-    """Runs each command once, however many rows use it."""
+    """Measures rows of the scorecard. A campaign that several rows share is run only once."""
 
     def __init__(self, *, is_quick: bool, seed: int | None) -> None:
         self._is_quick = is_quick
@@ -44,7 +44,7 @@ class ScorecardRunner:
         self._results: dict[tuple[str, ...], CampaignResult] = {}
 
     def measure(self, row: ScorecardRow) -> Cells:
-        """Measures a row. Raises Unmeasured."""
+        """Run the campaigns of a row and return its cells. Raises Unmeasured if one of them gives no result."""
         load = os.getloadavg()[0]
         print(f"\n{row.number}: {row.what}", flush=True)
         found = self._run_all(row)
@@ -87,7 +87,7 @@ def _shown(text: str, found: CampaignResult) -> str:
 
 
 def _result_of(command: tuple[str, ...], minutes: int) -> CampaignResult:
-    """Runs a harness and returns its result. Its output is passed through."""
+    """Run a campaign in a child process and return its result. Its output is passed through."""
     print(f"python -m {shlex.join(command)}   (at most {minutes} minutes on an idle machine)", flush=True)
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
         file = Path(directory) / "result.json"
@@ -109,8 +109,9 @@ def _result_of(command: tuple[str, ...], minutes: int) -> CampaignResult:
 
 
 def _commit() -> str:
-    """Returns the commit, marked if anything but pages has changed since. Pages are ignored because an earlier run may
-    have updated them.
+    """Return the short hash of HEAD, followed by "+" if there are uncommitted changes.
+
+    Changes in docs/ are ignored, because an earlier run may have updated the page.
     """
     head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True)
     changed = subprocess.run(["git", "diff", "--quiet", "HEAD", "--", ".", ":!docs"], cwd=ROOT, capture_output=True)

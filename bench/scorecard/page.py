@@ -28,7 +28,7 @@ class Cells(NamedTuple):
 
 
 def read(page: Path) -> dict[int, Cells]:
-    """Returns the current cells of the page, by row number."""
+    """Return the current cells of the page, by row number."""
     _, _, section = page.read_text(encoding="utf-8").partition(HEADING)
     found = {}
     for line in section.partition("\n## ")[0].splitlines():
@@ -39,7 +39,7 @@ def read(page: Path) -> dict[int, Cells]:
 
 
 def section(measured: Mapping[int, Cells]) -> str:
-    """Returns a section with all rows. Those that are not `measured` are marked so."""
+    """Return a section with all rows. Those that are not `measured` are marked so."""
     where = (
         f"`python -m bench scorecard` measures it on one machine, here with {os.cpu_count()} cores for all nodes,"
         f" clients and other work, and Python {platform.python_version()}."
@@ -63,5 +63,5 @@ def _line(row: ScorecardRow, cells: Cells) -> str:
 
 
 def update(page: Path, measured: Mapping[int, Cells]) -> None:
-    """Updates these rows on the page, and keeps the others."""
+    """Update these rows on the page, and keep the others."""
     report.update(page, section({**read(page), **measured}), HEADING)

@@ -1,4 +1,4 @@
-"""The rows of the scorecard: what each shows, its target, the harnesses that it runs, and how to read their figures."""
+"""Defines the rows of the scorecard: their targets, the campaigns that measure them, and the format of the figures."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ class CampaignRun(NamedTuple):
 
 
 class ScorecardRow(NamedTuple):
+    """One reliability target, and how it is measured."""
+
     number: int
     what: str
     """The row's title, for a reader who is choosing a store."""
@@ -95,9 +97,9 @@ ROWS = (
         "0 lost, every node recovers by itself",
         10,
         (POWER_CUTS,),
-        "{writes_lost} of {writes_acknowledged:,} lost in {cuts} cuts, {nodes_needing_a_hand} nodes repaired by hand",
+        "{writes_lost} of {writes_acknowledged:,} lost in {cuts} cuts, {manual_repairs} nodes repaired by hand",
         _no_faults,
-        etcd_figure="{writes_lost} of {writes_acknowledged:,} in {cuts}, {nodes_needing_a_hand} repaired by hand",
+        etcd_figure="{writes_lost} of {writes_acknowledged:,} in {cuts}, {manual_repairs} repaired by hand",
         is_quick=True,
     ),
     ScorecardRow(
@@ -170,7 +172,7 @@ ROWS = (
         "no event missing, twice or out of order; gaps are announced",
         6,
         (CampaignRun("bench watch-events", "--revisions 50000", quick="--revisions 20000"),),
-        "{events_wrong} wrong of {events_told:,} events, {gaps_announced} gaps announced",
+        "{events_wrong} wrong of {events_received:,} events, {gaps_announced} gaps announced",
         _no_faults,
     ),
     ScorecardRow(

@@ -45,7 +45,7 @@ class ReceivedAlert(NamedTuple):
 
 
 class WebhookReceiver:
-    """A webhook of the monitor. It must be created on the host where the monitor runs."""
+    """An HTTP server that records the monitor's alerts. It must be created on the monitor's host."""
 
     def __init__(self) -> None:
         self.alerts: list[ReceivedAlert] = []
@@ -116,7 +116,7 @@ class MonitoredCluster(MachineCluster):
     # The monitor.
 
     def give_token(self) -> None:
-        """Creates a token for the monitor, and puts it where the monitor looks for it."""
+        """Create a token for the monitor, and put it where the monitor looks for it."""
         self.monitor_token.unlink(missing_ok=True)
         self._run_until_success("token", "create", "monitor", "--may", "metrics", "--file", str(self.monitor_token))
 
@@ -124,13 +124,13 @@ class MonitoredCluster(MachineCluster):
         self._run_until_success("token", "revoke", "monitor")
 
     def _run_until_success(self, *arguments: str) -> None:
-        """Runs a command until it succeeds: a busy machine may cause an election at any time."""
+        """Retry a `vaultdb` command until it succeeds. On a busy machine, an election may interrupt it."""
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while self.cli(0, *arguments, is_checked=ms_until(deadline_ns) < 0).returncode != 0:
             sleep_ms(_POLL_MS)
 
     def monitor_state(self) -> dict[str, Any]:
-        """Returns the JSON of the monitor's page."""
+        """Return the JSON of the monitor's page."""
         return dict(json.loads(self._request_monitor("GET", "/api/state", {"Cookie": self._cookie})[1]))
 
     @contextlib.contextmanager
@@ -149,7 +149,7 @@ class MonitoredCluster(MachineCluster):
             process.wait()
 
     def _log_in(self) -> str:
-        """Returns the cookie for the monitor's page."""
+        """Log in to the monitor with the root token, and return the session cookie."""
         kind = {"Content-Type": "application/json"}
         return self._request_monitor("POST", "/api/login", kind, json.dumps({"token": self.token}))[0]
 
@@ -181,7 +181,7 @@ class MonitoredCluster(MachineCluster):
     # Filling a disk.
 
     def fill(self, node: int, full_in_s: float) -> None:
-        """Fills the disk of the node from now on, evenly and slowly, until `stop_filling`."""
+        """Fill the disk of the node from now on, evenly and slowly, until `stop_filling`."""
         self.filling_since_ns = monotonic_ns()
         self._filling.enter_context(self._filler(self.disk_of(node) / "filler", full_in_s))
 

@@ -34,7 +34,7 @@ def main() -> int:
     print(f"load average: {os.getloadavg()[0]:.1f}")
     faults = [f"{row.what}: {one}" for row in rows for one in row.violations]
     figures = {
-        "situations": len(rows),
-        "named_s_max": max((s for row in rows for s in row.reported_s.values()), default=0),
+        "scenarios": len(rows),
+        "reported_s_max": max((s for row in rows for s in row.reported_s.values()), default=0),
     }
     return results.report(results.CampaignResult(figures, faults), arguments.json)

@@ -19,7 +19,7 @@ _GRACE_S = 60.0
 _POLL_MS = 200
 _BEFORE_FILLING = ("upgrade", "quiet")
 """The scenarios during which the disk of FILLING_NODE is not being filled yet."""
-_TABLE_HEADER = "| situation | words | named after | another node led after | end told after |\n|---|---|---|---|---|"
+_TABLE_HEADER = "| scenario | message | reported after | new leader after | end reported after |\n|---|---|---|---|---|"
 
 
 @dataclass
@@ -73,7 +73,7 @@ class ScenarioRunner:
             observations = self._observers.wait(last.pattern, last.observers, self._other(last), _GRACE_S, is_gone=True)
             row.ended_s = _seconds(observations, ended_ns)
             row.missed += [
-                f"{observer} does not tell the end" for observer in last.observers if observer not in observations
+                f"{observer} does not report the end" for observer in last.observers if observer not in observations
             ]
         self._settle()
         alerts = self._cluster.receiver.alerts[alerts_before:]
@@ -87,7 +87,7 @@ class ScenarioRunner:
             alert.subject for alert in alerts if alert.event == "begun" and _matches_any(alert.message, expected)
         ]
         row.false_alarms += [
-            f"the webhook is told more than once: {one}" for one in {*subjects} if subjects.count(one) > 1
+            f"the webhook is notified more than once: {one}" for one in {*subjects} if subjects.count(one) > 1
         ]
         return row
 
@@ -104,9 +104,9 @@ class ScenarioRunner:
             (one.message for one in observations.values()), key=len, default=row.message
         )  # the shortest has no suggested command
         row.reported_s = row.reported_s or _seconds(observations, begun_ns)
-        row.missed += [f"{observer} does not tell it" for observer in by if observer not in observations]
+        row.missed += [f"{observer} does not report it" for observer in by if observer not in observations]
         row.missed += [
-            f"{observer} tells it after {s:.0f} s"
+            f"{observer} reports it after {s:.0f} s"
             for observer, s in _seconds(observations, begun_ns).items()
             if s > within_s
         ]
@@ -140,7 +140,7 @@ class ScenarioRunner:
         ]
         wrong = [one for one in messages if not _matches_any(one, right)]
         wrong += [one for one in (*self._observers.messages, *logs) if _matches_any(one, scenario.forbidden)]
-        return [f"somebody says: {one}" for one in dict.fromkeys(wrong)]
+        return [f"false alarm: {one}" for one in dict.fromkeys(wrong)]
 
     def _settle(self) -> None:
         """Wait until all findings have ended, so that they are not attributed to the next scenario."""

@@ -57,6 +57,8 @@ class Expectation(NamedTuple):
 
 
 class Scenario(NamedTuple):
+    """A fault to inject, with the messages that are allowed and forbidden while it lasts."""
+
     what: str
     run: Callable[[MonitoredCluster], Iterator[Expectation]]
     allowed: Collection[str]

@@ -50,7 +50,7 @@ _SEED = 42
 
 
 def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
-    """Returns a tape of operations, which is repeated from its start. Each connection has an equal part, and reads only
+    """Return a tape of operations, which is repeated from its start. Each connection has an equal part, and reads only
     those new records that it has written itself. `new` is the number of the first new record.
     """
     count = min(keys, KEYS)
@@ -73,7 +73,7 @@ def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
 
 
 class YcsbBenchmark:
-    """Runs rows on systems that have `keys` records."""
+    """Measures rows on several running systems, each of which is loaded with `keys` records."""
 
     def __init__(
         self, player: Path, systems: Sequence[SystemUnderTest], keys: int, seconds: float, rounds: int
@@ -87,7 +87,7 @@ class YcsbBenchmark:
         """The number of the next new record."""
 
     def load(self) -> dict[str, PlayResult]:
-        """Writes every record, many at once."""
+        """Write every record, many at once."""
         found = {}
         for system in self._systems:
             protocol, ports = next(iter(system.ports.items()))
@@ -95,7 +95,7 @@ class YcsbBenchmark:
         return found
 
     def warm_up(self) -> None:
-        """Makes every node of VaultDB read every record, so that its caches are filled as in normal use."""
+        """Make every node of VaultDB read every record, so that its caches are filled as in normal use."""
         for system in self._systems:
             if system.program is not None:
                 for port in system.ports["http"]:
@@ -108,7 +108,7 @@ class YcsbBenchmark:
         return RequestTape(self._player, protocol, made, connections=_LOADERS).play(ports)
 
     def measure(self, row: YcsbRow) -> dict[str, list[YcsbRound]]:
-        """Returns the rounds of each system that supports the row."""
+        """Return the rounds of each system that supports the row."""
         prepared = operations(row, self._keys, self._new)
         self._new += self._keys
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
@@ -167,7 +167,7 @@ def conditions(
 
 
 def sync_p50_ms() -> float:
-    """Returns the median time of 200 fdatasyncs of a 4 KiB append on this disk."""
+    """Return the median time of 200 fdatasyncs of a 4 KiB append on this disk."""
     durations = []
     with tempfile.NamedTemporaryFile() as file:
         for _ in range(200):
@@ -180,7 +180,7 @@ def sync_p50_ms() -> float:
 
 
 def start(stack: ExitStack, directory: Path, other: str | None, *, is_kept: bool = False) -> list[SystemUnderTest]:
-    """Starts VaultDB and the systems to compare, or another version of VaultDB. They end with the stack."""
+    """Start VaultDB, and either etcd and Redis or the commit `other`. Closing `stack` stops them."""
     begun = [vaultdb(is_kept=is_kept)]
     if other:
         begun.append(vaultdb(checkout(other, directory / "other"), other, other))

@@ -27,6 +27,8 @@ to its own disk. Reads are linearizable unless a row says "stale". Times are the
 
 
 class YcsbRound(NamedTuple):
+    """One measurement of one row on one system."""
+
     played: PlayResult
     cpu_us: float
     """Processor time of all processes of the system, per answer."""
@@ -37,7 +39,7 @@ YcsbResults = Mapping[YcsbRow, Mapping[str, Sequence[YcsbRound]]]
 
 
 def per_second(rounds: Sequence[YcsbRound]) -> float:
-    """Returns operations per second, as the median of the rounds."""
+    """Return operations per second, as the median of the rounds."""
     return statistics.median(one.played.per_second for one in rounds)
 
 
@@ -48,7 +50,7 @@ def section(found: YcsbResults, names: Sequence[str], conditions: str) -> str:
 
 
 def tables(found: YcsbResults, names: Sequence[str]) -> str:
-    """Returns the tables. `names` are those of the systems, with VaultDB first."""
+    """Return the tables. `names` are those of the systems, with VaultDB first."""
     lines = []
     for way, rows in groupby(found, key=lambda row: row.setup):
         group = list(rows)
@@ -76,7 +78,7 @@ def _cells(by_name: Mapping[str, Sequence[YcsbRound]], names: Sequence[str]) -> 
 
 
 def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
-    """Returns the median and the 99th percentile."""
+    """Format the median and 99th percentile latency of the reads or the writes as a table cell."""
     found: list[Latencies] = []
     for one in rounds:
         found += [times for kind, times in one.played.kinds.items() if (KINDS[kind] in (READ, SCAN)) == is_read]
@@ -118,7 +120,7 @@ def faults(found: YcsbResults, loaded: Mapping[str, PlayResult]) -> list[str]:
 
 
 def update(page: Path, text: str, title: str = HEADING) -> None:
-    """Replaces the section of the page that has this title."""
+    """Replace the section of the page that has this title."""
     before, heading, rest = page.read_text(encoding="utf-8").partition(title)
     if not heading:
         raise ValueError(f"{page} has no section {title.strip()!r}")

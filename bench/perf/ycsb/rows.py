@@ -33,6 +33,8 @@ CLIENT = ClientSetup("Python clients, 64 calls open", "redis", 64, by_client=Tru
 
 
 class YcsbRow(NamedTuple):
+    """One row of the result: a workload, and how it is sent."""
+
     setup: ClientSetup
     workload: str
     level: str = "linearizable"

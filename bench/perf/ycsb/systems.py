@@ -25,6 +25,8 @@ _TIMEOUT_MS = 10_000
 
 
 class SystemUnderTest(NamedTuple):
+    """A running store, with its ports and the dialect for each protocol that it speaks."""
+
     name: str
     version: str
     ports: Mapping[str, list[int]]
@@ -61,7 +63,7 @@ def vaultdb(
 
 @contextmanager
 def etcd() -> Iterator[SystemUnderTest]:
-    """Runs Debian's etcd. Raises FileNotFoundError if it is not installed."""
+    """Run Debian's etcd. Raises FileNotFoundError if it is not installed."""
     with EtcdCluster(NODES) as cluster:
         output = subprocess.run(["etcd", "--version"], capture_output=True, text=True).stdout
         ports = [cluster.http_address(node)[1] for node in range(NODES)]
@@ -71,7 +73,7 @@ def etcd() -> Iterator[SystemUnderTest]:
 
 @contextmanager
 def redis() -> Iterator[SystemUnderTest]:
-    """Runs one Redis server that syncs each write. Raises FileNotFoundError if it is not installed."""
+    """Run one Redis server that syncs each write. Raises FileNotFoundError if it is not installed."""
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")  # both names lead to the same file
     if program is None:
         raise FileNotFoundError("redis-server is not installed (apt install redis-server)")
@@ -90,7 +92,7 @@ def redis() -> Iterator[SystemUnderTest]:
 
 
 def _redis_version(port: int) -> str:
-    """Returns the version once the server answers."""
+    """Return the version once the server answers."""
     deadline_ns = deadline_after_ms(_TIMEOUT_MS)
     while True:
         try:

@@ -1,4 +1,4 @@
-"""`python -m bench garbage` in a short form, and what it would notice."""
+"""A short run of the garbage campaign, and the filter that keeps it from sending addresses to nodes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.consensus.peers import format as peers
 
 @pytest.mark.system
 @pytest.mark.long
-def test_nobody_notices_garbage() -> None:
+def test_clients_do_not_notice_garbage() -> None:
     found = campaign(cases=400, megabytes=8, connections=200, seed=1)
     assert not found.faults
     assert found.figures["plain_cases"] + found.figures["encrypted_cases"] == 400
@@ -23,8 +23,8 @@ def test_nobody_notices_garbage() -> None:
         assert found.figures[f"{name}_answers"] > 0, "so it has come to those who parse it"
 
 
-def test_no_frame_that_names_an_address_is_thrown() -> None:
-    """A node might connect to it."""
+def test_no_frame_with_an_address_is_sent() -> None:
+    """A node might connect to an address in a HELLO frame."""
     assert _names_address(peers.encode(SENDER, 1, [peers.Hello("192.0.2.1", 1)]))
     rng = random.Random(1)
     frames = [frame for frame in peer_frames() if not _names_address(frame)]

@@ -1,4 +1,4 @@
-"""When the campaign of the watchers gives one up."""
+"""When the watch-events campaign stops waiting for a watcher."""
 
 from __future__ import annotations
 
@@ -22,10 +22,8 @@ def written(revisions: int) -> HistoryWriter:
     return writing
 
 
-def test_one_that_lags_is_waited_for_and_one_that_stands_still_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: so long after the last write, whatever it does: a sleeper that wakes thousands of revisions behind
-    on a busy machine is told to be stuck, on its way.
-    """
+def test_a_lagging_watcher_is_awaited_and_a_stuck_one_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: a fixed timeout after the last write, which reports a watcher as stuck while it catches up."""
     now = 1_000.0
     monkeypatch.setattr(watch_events, "asyncio", SimpleNamespace(get_running_loop=lambda: SimpleNamespace(time=clock)))
 
@@ -48,10 +46,8 @@ def test_one_that_lags_is_waited_for_and_one_that_stands_still_is_given_up(monke
     assert watching._is_over(slow)
 
 
-def test_the_last_revision_is_the_highest_however_the_answers_come() -> None:
-    """It is kept, and not looked for: every watcher asks for it after every event. Looking for it among 50,000 took a
-    millisecond, which was most of what the watchers did at the end.
-    """
+def test_the_last_revision_is_the_highest_in_any_order_of_replies() -> None:
+    """The revision is cached, since searching 50,000 revisions after every event took a millisecond each time."""
     writing = written(1_000)
     assert writing.last == 1_000
     writing._record(1_002, {})

@@ -1,4 +1,4 @@
-"""etcd with the verbs of VaultDB's clusters: bench/harness/etcd.py."""
+"""EtcdCluster has the same interface as the clusters of VaultDB."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ pytestmark = [
 ]
 
 
-def test_it_is_asked_like_vaultdb() -> None:
-    """What a harness reads from one member must be what it wrote to another, in VaultDB's own terms."""
+def test_etcd_accepts_the_requests_of_vaultdb() -> None:
+    """A value that is written to one member with VaultDB's requests can be read from another."""
     with EtcdCluster(3) as cluster:
 
         async def ask() -> list[tuple[int, bytes]]:

@@ -25,7 +25,7 @@ def hosts() -> Iterator[Network]:
 
 
 def arrived(hosts: Network, src: int, dst: int) -> int:
-    """Of PACKETS datagrams; in one after the other, so that no buffer runs over."""
+    """Send PACKETS datagrams and return how many arrive. They are sent one by one, so that no buffer overflows."""
     with hosts.inside(dst):
         receiver = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     with hosts.inside(src):

@@ -1,4 +1,4 @@
-"""The result of a harness: bench/harness/results.py."""
+"""Writing, reading and summarizing the result of a campaign."""
 
 from __future__ import annotations
 

@@ -22,8 +22,8 @@ with open(sys.argv[1], "w") as file:
 
 
 @pytest.mark.long
-def test_a_process_that_ends_of_its_fault_at_once_was_attached_to(tmp_path: Path) -> None:
-    """Caught: `strace does not attach`, for the process was gone before anybody had seen it traced."""
+def test_a_process_that_exits_at_once_counts_as_attached(tmp_path: Path) -> None:
+    """Regression: `strace does not attach` was raised if the process exited before it was seen to be traced."""
     if reason := missing_requirement():
         pytest.skip(reason)
     with subprocess.Popen([sys.executable, "-c", SYNCS_UNTIL_IT_FAILS, str(tmp_path / "file")]) as process:

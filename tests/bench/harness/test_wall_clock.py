@@ -1,4 +1,4 @@
-"""A wall clock that jumps for one process: for all that it asks, and for nothing else."""
+"""WallClock shifts the wall clock of one process, and leaves its other clocks alone."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from bench.harness.wall_clock import WallClock, library
 from vaultdb.runtime.clock import wall_ms
 
 DAY_S = 86_400.0
-TOLD = """
+PRINT_CLOCKS = """
 import datetime, sys, threading, time
 for _ in sys.stdin:
     begun = time.monotonic()
@@ -33,7 +33,7 @@ def test_it_jumps_while_the_process_runs(tmp_path: Path) -> None:
     clock = WallClock(tmp_path / "clock", library(tmp_path))
     environment = {**os.environ, **clock.environment}
     with subprocess.Popen(
-        [sys.executable, "-c", TOLD], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
+        [sys.executable, "-c", PRINT_CLOCKS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
     ) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -1,4 +1,4 @@
-"""Requests at a steady rate: every one is answered and counted, also by a server that answers late and in pieces."""
+"""The paced load sends and counts every request, even if the server replies late and in pieces."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def test_a_closed_connection_is_not_counted_as_a_reply(server: socketserver.Thre
     assert counts[DONE] <= 12, "the server's three threads may race for the last reply"
 
 
-def test_a_request_without_a_free_connection_is_told(server: socketserver.ThreadingTCPServer) -> None:
-    """Promise: nothing that was due is left out, whether the server hangs or hangs up."""
+def test_a_request_without_a_free_connection_is_counted(server: socketserver.ThreadingTCPServer) -> None:
+    """Every scheduled request is accounted for, whether the server hangs or closes the connection."""
     server.left = 3  # type: ignore[attr-defined]
     with PacedClients([server.server_address[1]], 2, lambda answer: DONE if answer == b"never" else None) as clients:
         clients.timeout_s = 0.1
@@ -81,7 +81,7 @@ def test_a_request_without_a_free_connection_is_told(server: socketserver.Thread
         (b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\n\r\n", "429 without Retry-After"),
     ],
 )
-def test_answers_of_http_are_told_apart(answer: bytes, verdict: str | None) -> None:
+def test_http_replies_are_classified(answer: bytes, verdict: str | None) -> None:
     assert paced.classify_http(answer) == verdict
 
 
@@ -96,5 +96,5 @@ def test_answers_of_http_are_told_apart(answer: bytes, verdict: str | None) -> N
         (b"-TRYAGAIN later\r\n", "TRYAGAIN"),
     ],
 )
-def test_answers_of_redis_are_told_apart(answer: bytes, verdict: str | None) -> None:
+def test_redis_replies_are_classified(answer: bytes, verdict: str | None) -> None:
     assert paced.classify_redis(answer) == verdict

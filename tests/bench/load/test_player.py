@@ -1,4 +1,4 @@
-"""Prepared requests: each is sent, each answer is judged, and times are told by kind."""
+"""The player sends every request, checks every reply, and reports latencies by kind of request."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def tape(program: Path, protocol: str, *lines: str, connections: int = 1, pipeli
 
 
 @pytest.mark.parametrize("pipeline", [1, 2, 16])
-def test_each_request_is_sent_once_and_its_kind_told(program: Path, server: Server, pipeline: int) -> None:
+def test_each_request_is_sent_once_and_counted_by_kind(program: Path, server: Server, pipeline: int) -> None:
     port = server.server_address[1]
     played = tape(program, "redis", "get", "many", "put", connections=1, pipeline=pipeline).play([port])
     assert server.asked == [[b"get", b"many", b"put"]]
@@ -87,7 +87,7 @@ def test_connections_have_parts_of_their_own(program: Path, server: Server) -> N
     assert sorted(server.asked) == [[b"get", b"get"], [b"put", b"put"]]
 
 
-def test_it_begins_where_it_is_told_and_goes_round(program: Path, server: Server) -> None:
+def test_it_starts_at_the_given_position_and_wraps_around(program: Path, server: Server) -> None:
     tape(program, "redis", "get", "many", "put").play([server.server_address[1]], seconds=0.5, begin=0.67)
     (asked,) = server.asked
     assert asked[:4] == [b"put", b"get", b"many", b"put"]
@@ -111,9 +111,9 @@ def test_an_operation_of_two_requests_is_one(program: Path, server: Server) -> N
     ],
 )
 def test_refusals_are_faults(program: Path, server: Server, protocol: str, line: str, fault: str) -> None:
-    (told,) = tape(program, protocol, line, line).play([server.server_address[1]]).faults
-    assert told.startswith("2 requests failed")
-    assert fault in told
+    (message,) = tape(program, protocol, line, line).play([server.server_address[1]]).faults
+    assert message.startswith("2 requests failed")
+    assert fault in message
 
 
 @pytest.mark.parametrize(("protocol", "line"), [("redis", "get"), ("http", "http"), ("http", "chunks")])
@@ -124,7 +124,7 @@ def test_a_wrong_value_is_a_fault(program: Path, server: Server, protocol: str, 
     assert [fault.split(":")[0] for fault in played.faults] == ([] if is_right else ["a wrong answer"])
 
 
-def test_a_server_that_hangs_up_is_no_figure(program: Path, server: Server) -> None:
+def test_a_closed_connection_is_an_error(program: Path, server: Server) -> None:
     with pytest.raises(OSError, match="closed the connection"):
         tape(program, "redis", "unheard of").play([server.server_address[1]])
 

@@ -1,4 +1,4 @@
-"""The client for watches, as what answers it sees it."""
+"""The requests that the watch client sends."""
 
 from __future__ import annotations
 

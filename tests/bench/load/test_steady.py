@@ -9,8 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench.load.steady import lost_writes
-from vaultdb.client.http import Connection
+from bench.harness.cluster import wait_until
+from bench.load.steady import Writer, lost_writes, running
+from vaultdb.client.http import Connection, Response
+from vaultdb.errors import Unavailable
 
 STALE, LINEARIZABLE = "consistency=stale", "consistency=linearizable"
 ANSWERS = {
@@ -26,7 +28,7 @@ ANSWERS = {
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """Of a node that has no leader now and then."""
+    """Yield the port of a fake node that sometimes has no leader."""
     answers = {path: list(codes) for path, codes in ANSWERS.items()}
 
     class Node(BaseHTTPRequestHandler):
@@ -50,9 +52,32 @@ def port() -> Iterator[int]:
 
 
 def test_only_what_a_node_does_not_have_is_lost(port: int) -> None:
-    """Caught: "14 LOST" on a busy machine, of writes that were there: a node without a leader had answered 503."""
+    """Regression: existing writes were reported as lost when a node without a leader replied with 503."""
     cluster = SimpleNamespace(
         nodes=1, connection=lambda _node, timeout_s: Connection("127.0.0.1", port, timeout_s=timeout_s)
     )
     writer = SimpleNamespace(acknowledged={"there": "1", "late": "1", "changed": "2", "gone": "1"})
     assert lost_writes(cluster, writer) == ["changed", "gone"]  # type: ignore[arg-type]
+
+
+class OneNodeDown:
+    """A fake cluster in which node 0 is unreachable and node 1 accepts every request."""
+
+    nodes = 2
+
+    def connection(self, node: int, _timeout_s: float) -> SimpleNamespace:
+        async def request(*_: object) -> Response:
+            if node == 0:
+                raise Unavailable("down")
+            return Response(200, {}, b"")
+
+        return SimpleNamespace(request=request, close=lambda: None)
+
+
+@pytest.mark.parametrize("avoids", [False, True])
+def test_a_failed_node_is_avoided_only_on_request(monkeypatch: pytest.MonkeyPatch, *, avoids: bool) -> None:
+    monkeypatch.setattr("bench.load.steady._AVOID_S", 3_600)
+    writer = Writer(OneNodeDown(), 1_000, avoids_failed_nodes=avoids)  # type: ignore[arg-type]
+    with running(writer):
+        wait_until(lambda: len(writer.acknowledged) >= 20, "20 writes are acknowledged")
+    assert writer.refused == 1 if avoids else writer.refused >= 10

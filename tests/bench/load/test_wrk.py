@@ -1,4 +1,4 @@
-"""What wrk's report says."""
+"""Parsing the report of wrk."""
 
 from __future__ import annotations
 

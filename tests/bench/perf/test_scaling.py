@@ -1,4 +1,4 @@
-"""What grows faster than the work is found; what grows with it is not."""
+"""The scaling benchmark flags costs that grow faster than the work, and accepts linear ones."""
 
 from __future__ import annotations
 

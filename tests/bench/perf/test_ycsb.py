@@ -1,4 +1,4 @@
-"""`make bench`: what its rows ask for, and that VaultDB answers all of them."""
+"""The operations of the YCSB rows, and that VaultDB answers all of them correctly."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def test_cold_reads_are_of_different_records() -> None:
 @pytest.mark.long
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
-def test_every_row_is_answered_rightly(tmp_path: Path) -> None:
-    """One node for all: what is asked is the same."""
+def test_every_row_is_answered_correctly(tmp_path: Path) -> None:
+    """One node suffices, because the requests do not depend on the size of the cluster."""
     with LocalCluster(1) as cluster:
         ports = cluster.ports(0)
         addresses = {"http": [ports["http"]], "redis": [ports["native"]]}

@@ -18,7 +18,7 @@ NAMES = ["VaultDB", "etcd", "Redis"]
 
 
 def played(reads: int, updates: int = 0, *faults: str) -> YcsbRound:
-    """In two seconds, with a processor for one of them."""
+    """Return a round that lasted two seconds and used one second of CPU time."""
     counts = {READ: reads, UPDATE: updates}
     kinds = {KINDS.index(kind): Latencies(n, n / 10, n) for kind, n in counts.items() if n}
     return YcsbRound(PlayResult(kinds, 2.0, reads + updates, list(faults)), 1e6 / (reads + updates))
