@@ -23,6 +23,7 @@ from bench.harness.connections import TimedConnection
 from bench.harness.network import Network
 from bench.harness.ports import free_ports
 from vaultdb.client.http import Response
+from vaultdb.client.node_http import Headers
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
@@ -202,7 +203,7 @@ class EtcdConnection(TimedConnection):
     """Translates VaultDB's requests for single keys into etcd's, and the answers back."""
 
     async def request(
-        self, method: str, path: str, body: bytes = b"", headers: tuple[tuple[str, str], ...] = ()
+        self, method: str, path: str, body: bytes = b"", headers: Headers = (), *, bytes_max: int | None = None
     ) -> Response:
         """Handle PUT and GET of /key/KEY. A write that etcd refuses with 5xx may still happen ("request timed out"),
         so it is answered with 504.
@@ -211,10 +212,14 @@ class EtcdConnection(TimedConnection):
         document: dict[str, Any] = {"key": _b64(path.encode())}
         if method == "PUT":
             document["value"] = _b64(body)
-            response = await super().request("POST", "/v3/kv/put", json.dumps(document).encode(), headers)
+            response = await super().request(
+                "POST", "/v3/kv/put", json.dumps(document).encode(), headers, bytes_max=bytes_max
+            )
             return response._replace(status=504) if response.status >= 500 else response
         document["serializable"] = "consistency=stale" in query
-        response = await super().request("POST", "/v3/kv/range", json.dumps(document).encode(), headers)
+        response = await super().request(
+            "POST", "/v3/kv/range", json.dumps(document).encode(), headers, bytes_max=bytes_max
+        )
         if response.status != 200:
             return response
         rows = json.loads(response.body).get("kvs", [])
