@@ -14,6 +14,8 @@ from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 
 class Expirer:
+    """Removes what is due at the start of each entry."""
+
     def __init__(
         self,
         state: ReplicatedState,

@@ -64,6 +64,8 @@ TIMES_END = b"\x02u"
 
 
 class LeaseRow(NamedTuple):
+    """A stored lease, with the number and the total sizes of its members."""
+
     ttl_ms: int
     deadline_ms: int
     keys: int = 0
@@ -75,6 +77,8 @@ class LeaseRow(NamedTuple):
 
 
 class SessionRow(NamedTuple):
+    """A stored session. `lowest` is its lowest unacknowledged sequence number."""
+
     ttl_ms: int
     used_ms: int
     lowest: int = 1
@@ -98,14 +102,17 @@ class TimeRow(NamedTuple):
 
 
 def number(value: int) -> bytes:
+    """Encode a number for a row or a row key."""
     return value.to_bytes(NUMBER_BYTES, "big")
 
 
 def count(letter: bytes) -> bytes:
+    """Return the row key of the counter for one kind of row, such as LEASES."""
     return b"\x02c" + letter
 
 
 def binding(key: bytes) -> bytes:
+    """Return the row key that records the deadline or lease of a data key."""
     return b"\x02b" + key
 
 
@@ -113,10 +120,12 @@ BINDING_KEY_AT = len(binding(b""))
 
 
 def idempotency_key(name: bytes) -> bytes:
+    """Return the row key of the result stored under an idempotency key."""
     return b"\x02k" + name
 
 
 def lease(name: int) -> bytes:
+    """Return the row key of a lease."""
     return b"\x02l" + number(name)
 
 
@@ -129,6 +138,7 @@ MEMBER_KEY_AT = len(member(0, b""))
 
 
 def time_from(revision: int) -> bytes:
+    """Return the row key of the TimeRow that applies from `revision` on."""
     return b"\x02t" + number(revision)
 
 
@@ -136,6 +146,7 @@ TIME_REVISION_AT = len(time_from(0)) - NUMBER_BYTES
 
 
 def session(name: bytes) -> bytes:
+    """Return the row key of a session."""
     return b"\x02s" + name
 
 
@@ -155,6 +166,7 @@ def _numbered_key_struct(prefix_bytes: int) -> Struct:
 
 
 def answer(session_name: bytes, sequence: int) -> bytes:
+    """Return the row key of the result stored for one command of a session."""
     return answers_prefix(session_name) + number(sequence)
 
 
@@ -169,6 +181,7 @@ def parse_expiry(key: bytes) -> tuple[int, bytes]:
 
 
 def formats(in_use: Versions) -> bytes:
+    """Encode the value of the FORMAT row."""
     newer = versions.to_dict(in_use)
     return json.dumps(newer, sort_keys=True).encode() if newer else FIRST.database.to_bytes(_FORMAT_BYTES, "big")
 

@@ -18,6 +18,8 @@ _BYTES_PER_S_MIN = 1 * limits.MIB
 
 
 class WriteThrottle:
+    """Decides whether the main loop may write entries, and how many bytes of them in one iteration."""
+
     def __init__(self, engine: Engine, disk_space: DiskSpace) -> None:
         self._engine = engine
         self._disk_space = disk_space

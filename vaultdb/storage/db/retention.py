@@ -51,7 +51,7 @@ class _Database(Protocol):
     def take(self, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]: ...
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Change rows that are no part of the replicated state."""
+        """Change rows that are not part of the replicated state."""
 
 
 class RetainedExtent(NamedTuple):
@@ -67,6 +67,8 @@ class RetainedExtent(NamedTuple):
 
 
 class RetentionState(NamedTuple):
+    """The retention rules, and how far back each is complete."""
+
     rules: list[PrefixRule]
     complete: dict[bytes, int | None]
     """For each prefix, the revision from which all changes are retained, or None while current values are being copied.

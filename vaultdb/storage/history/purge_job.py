@@ -28,6 +28,8 @@ _SLICE_BYTES = 256 * limits.KIB
 
 
 class PurgeJob:
+    """Erases the old values of one key."""
+
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._purge = engine.purges[0]

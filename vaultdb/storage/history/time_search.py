@@ -52,7 +52,7 @@ class TimeSearch:
         return next(self._slices, True)
 
     def _search(self) -> Iterator[bool]:
-        """Yield False after each slice."""
+        """Run the search as a generator, which yields False after each slice."""
         while self._low < self._high:
             middle = (self._low + self._high + 1) // 2
             if self._time_of(middle) <= self._time_ms:

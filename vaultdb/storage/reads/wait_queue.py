@@ -24,6 +24,8 @@ class ReadRequest(NamedTuple):
 
 
 class Waitable(Protocol):
+    """A request that waits for an index and a revision, until its deadline."""
+
     @property
     def min_index(self) -> int: ...
 
