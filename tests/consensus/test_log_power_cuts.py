@@ -256,16 +256,18 @@ class History:
         return HardState(term, self.rng.randint(-1, 3), max(commit, self.model.hard_state.commit))
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
+@pytest.mark.parametrize(
+    ("seed", "steps"), [(8, 20), *(pytest.param(seed, 60, marks=pytest.mark.long) for seed in range(8))]
+)
 def test_a_random_history_with_a_power_cut_at_every_step(
-    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    seed: int, steps: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bugs that it found: a membership not taken back on overwrite, by the index or by the tail; notes
     lost with a new segment; `begins` ignored; older segments deleted before the new one is durable; `overwrites_base`
     ignored.
     """
     history = History(seed, tmp_path, monkeypatch)
-    for _ in range(60):
+    for _ in range(steps):
         history.step()
     history.harness.close()
 

@@ -11,7 +11,8 @@ from tests.documentation.workplace import Workplace
 
 pytestmark = pytest.mark.system
 
-QUICK = ("README.md", "docs/developing/writes.md")
+QUICK = ("docs/developing/writes.md",)
+"""The pages that `make test` runs. They must not need redis-cli, which only `make test-long` installs."""
 
 ELSEWHERE = {
     "hosts=10.0.0.1,": ("packaging/test_package.py", "test_three_secure_hosts_as_the_documentation_has_it"),

@@ -16,6 +16,7 @@ from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.resp.login import RedisLogin
+from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.api.resp.session import DATABASES
 from vaultdb.errors import Forbidden
 
@@ -26,10 +27,11 @@ async def subscribed(client: Client, *request: str) -> None:
     client.client.got = b""
 
 
-def test_messages_reach_their_subscribers() -> None:
+def test_messages_reach_their_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: messages arrive in order, once per matching subscription, and only if they were published after the
     reply to SUBSCRIBE. They leave no keys behind.
     """
+    monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)  # or DBSIZE would count the keys with these counts
 
     async def run() -> None:
         connections = connections_of(FakeNode())

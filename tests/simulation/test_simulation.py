@@ -52,6 +52,7 @@ def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int
     assert len(faults) >= 16, f"some faults never happened: {sorted(faults)}"
 
 
+@pytest.mark.long
 @pytest.mark.sources
 def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulated turns take no time, so leaders do not wait otherwise. Here they wait for two origins, and for long."""
@@ -79,6 +80,7 @@ def test_every_node_tells_its_status() -> None:
     assert told
 
 
+@pytest.mark.long
 def test_what_is_due_expires_and_no_entry_for_it_breaks_a_promise() -> None:
     """Everything that is written expires after 300 ms, in all the same trouble (catalogue row 36)."""
     figures = Counter[str]()
@@ -88,6 +90,7 @@ def test_what_is_due_expires_and_no_entry_for_it_breaks_a_promise() -> None:
     assert figures["expired"] > 40
 
 
+@pytest.mark.long
 def test_nothing_is_lost_where_storage_gets_what_is_committed_in_steps() -> None:
     figures = Counter[str]()
     for seed in range(1, 9):
