@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 
 from tests.api.conversation import Client
 from tests.api.keys import StoreKeys
+from vaultdb import limits
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.node import Node
@@ -40,25 +41,27 @@ class FakeNode(StoreKeys):
     async def log_time_ms(self) -> int:
         return self.store.clock_ms
 
-    async def keys(self, plan: ScanSpec) -> PageReply:
-        found = self._keys(plan)
-        limit = plan.limit or len(found)
+    async def keys(self, spec: ScanSpec) -> PageReply:
+        found = self._keys(spec)
+        limit = spec.limit or len(found)
         rows: list[Row] = [(key, None, 1) for key in found[:limit]]
         more = len(found) > limit
         return PageReply(1, 1, 0, rows, more, len(rows), found[limit] if more else b"")
 
-    async def page(self, plan: ScanSpec, shape: Callable[[list[Row]], list[T]]) -> RangePage[T]:
+    async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
         """Return one page. The cursor is the key with which the next page begins."""
-        _, end = plan.range
-        plan = plan if plan.cursor is None else plan._replace(range=Range(plan.cursor.encode(), end))
-        found = self._keys(plan)
-        some = found[: plan.limit]
-        rows = [(key, None if plan.keys_only else self.store.data[key][0], self.store.data[key][1]) for key in some]
+        _, end = spec.range
+        spec = spec if spec.cursor is None else spec._replace(range=Range(spec.cursor.encode(), end))
+        found = self._keys(spec)
+        some = found[: spec.limit]
+        rows = [(key, None if spec.keys_only else self.store.data[key][0], self.store.data[key][1]) for key in some]
         cursor = found[len(some)].decode() if len(some) < len(found) else None
-        return RangePage(ScanState(self.store.revision, self.store.applied, plan.level.name, None), cursor, shape(rows))
+        return RangePage(
+            ScanState(self.store.revision, self.store.applied, spec.level.name, None), cursor, convert(rows)
+        )
 
-    async def watch(self, plan: WatchSpec, form: WatchEncoder) -> WatchStream:
-        raise Unavailable(f"no {plan} of {form} here: see tests/api/ranges.py for a node that has watches")
+    async def watch(self, spec: WatchSpec, encoder: WatchEncoder) -> WatchStream:
+        raise Unavailable(f"no {spec} of {encoder} here: see tests/api/ranges.py for a node that has watches")
 
     async def admin(self, request: AdminRequest) -> dict[str, Any]:
         fields = {"name": "node1", "host": "db1", "http_port": 11001, "native_port": 13001}
@@ -69,17 +72,17 @@ class FakeNode(StoreKeys):
             "members": [{"id": 0}, {"id": 1, **fields}],
         }
 
-    async def rows(self, plan: ScanSpec) -> AsyncIterator[list[Row]]:
-        for key in self._keys(plan):
+    async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
+        for key in self._keys(spec):
             yield [(key, *self.store.data[key][:2])]
 
-    async def count(self, plan: ScanSpec) -> tuple[PageReply, ReadIndex]:
-        return PageReply(1, 1, 0, [], False, len(self._keys(plan)), b""), ReadIndex(1, 0)
+    async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]:
+        return PageReply(1, 1, 0, [], False, len(self._keys(spec)), b""), ReadIndex(1, 0)
 
-    def _keys(self, plan: ScanSpec) -> list[bytes]:
-        start, end = plan.range
-        wanted = [key for key in self.store.data if key >= start and (not end or key < end)]
-        return sorted(wanted, reverse=plan.reverse)
+    def _keys(self, spec: ScanSpec) -> list[bytes]:
+        start, end = spec.range
+        wanted = [key for key in self.store.data if key >= start and key < (end or limits.KEYS_END)]
+        return sorted(wanted, reverse=spec.reverse)
 
 
 def connections_of(node: FakeNode, connections_max: int = 10, name: str = IDENTITY.name) -> RedisConnections:

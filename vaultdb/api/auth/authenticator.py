@@ -234,10 +234,10 @@ class Authenticator:
         if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
             await asyncio.wait((self._contact.probe(),))
             if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
-                unready = self._contact.not_ready()
-                reason = "this node hears of no leader" if unready is None else unready.reason
+                not_ready = self._contact.not_ready()
+                reason = "this node hears of no leader" if not_ready is None else not_ready.reason
                 refusal = Unavailable(f"{reason}, so this node cannot know which tokens are valid; ask another")
-                lost = None if unready is None else unready.rebuild
+                lost = None if not_ready is None else not_ready.rebuild
                 raise refusal if lost is None else refusal.naming(rebuild=lost)
         level = ConsistencyLevel("session", min_revision=self._revision)
         found = (await read(self._node, (limits.TOKENS_KEY,), level)).result()

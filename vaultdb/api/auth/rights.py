@@ -38,6 +38,8 @@ def channel_of(key: bytes) -> bytes:
 
 
 class Rights(NamedTuple):
+    """The key prefixes that a token may read, write and purge, and in `may` its rights to cluster operations."""
+
     read: tuple[bytes, ...] = ()
     """The prefixes of the keys that may be read. b"" allows every key."""
     write: tuple[bytes, ...] = ()

@@ -69,6 +69,8 @@ class TokenSpec:
 
 @dataclasses.dataclass(frozen=True)
 class AccessToken:
+    """A stored token. Only the SHA-256 of its secret is kept."""
+
     name: str
     sha256: str
     rights: Rights
@@ -84,6 +86,8 @@ class AccessToken:
 
 
 class AccessRole(NamedTuple):
+    """A named set of rights that several tokens can share."""
+
     name: str
     rights: Rights
 
@@ -185,10 +189,10 @@ def with_role(table: TokenTable, new: AccessRole) -> TokenTable:
 
 def without_role(table: TokenTable, name: str) -> TokenTable:
     """Return the table without the named role. Raises NotFound, or Conflict while a token has the role."""
-    gone = table.role(name)
+    removed = table.role(name)
     if users := [token.name for token in table.tokens if token.role == name]:
         raise Conflict(f"tokens have the role {shown(name)}: {', '.join(users[:5])}; revoke them first")
-    return table._replace(roles=[role for role in table.roles if role is not gone])
+    return table._replace(roles=[role for role in table.roles if role is not removed])
 
 
 def with_token(table: TokenTable, new: AccessToken, now_ms: int) -> TokenTable:
@@ -223,10 +227,10 @@ def _validate(adapter: TypeAdapter[T], body: bytes, example: str) -> T:
     try:
         return adapter.validate_json(body)
     except ValidationError as error:
-        fault = error.errors()[0]
-        if fault["type"] == "json_invalid":
+        first_error = error.errors()[0]
+        if first_error["type"] == "json_invalid":
             raise BadRequest(f"the body is not JSON such as {example}") from error
-        field = ".".join(map(str, fault["loc"])) or "the body"
+        field = ".".join(map(str, first_error["loc"])) or "the body"
         raise BadRequest(f"{field}: {_first_message(error)}").naming(field=field) from error
 
 

@@ -23,18 +23,20 @@ _UNKNOWN = "write with unknown outcome"
 
 
 class WriteAudit:
+    """Logs the outcome of writes to keys with one of the audited prefixes."""
+
     def __init__(self, prefixes: Sequence[str]) -> None:
         self._prefixes = tuple(prefix.encode() for prefix in prefixes)
 
-    def wrap_callback(self, proposed: Sequence[Command], by: str, then: OnOutcomes) -> OnOutcomes:
+    def wrap_callback(self, proposed: Sequence[Command], by: str, callback: OnOutcomes) -> OnOutcomes:
         """Return a callback that logs the audit events for these commands and then calls the given callback."""
         if not any(self._audited_fields(command, succeeded) for command in proposed for succeeded in (True, False)):
-            return then
+            return callback
 
         def log(outcomes: list[WriteOutcome]) -> None:
             for command, outcome in zip(proposed, outcomes, strict=True):
                 self._log(command, outcome, by)
-            then(outcomes)
+            callback(outcomes)
 
         return log
 

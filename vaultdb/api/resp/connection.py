@@ -86,6 +86,8 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
 
 
 class RedisConnection(asyncio.Protocol):
+    """The asyncio protocol of one client connection to the native port."""
+
     transport: asyncio.Transport
 
     def __init__(self, connections: RedisConnections) -> None:
@@ -150,8 +152,8 @@ class RedisConnection(asyncio.Protocol):
         self._unanswered_bytes += len(data)
         try:
             self._parser.feed(data, dispatcher.waiting)
-        except RespProtocolError as fault:
-            self._protocol_error(str(fault))
+        except RespProtocolError as malformed:
+            self._protocol_error(str(malformed))
         dispatcher.dispatch()
         self._update_state()
 
@@ -189,8 +191,8 @@ class RedisConnection(asyncio.Protocol):
         elif self._connections.is_stopping:
             self.transport.close()
         else:
-            what = "no token was shown" if self.dispatcher.is_awaiting_login else "a command did not arrive"
-            self._protocol_error(f"{what} within {self._connections.timeout_ms} ms")
+            problem = "no token was shown" if self.dispatcher.is_awaiting_login else "a command did not arrive"
+            self._protocol_error(f"{problem} within {self._connections.timeout_ms} ms")
             self._update_state()
 
     def _protocol_error(self, reason: str) -> None:

@@ -113,6 +113,7 @@ class CommandDispatcher:
             if session.login is not None and not self._update_rights(session.login):
                 return
             count = len(waiting)
+            # Within MULTI, without replies, or while subscribed, commands behave differently, so no fast path applies.
             is_special = session.queue is not None or session.replies_to_suppress or session.subscriber.count
             node = None if is_special else self._node
             if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):

@@ -23,6 +23,8 @@ WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 
 
 class RedisLogin:
+    """Tracks the principal as which a connection is logged in, by AUTH or by its client certificate."""
+
     def __init__(self, authenticator: Authenticator, address: str, certificate: str = "") -> None:
         """`address` is the client's address. `certificate` is the name in its TLS certificate, or "" if it has none."""
         self.authenticator = authenticator

@@ -107,7 +107,7 @@ class RespParser:
         """Feed `data` to hiredis. Return the offset at which an inline command begins, or else the length of `data`."""
         end = -self._unfinished_bytes
         """The offset in `data` at which the last complete request ends."""
-        fault: Exception | None = None
+        failure: Exception | None = None
         try:
             self._hiredis.feed(data)
             for request in iter(self._hiredis.gets, _INCOMPLETE):
@@ -119,14 +119,14 @@ class RespParser:
                 else:
                     raise TypeError(_NOT_A_REQUEST)
         except (hiredis.ProtocolError, TypeError) as error:  # TypeError: also for a map with an unhashable key
-            fault = error
-        if fault is None and (end < 0 or end == len(data) or data[end : end + 1] == _ARRAY):
+            failure = error
+        if failure is None and (end < 0 or end == len(data) or data[end : end + 1] == _ARRAY):
             self._unfinished_bytes = len(data) - end
             return len(data)
         # hiredis also accepts elements other than bulk strings, which no client sends. `end` is then usually in the
         # middle of a line.
         if end < 0 or data[end : end + 1] in _NOT_INLINE or (end and data[end - 1] != 10):
-            raise RespProtocolError(_redis_message(str(fault or _NOT_A_REQUEST))) from fault
+            raise RespProtocolError(_redis_message(str(failure or _NOT_A_REQUEST))) from failure
         self._hiredis = hiredis.Reader(notEnoughData=_INCOMPLETE)
         self._unfinished_bytes = 0
         return end
@@ -194,14 +194,14 @@ def _unescaped(escape: re.Match[bytes]) -> bytes:
     return bytes([int(name[1:], 16)]) if len(name) > 1 else _ESCAPED.get(name, name)
 
 
-def _redis_message(fault: str) -> str:
+def _redis_message(message: str) -> str:
     """Translate an error message of hiredis to the one that Redis gives."""
-    if "ulti-bulk length" in fault:
+    if "ulti-bulk length" in message:
         return "invalid multibulk length"
-    if "ulk string length" in fault:
+    if "ulk string length" in message:
         return "invalid bulk length"
-    found = re.search(r'got "(.*)" as reply type', fault)
-    return f"expected '$', got '{found[1]}'" if found else fault
+    found = re.search(r'got "(.*)" as reply type', message)
+    return f"expected '$', got '{found[1]}'" if found else message
 
 
 # The fast path for a single GET.

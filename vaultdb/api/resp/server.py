@@ -67,10 +67,10 @@ class RedisServer:
                 for listener in listeners:
                     listener.close()
                 raise Fatal(f"port {self._port} cannot be listened on: {error.strerror}") from error
-        except Fatal as fault:
+        except Fatal as failure:
             self._retry_ns = monotonic_ns() + _RETRY_S * NS_PER_S
-            if self._listen_error != str(fault):
-                self._listen_error = str(fault)
+            if self._listen_error != str(failure):
+                self._listen_error = str(failure)
                 self._log.warning("the native port is not served; HTTP is", why=self._listen_error)
             return
         self._listen_error = None

@@ -66,6 +66,8 @@ class RedisServerState(Protocol):
 
 @dataclass(slots=True)
 class RedisSession:
+    """The per-connection state that command handlers read and change."""
+
     server: RedisServerState
     subscriber: Subscriber
     watches: ConnectionWatches
@@ -127,8 +129,8 @@ class RedisSession:
         assert self.queue is not None, "MULTI comes first"
         self.queue_bytes += size_bytes
         if len(self.queue) == limits.COMMAND_OPERATIONS_MAX or self.queue_bytes > limits.REDIS_REQUEST_BYTES_MAX:
-            most = f"{limits.COMMAND_OPERATIONS_MAX} commands and {limits.REDIS_REQUEST_BYTES_MAX} bytes"
-            raise CommandError(f"ERR the transaction is too large; it can have {most}")
+            limit = f"{limits.COMMAND_OPERATIONS_MAX} commands and {limits.REDIS_REQUEST_BYTES_MAX} bytes"
+            raise CommandError(f"ERR the transaction is too large; it can have {limit}")
         self.queue.append(call)
 
     def end_transaction(self) -> None:

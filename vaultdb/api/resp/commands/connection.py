@@ -136,10 +136,10 @@ def _client_list(session: RedisSession, arguments: Arguments) -> Reply:
 
 
 def _client_reply(session: RedisSession, arguments: Arguments) -> Reply:
-    chosen = arguments[0].upper()
-    if chosen not in (b"ON", b"OFF", b"SKIP"):
+    mode = arguments[0].upper()
+    if mode not in (b"ON", b"OFF", b"SKIP"):
         raise CommandError(SYNTAX)
-    session.replies_to_suppress = {b"ON": 0, b"OFF": SUPPRESS_ALL, b"SKIP": 2}[chosen]
+    session.replies_to_suppress = {b"ON": 0, b"OFF": SUPPRESS_ALL, b"SKIP": 2}[mode]
     return OK
 
 

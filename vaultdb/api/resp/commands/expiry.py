@@ -54,10 +54,10 @@ def _expire_command(name: str, unit: bytes) -> KeyCommand:
             buffer.expire(key, item, ttl_ms)
         return 1
 
-    what = "at a time of day" if unit.endswith(b"AT") else "after a time"
+    when = "at a time of day" if unit.endswith(b"AT") else "after a time"
     time = ("unix-time-" if unit.endswith(b"AT") else "") + ("seconds" if _MS_PER_UNIT[unit] > 1 else "milliseconds")
     usage = f"{name} key {time} [NX | XX | GT | LT]"
-    return KeyCommand(usage, f"Let a key expire {what}", handler, group="generic", writes=True)
+    return KeyCommand(usage, f"Let a key expire {when}", handler, group="generic", writes=True)
 
 
 def _parse_conditions(words: Arguments) -> set[bytes]:

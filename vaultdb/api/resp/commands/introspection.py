@@ -60,8 +60,8 @@ def _info_entry(command: RedisCommand) -> Reply:
 
 
 def _docs_entry(command: RedisCommand) -> Reply:
-    about = {b"summary": command.summary.encode(), b"group": command.group.encode()}
+    entry = {b"summary": command.summary.encode(), b"group": command.group.encode()}
     if command.subcommands is None:
-        return about | {b"arguments": command.arguments}
+        return entry | {b"arguments": command.arguments}
     usages = command.subcommands.usages.items()
-    return about | {b"subcommands": {name: about | {b"arguments": arguments} for name, arguments in usages}}
+    return entry | {b"subcommands": {name: entry | {b"arguments": arguments} for name, arguments in usages}}

@@ -95,7 +95,9 @@ async def _randomkey(node: Node, session: RedisSession, _: Arguments) -> Reply:
             return random.choice(page.rows)[0] if page.rows else None
         end = await node.scans.keys(ScanSpec(range_, session.level, 1, reverse=True))
         first, last = page.rows[0][0], max(key for key, _, _ in (*page.rows, *end.rows))
-        length = next(place for place, byte in enumerate(last) if first[place : place + 1] != bytes((byte,)))
+        length = next(
+            position for position, byte in enumerate(last) if first[position : position + 1] != bytes((byte,))
+        )
         branches = await _branches(node, session, range_, last[:length])
         if branches:
             branch = random.choice(branches)

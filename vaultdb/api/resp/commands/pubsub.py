@@ -51,9 +51,9 @@ def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
 def _unsubscribe(name: str, *, are_patterns: bool) -> SessionHandler:
     def handler(session: RedisSession, arguments: Arguments) -> Reply:
         subscriber = session.subscriber
-        chosen = [*(subscriber.patterns if are_patterns else subscriber.channels)]
+        subscribed = [*(subscriber.patterns if are_patterns else subscriber.channels)]
         replies = []
-        names: list[bytes | None] = [*(arguments or chosen)] or [None]
+        names: list[bytes | None] = [*(arguments or subscribed)] or [None]
         for channel in names:
             if channel is not None:
                 subscriber.unsubscribe(channel, is_pattern=are_patterns)

@@ -119,8 +119,8 @@ def _may_read_all(session: RedisSession) -> bool:
 
 
 def _is_wanted(title: str, arguments: Arguments) -> bool:
-    named = {argument.decode(errors="replace").title() for argument in arguments}
-    return not named or bool(named & {title, "All", "Default", "Everything"})
+    requested = {argument.decode(errors="replace").title() for argument in arguments}
+    return not requested or bool(requested & {title, "All", "Default", "Everything"})
 
 
 def _format_info(sections: dict[str, dict[str, object]], arguments: Arguments) -> bytes:
@@ -168,12 +168,12 @@ def _config_set(session: RedisSession, arguments: Arguments) -> Reply:
         if setting == "notify-keyspace-events":
             is_unchanged = set(text) <= {*settings[setting], "A"}
         if not is_unchanged:
-            why = f"it is always {settings[setting] or 'empty'} here"
-            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}")
+            reason = f"it is always {settings[setting] or 'empty'} here"
+            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
     return OK
 
 
-# Others.
+# Other commands, most of which exist only for compatibility.
 
 
 def _time(_: RedisSession, __: Arguments) -> Reply:

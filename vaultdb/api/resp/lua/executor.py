@@ -56,6 +56,8 @@ RequestData = Callable[[MissingData], ScriptJob]
 
 
 class JobExecutor:
+    """Executes jobs one after another, with one Lua sandbox for all of them."""
+
     def __init__(self) -> None:
         self._sandbox = LuaSandbox(REDIS_VERSION)
 

@@ -31,8 +31,8 @@ def _parse_flags(source: bytes) -> list[bytes]:
         raise CommandError("ERR Invalid script shebang")
     try:
         engine, *options = split_inline(source[:end])
-    except RespProtocolError as fault:
-        raise CommandError("ERR Invalid engine in script shebang") from fault
+    except RespProtocolError as error:
+        raise CommandError("ERR Invalid engine in script shebang") from error
     flags = []
     for option in options:
         if not option.startswith(b"flags="):

@@ -41,6 +41,8 @@ class ScriptJob(NamedTuple):
 
 
 class JobDone(NamedTuple):
+    """The job ran to its end. Its changes have not been committed yet."""
+
     replies: list[Any]
     """One reply for each request. Those from the script process are already encoded."""
     command: commands.Txn | None

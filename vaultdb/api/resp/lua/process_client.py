@@ -75,7 +75,7 @@ class ScriptProcess:
         return await self._jobs.execute(jobs)
 
     async def check(self, source: bytes) -> None:
-        """Raises CommandError if a script does not compile, or if its flags are invalid."""
+        """Compile a script without running it. Raises CommandError if it or its flags are invalid."""
         (outcome,) = await self.execute([_EMPTY_JOB._replace(requests=[[CHECK, source]])])
         if isinstance(outcome, JobRefused):
             raise CommandError(outcome.reason)
@@ -193,9 +193,9 @@ class _RunnerSlot:
             return [JobRefused(f"TRYAGAIN {_WAITING_MAX} scripts are waiting already")] * len(jobs)
         batch, packed = _JobBatch(len(jobs)), packer()
         jobs_packed = [packed(job) for job in jobs]
-        for index, one in enumerate(jobs_packed):
-            if len(one) <= limits.SCRIPT_JOB_BYTES_MAX:
-                self._pending.append((one, batch, index))
+        for index, packed_job in enumerate(jobs_packed):
+            if len(packed_job) <= limits.SCRIPT_JOB_BYTES_MAX:
+                self._pending.append((packed_job, batch, index))
             else:
                 limit = f"{limits.SCRIPT_JOB_BYTES_MAX} bytes"
                 batch.set_outcome(index, JobRefused(f"ERR the script and its keys have over {limit} together"))
@@ -221,8 +221,8 @@ class _RunnerSlot:
             runner_exit, ours = await self._fork_server.fork(self._number)
             connect = partial(_RunnerConnection, self._on_outcome, self._on_end)
             _, self._connection = await asyncio.get_running_loop().create_connection(connect, sock=ours)
-        except OSError as fault:
-            self._fail_all(f"TRYAGAIN this node cannot start its process for scripts: {fault.strerror or fault}")
+        except OSError as error:
+            self._fail_all(f"TRYAGAIN this node cannot start its process for scripts: {error.strerror or error}")
         else:
             if runner_exit.signal:
                 self._fail(
@@ -262,6 +262,8 @@ class _RunnerSlot:
 
 
 class _RunnerConnection(asyncio.Protocol):
+    """The socket to one runner. It passes on each outcome that arrives."""
+
     transport: asyncio.Transport
 
     def __init__(self, on_outcome: Any, on_end: Any) -> None:

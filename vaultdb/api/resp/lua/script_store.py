@@ -35,6 +35,8 @@ def sha1_of(source: bytes) -> bytes:
 
 
 class ScriptStore:
+    """Reads and writes the stored scripts, and caches their sources in this process."""
+
     def __init__(self, node: KeyAccess, check: Callable[[bytes], Awaitable[None]]) -> None:
         """`node` must not be restricted by a token. `check` raises CommandError for a script that does not compile."""
         self._node = node

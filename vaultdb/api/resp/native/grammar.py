@@ -123,15 +123,15 @@ RANGE: Options = {b"PREFIX": _bound, b"START": _bound, b"END": _bound, b"KEY": _
 
 def parse_range(options: Mapping[bytes, Any]) -> Range | None:
     """Return the range that the options select, or None if they name none. Raises BadRequest."""
-    given = {name.decode().lower(): options[name] for name in RANGE if name in options}
-    key = given.pop("key", None)
+    bounds = {name.decode().lower(): options[name] for name in RANGE if name in options}
+    key = bounds.pop("key", None)
     if key is not None:
-        if given:
-            raise BadRequest(f"KEY stands alone: it excludes {min(given).upper()}")
+        if bounds:
+            raise BadRequest(f"KEY stands alone: it excludes {min(bounds).upper()}")
         # The end of a deleted range may not be longer than a key. A key of maximum length can serve as a prefix
         # instead, because no other key begins with it.
         return Range.of_prefix(key) if len(key) == limits.KEY_BYTES_MAX else Range.of_key(key)
-    return ranges.range_from_bounds(given)
+    return ranges.range_from_bounds(bounds)
 
 
 # Operations.

@@ -90,21 +90,21 @@ _SCAN: grammar.Options = {**RANGE, **_LIMIT, b"REVERSE": None, b"KEYS": None}
 
 
 async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    level, given = grammar.parse_level(arguments[0]), grammar.parse_options(arguments[1:], _SCAN)
+    level, options = grammar.parse_level(arguments[0]), grammar.parse_options(arguments[1:], _SCAN)
     plan = ScanSpec(
-        grammar.parse_range(given) or Range(),
+        grammar.parse_range(options) or Range(),
         level,
-        given.get(b"LIMIT"),
-        keys_only=b"KEYS" in given,
-        reverse=b"REVERSE" in given,
+        options.get(b"LIMIT"),
+        keys_only=b"KEYS" in options,
+        reverse=b"REVERSE" in options,
     )
     return await _read_page(node, session, plan)
 
 
 async def _next(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    given = grammar.parse_options(arguments[1:], _LIMIT)
+    options = grammar.parse_options(arguments[1:], _LIMIT)
     cursor = arguments[0].decode("latin-1")
-    return await _read_page(node, session, ScanSpec(limit=given.get(b"LIMIT"), cursor=cursor))
+    return await _read_page(node, session, ScanSpec(limit=options.get(b"LIMIT"), cursor=cursor))
 
 
 async def _read_page(node: Node, session: RedisSession, plan: ScanSpec) -> Reply:

@@ -69,7 +69,7 @@ class RespWatchEncoder:
 
 
 async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    id_, given = arguments[0], grammar.parse_options(arguments[1:], _WATCH)
+    id_, options = arguments[0], grammar.parse_options(arguments[1:], _WATCH)
     if session.protocol < _PROTOCOL:
         raise BadRequest(
             f"watches are told by pushes, which version {_PROTOCOL} of the protocol has: HELLO {_PROTOCOL}"
@@ -79,14 +79,14 @@ async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     if id_ in session.watches:
         raise BadRequest(f"this connection has a watch {shown(id_)} already")
     position = None
-    if _FROM in given:
-        if not given[_FROM]:
+    if _FROM in options:
+        if not options[_FROM]:
             raise BadRequest("FROM is 0; revisions begin with 1")
-        position = given[_FROM] - 1
+        position = options[_FROM] - 1
     plan = WatchSpec(
-        grammar.parse_range(given) or Range(), position, keys_only=b"KEYS" in given, conflate=b"CONFLATE" in given
+        grammar.parse_range(options) or Range(), position, keys_only=b"KEYS" in options, conflate=b"CONFLATE" in options
     )
-    stream = await node.watch(plan, RespWatchEncoder(id_, with_authors=b"AUTHORS" in given))
+    stream = await node.watch(plan, RespWatchEncoder(id_, with_authors=b"AUTHORS" in options))
     session.watches.begin(id_, stream)
     return stream.position
 

@@ -140,11 +140,11 @@ _ITEM_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
 
 
 def _plan_delete_range(arguments: Arguments) -> WritePlan:
-    given = grammar.parse_options(arguments, {**RANGE, b"LIMIT": grammar.integer})
-    span = grammar.parse_range(given)
+    options = grammar.parse_options(arguments, {**RANGE, b"LIMIT": grammar.integer})
+    span = grammar.parse_range(options)
     if span is None:
         raise BadRequest("no range is given; name PREFIX, KEY, or START and END, or an empty PREFIX for every key")
-    command = commands.delete_range(*span, given.get(b"LIMIT", limits.COMMAND_OPERATIONS_MAX))
+    command = commands.delete_range(*span, options.get(b"LIMIT", limits.COMMAND_OPERATIONS_MAX))
     return WritePlan(command, lambda result: [result.revision, result.keys, int(result.body)])
 
 

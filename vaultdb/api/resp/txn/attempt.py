@@ -39,6 +39,8 @@ class RedisTxn(NamedTuple):
 
 
 class TxnResult(NamedTuple):
+    """The replies of a finished transaction, and the revision of its commit, or 0 if it needed none."""
+
     replies: list[Reply] | None
     """One reply for each call, or None if a watched key has changed."""
     revision: int = 0

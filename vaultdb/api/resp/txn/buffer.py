@@ -28,6 +28,8 @@ class LogTimeNeeded(Exception):
 
 
 class BufferedValue(NamedTuple):
+    """The value and expiry of a key in a buffer."""
+
     value: bytes
     ttl_ms: int = 0
     """A new ttl, counted from the commit. If it is 0, `deadline_ms` and `lease` apply."""

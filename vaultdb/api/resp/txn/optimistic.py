@@ -361,8 +361,8 @@ def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[byte
     count_max = min(count, limits.COMMAND_OPERATIONS_MAX - count - len(attempt.listed))
     for names in attempt.listed.values():
         if count_max > 0 and missing and missing[0] in names:
-            at = names.index(missing[0])
-            missing = [*missing, *names[at : at + count_max]]
+            start = names.index(missing[0])
+            missing = [*missing, *names[start : start + count_max]]
             break
     return [key for key in dict.fromkeys(missing) if key not in attempt.found]
 
