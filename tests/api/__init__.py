@@ -1,1 +1,3 @@
-"""The api process. Contract tests run against Flask, the node's own HTTP and a real process: all must answer alike."""
+"""Tests of the api process. Contract tests run against Flask, the node's own HTTP server and a real process, which must
+all respond alike.
+"""

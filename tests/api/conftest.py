@@ -14,7 +14,7 @@ from tests.certificates import made_certificates
 
 
 class ServerFrontend:
-    """The real process, as a lane."""
+    """The real process, as a frontend."""
 
     def __init__(self, server: ApiServer) -> None:
         assert server.siblings is not None
@@ -52,17 +52,17 @@ def store(server: ApiServer) -> Iterator[Store]:
     assert server.request("GET", "/health/live").status == 200, "the server did not survive"
 
 
-def _lane(name: str, request: pytest.FixtureRequest) -> Any:
+def _frontend(name: str, request: pytest.FixtureRequest) -> Any:
     if name == "flask":
         return FlaskFrontend()
     if name == "http":
         return HttpFrontend()
-    lane = ServerFrontend(request.getfixturevalue("server" if name == "server" else "tls_server"))
-    lane.store.reset()
-    return lane
+    frontend = ServerFrontend(request.getfixturevalue("server" if name == "server" else "tls_server"))
+    frontend.store.reset()
+    return frontend
 
 
-LANES = [
+FRONTENDS = [
     "flask",
     "http",
     pytest.param("server", marks=pytest.mark.system),
@@ -70,15 +70,15 @@ LANES = [
 ]
 
 
-@pytest.fixture(params=LANES)
-def lane(request: pytest.FixtureRequest) -> Frontend:
+@pytest.fixture(params=FRONTENDS)
+def frontend(request: pytest.FixtureRequest) -> Frontend:
     """The API by each of its ways, over an empty store."""
-    found: Frontend = _lane(request.param, request)
+    found: Frontend = _frontend(request.param, request)
     return found
 
 
 @pytest.fixture(params=["flask", "http"])
-def fake_lane(request: pytest.FixtureRequest) -> Frontend:
-    """Both lanes in this process, over an empty store."""
-    found: Frontend = _lane(request.param, request)
+def fake_frontend(request: pytest.FixtureRequest) -> Frontend:
+    """Both frontends in this process, over an empty store."""
+    found: Frontend = _frontend(request.param, request)
     return found

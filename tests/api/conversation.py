@@ -14,7 +14,7 @@ from vaultdb.config import ApiSettings
 
 _LONG_MS = 600_000
 READ_BYTES = 200_000
-"""About as much as a connection gets at once."""
+"""The approximate number of bytes that a connection receives at once."""
 
 
 class Client(asyncio.Transport):
@@ -24,7 +24,7 @@ class Client(asyncio.Transport):
         super().__init__()
         self.got = b""
         self.is_closed = False
-        """Closed by the server, or at least for its answers."""
+        """Whether the server has closed or half-closed the connection."""
         self.is_read = True
         self.ended = asyncio.Event()
         self.socket: Any = _Socket(self)
@@ -79,7 +79,7 @@ class _Socket:
 
 
 class SlowClient(Client):
-    """It takes one write at a time, and the server has to wait for that."""
+    """A client that reads one write at a time, which makes the server wait."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -105,7 +105,7 @@ class SlowClient(Client):
 
 
 class Conversation:
-    """Use it in a running loop. At its end, the client goes away."""
+    """An HTTP connection with an in-memory client. Use it in a running loop; the client disconnects on exit."""
 
     def __init__(
         self,
@@ -114,7 +114,7 @@ class Conversation:
         client: Client | None = None,
         connections: HttpConnections | None = None,
     ) -> None:
-        """`connections` are those of another conversation with the same server."""
+        """Pass the `connections` of another instance to connect to the same server."""
         settings = ApiSettings(connections_max=100, body_timeout_ms=_LONG_MS, idle_timeout_ms=_LONG_MS)
         self.connections = connections or HttpConnections(handle, settings, counters or ApiCounters())
         self.client = client or Client()
@@ -131,6 +131,6 @@ class Conversation:
 
 
 async def turns() -> None:
-    """Let the loop do what can be done at once."""
+    """Let the event loop run everything that is ready."""
     for _ in range(10):
         await asyncio.sleep(0)

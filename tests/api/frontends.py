@@ -1,4 +1,4 @@
-"""The ways to the same API: Flask as a WSGI application, and a node's own HTTP. Both over one fake service."""
+"""Both front ends of the HTTP API, Flask and the node's own server, over one fake service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Keys` of a node over the real state machine in memory: what a test of the api asks in place of a whole node."""
+"""An implementation of `KeyAccess` over the real state machine in memory, for tests that need no whole node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vaultdb.kv.store import DONE, FAILED
 
 
 class StoreKeys:
-    """`messages` has the kinds and sizes of what was asked together, `levels` those of the reads."""
+    """Records its calls: `messages` has the kind and size of each, and `levels` the level of each read."""
 
     reveals_leases = True
 
@@ -25,17 +25,17 @@ class StoreKeys:
         self.store = store or Store()
         self.messages: list[tuple[str, int]] = []
         self.authors: list[str] = []
-        """Of the writes."""
+        """The token name that each write was proposed with."""
         self.levels: list[ConsistencyLevel] = []
         self.refusal: VaultError | None = None
-        """Of everything that is asked from now on."""
+        """If set, the error with which all reads and writes are rejected."""
         self.ending: VaultError | None = None
-        """Of writes that are carried out nevertheless."""
+        """If set, the error that writes return although they are executed."""
         self.before_write: Callable[[], Any] = lambda: None
         self.cache: dict[bytes, bytes] | None = None
-        """Values that are known without asking, but to who wants to hear it from the leader."""
+        """If set, the values that reads get without storage. Reads that need consensus still have to wait."""
         self.is_slow = False
-        """Answers wait for `answer`."""
+        """Whether callbacks are held back until the test calls `answer`."""
         self._waiting: list[Callable[[], None]] = []
 
     @property
@@ -76,7 +76,7 @@ class StoreKeys:
             self._later(lambda: callback([*map(self._write, commands, idempotency_keys or [None] * len(commands))]))
 
     def answer(self) -> None:
-        """All that has been asked, in order."""
+        """Run all callbacks that were held back, in order."""
         waiting, self._waiting = self._waiting, []
         for end in waiting:
             end()

@@ -1,4 +1,4 @@
-"""A gateway, and the other two processes of its node as it sees them: a test says what they say."""
+"""A gateway whose sibling processes are scripted: the test supplies every message that they send."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.wire.codec import pack, unpack
 
 ME = 4711
-"""The gateway's instance."""
+"""The gateway's instance id."""
 SETTINGS = ApiSettings(request_timeout_ms=5_000, leader_wait_ms=1_500)
 
 
 class ScriptedLink:
-    """Keeps in `sent` every frame of the gateway; `there` is whether the sibling can be reached."""
+    """Records the gateway's frames in `sent`. `there` says whether the sibling process is reachable."""
 
     def __init__(self) -> None:
         self.there = True
@@ -45,7 +45,7 @@ class ScriptedLink:
         self.closed = True
 
     def take(self, kind: int) -> list[Any]:
-        """The fields behind the instance of the only message that was sent."""
+        """Return the fields after the instance id of the only message that was sent."""
         assert [message[0] for message in self.sent] == [kind], self.sent
         sent_kind, instance_id, *fields = self.sent.pop()
         assert (sent_kind, instance_id) == (kind, ME)
@@ -89,15 +89,15 @@ class Node:
         return read_one(self.gateway, key, level)
 
     def later(self, ms: int) -> None:
-        """As if so much time, or a little more, had passed since the requests came."""
+        """Sweep as if at least `ms` had passed since the requests arrived."""
         self.gateway.sweep(monotonic_ns() + ms * NS_PER_MS)
 
     def earlier(self, ms: int) -> None:
-        """As if so much time, or a little less, had passed since then, however long this test is held up."""
+        """Sweep as if at most `ms` had passed since the requests arrived, however slowly the test runs."""
         self.gateway.sweep(self._began_ns + ms * NS_PER_MS)
 
     def gave(self, ms: int, deadline_ns: int) -> bool:
-        """Whether the request with this deadline was given so much time."""
+        """Return whether the request with this deadline was given a timeout of `ms`."""
         return self._began_ns <= deadline_ns - ms * NS_PER_MS <= monotonic_ns()
 
     def requests_of(self, payload: bytes) -> list[int]:
@@ -105,7 +105,7 @@ class Node:
 
 
 def read_one(gateway: Gateway, key: bytes, level: ConsistencyLevel = LINEARIZABLE) -> asyncio.Future[ReadResult]:
-    """Asked at once, whenever the answer is waited for."""
+    """Submit a read immediately, and return a future for its result."""
     asked = read(gateway, (key,), level)
 
     async def one() -> ReadResult:
@@ -115,7 +115,7 @@ def read_one(gateway: Gateway, key: bytes, level: ConsistencyLevel = LINEARIZABL
 
 
 def scripted(test: Callable[[Node], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Run the test in a loop; at its end nothing may be left under way."""
+    """Run the test in an event loop, and check that no request is left in flight."""
 
     async def run() -> None:
         node = Node()
@@ -137,6 +137,6 @@ async def failure_of(future: Awaitable[Any]) -> BaseException:
 
 
 async def turn() -> None:
-    """Let the loop come round."""
+    """Let the event loop run its pending callbacks."""
     await asyncio.sleep(0)
     await asyncio.sleep(0)

@@ -1,6 +1,4 @@
-"""A node's storage and consensus in memory, behind the links of a real gateway: views, history, waiting questions. And
-both lanes over such a gateway.
-"""
+"""A real gateway over fake storage and consensus with views and history, and both front ends over that gateway."""
 
 from __future__ import annotations
 
@@ -99,7 +97,7 @@ class Memory:
 
 
 class Link:
-    """To a sibling that answers in a later turn of the loop. `there`: it can be reached."""
+    """A link to a fake sibling process that replies in a later iteration. `there` says whether it is reachable."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.there = True
@@ -153,7 +151,7 @@ class Consensus(Link):
 
 
 class Storage(Link):
-    """`held`: questions are noted and not answered."""
+    """A fake storage process. While `held` is set, it records queries without replying."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, memory: Memory) -> None:
         super().__init__(loop)
@@ -185,7 +183,7 @@ class Storage(Link):
             self.tell()
 
     def tell(self) -> None:
-        """Answer what can be answered now."""
+        """Reply to the waiting queries that can be answered now."""
         memory = self.memory
         waiting, self.waiting = self.waiting, []
         for number, from_revision, bytes_max in waiting:
@@ -202,7 +200,7 @@ class Storage(Link):
                 self.waiting.append((number, from_revision, bytes_max))
 
     def restart(self) -> None:
-        """Views and waiting questions are gone; the store is not."""
+        """Simulate a restart, which loses views and waiting queries but not the data."""
         self.waiting.clear()
         self.memory.views.clear()
         self.die()
@@ -210,7 +208,7 @@ class Storage(Link):
 
 
 class World:
-    """A gateway over such a node. Belongs to a running loop."""
+    """A real gateway over the fake processes. Create it in a running event loop."""
 
     def __init__(self, **settings: Any) -> None:
         loop = asyncio.get_running_loop()
@@ -315,7 +313,7 @@ class Watcher:
         self.stream.close()
 
 
-# Both lanes over a world of their own.
+# Both frontends over a world of their own.
 
 
 class Blocking:
@@ -349,7 +347,7 @@ class Blocking:
 
 
 class WorldFrontend:
-    """A loop in a thread with a world in it. `kind`: flask or http."""
+    """Runs a node in a thread, and sends it requests. `kind` selects the front end: "flask" or "http"."""
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
@@ -376,7 +374,7 @@ class WorldFrontend:
         return self.run(write())
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None) -> Reply:
-        """The whole answer; not for a watch."""
+        """Return the complete response. Do not use this for a watch, which never ends."""
         with self.open(method, target, headers) as (status, fields, chunks):
             body = b"".join(chunks)
         return Reply(status, fields, body)
@@ -385,7 +383,7 @@ class WorldFrontend:
     def open(
         self, method: str, target: str, headers: Mapping[str, str] | None = None
     ) -> Iterator[tuple[int, dict[str, str], Iterator[bytes]]]:
-        """Status, headers, and the body as it comes. At the end the client goes away."""
+        """Yield the status, the headers and an iterator over the body. The client disconnects on exit."""
         opened = self._flask if self.kind == "flask" else self._http
         with opened(method, target, headers or {}) as found:
             yield found

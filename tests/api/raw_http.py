@@ -1,4 +1,4 @@
-"""HTTP byte by byte, against a real api process."""
+"""Sends HTTP byte by byte to a real api process."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ class ApiServer:
         native_port: int | None = None,
         security: Mapping[str, str] | None = None,
     ) -> None:
-        """`security`: fields of that section."""
+        """`security` has the settings for the [security] section."""
         self.directory = Path(tempfile.mkdtemp(prefix="vdb", dir="/tmp"))
         self.port = free_ports(1) if port is None else port
         self.native_port = free_ports(1) if native_port is None else native_port
@@ -107,7 +107,7 @@ class ApiServer:
         return self.log_path.read_text(errors="replace")
 
     def stop(self) -> int:
-        """SIGTERM, and the exit code."""
+        """Send SIGTERM, and return the exit code."""
         self.child.send_signal(signal.SIGTERM)
         return self.child.wait(PATIENCE_S)
 

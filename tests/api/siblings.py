@@ -47,9 +47,9 @@ class Store:
         self.reads = 0
         self.administered: list[tuple[str, Any]] = []
         self.files = {"000001.sst": b"table", "CURRENT": b"", "MANIFEST-000002": bytes(range(256)) * 2}
-        """Of a checkpoint."""
+        """The files of a checkpoint."""
         self.checkpoint_fault = ""
-        """Why none can be made."""
+        """If set, the reason why creating a checkpoint fails."""
 
     @property
     def memory(self) -> MemoryStore:
@@ -68,7 +68,7 @@ class Store:
         return self._machine.applied_index
 
     def apply(self, requests: list[Any]) -> list[Any]:
-        """A PROPOSAL, an entry for each of its requests; the results."""
+        """Apply the requests of a PROPOSAL, each as its own log entry, and return their results."""
         results: list[Any] = []
         for request in requests:
             self._machine.begin(self._machine.applied_index + 1, self.clock_ms)
@@ -82,7 +82,7 @@ class Store:
         return ReadResult(versioned[0], versioned[1], self.applied, self.revision, None, *versioned[2:])
 
     def administer(self, operation: str, argument: Any) -> dict[str, Any]:
-        """Notes what it was asked; the document that answers says so."""
+        """Record an admin request, and return a document that describes it."""
         self.administered.append((operation, argument))
         in_use = {"in_use": NEWEST._asdict()} if operation == "versions" else {}
         return {"leader": 0, "term": 3, "asked": operation, **in_use}
@@ -193,7 +193,7 @@ class SiblingsThread:
         checkpoints: Path | None = None,
         store: Store | None = None,
     ) -> None:
-        """`store`: of a predecessor."""
+        """Pass the `store` of an earlier instance to keep its data."""
         self.store = store or Store()
         self._stop = threading.Event()
         siblings = Siblings(consensus_endpoint, storage_endpoint, self.store, checkpoints)

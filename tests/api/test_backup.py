@@ -1,4 +1,6 @@
-"""Backups over HTTP: what is sent is whole or recognisably not, and nothing stays behind, whatever the client does."""
+"""Backups over HTTP: a backup is complete or visibly truncated, and leaves no files behind, whatever the client
+does.
+"""
 
 from __future__ import annotations
 
@@ -40,17 +42,17 @@ from vaultdb.wire import ipc
 # The tar.
 
 
-def test_a_backup_is_a_tar_that_begins_with_its_manifest(lane: Frontend, tmp_path: Path) -> None:
+def test_a_backup_is_a_tar_that_begins_with_its_manifest(frontend: Frontend, tmp_path: Path) -> None:
     """Promise: tar(1) alone makes of it a directory that verifies; Content-Length tells where it ends."""
-    lane.request("PUT", "/key/k", body=b"v")
-    reply = lane.request("POST", "/cluster/backup")
+    frontend.request("PUT", "/key/k", body=b"v")
+    reply = frontend.request("POST", "/cluster/backup")
     assert reply.status == 200
     assert reply.headers["content-type"] == "application/x-tar"
     assert reply.headers["content-disposition"] == 'attachment; filename="vaultdb-local-1.tar"'
     assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("1", "1")
     assert int(reply.headers["content-length"]) == len(reply.body)
     with tarfile.open(fileobj=io.BytesIO(reply.body)) as tar:
-        assert tar.getnames() == ["manifest.json", *sorted(lane.store.files)]
+        assert tar.getnames() == ["manifest.json", *sorted(frontend.store.files)]
         tar.extractall(tmp_path, filter="data")
     manifest = checkpoint.load(tmp_path)
     checkpoint.verify(tmp_path, manifest)
@@ -58,9 +60,9 @@ def test_a_backup_is_a_tar_that_begins_with_its_manifest(lane: Frontend, tmp_pat
 
 
 @pytest.mark.parametrize("size_bytes", [1, 511, 512, 513, backups.CHUNK_BYTES, backups.CHUNK_BYTES + 1])
-def test_files_of_every_size_are_padded_right(fake_lane: Frontend, size_bytes: int) -> None:
-    fake_lane.store.files = {"000001.sst": b"x" * size_bytes, "CURRENT": b"y"}
-    reply = fake_lane.request("POST", "/cluster/backup")
+def test_files_of_every_size_are_padded_right(fake_frontend: Frontend, size_bytes: int) -> None:
+    fake_frontend.store.files = {"000001.sst": b"x" * size_bytes, "CURRENT": b"y"}
+    reply = fake_frontend.request("POST", "/cluster/backup")
     assert int(reply.headers["content-length"]) == len(reply.body)
     with tarfile.open(fileobj=io.BytesIO(reply.body)) as tar:
         content = tar.extractfile("000001.sst")
@@ -95,30 +97,30 @@ def test_sizes_beyond_what_old_tars_can_say() -> None:
     ],
 )
 def test_nonsense_is_refused(
-    lane: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, status: int, phrase: str
+    frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, status: int, phrase: str
 ) -> None:
-    reply = lane.request(method, target, headers, body)
+    reply = frontend.request(method, target, headers, body)
     assert reply.status == status
     assert phrase in reply.json["detail"]
 
 
-def test_options_names_the_method(lane: Frontend) -> None:
-    reply = lane.request("OPTIONS", "/cluster/backup")
+def test_options_names_the_method(frontend: Frontend) -> None:
+    reply = frontend.request("OPTIONS", "/cluster/backup")
     assert (reply.status, reply.headers["allow"]) == (204, "OPTIONS, POST")
 
 
-def test_errors_before_the_stream_are_problems(fake_lane: Frontend) -> None:
-    fake_lane.store.failure = Busy("2 backups are under way")
-    reply = fake_lane.request("POST", "/cluster/backup")
+def test_errors_before_the_stream_are_problems(fake_frontend: Frontend) -> None:
+    fake_frontend.store.failure = Busy("2 backups are under way")
+    reply = fake_frontend.request("POST", "/cluster/backup")
     assert (reply.status, reply.json["detail"]) == (429, "2 backups are under way")
     assert "retry-after" in reply.headers
 
 
-def test_a_stale_backup_needs_no_leader(fake_lane: Frontend) -> None:
-    fake_lane.store.failure = Unavailable("no leader")
-    assert fake_lane.request("POST", "/cluster/backup").status == 503
-    assert fake_lane.request("POST", "/cluster/backup?consistency=linearizable").status == 503
-    assert fake_lane.request("POST", "/cluster/backup?consistency=stale").status == 200
+def test_a_stale_backup_needs_no_leader(fake_frontend: Frontend) -> None:
+    fake_frontend.store.failure = Unavailable("no leader")
+    assert fake_frontend.request("POST", "/cluster/backup").status == 503
+    assert fake_frontend.request("POST", "/cluster/backup?consistency=linearizable").status == 503
+    assert fake_frontend.request("POST", "/cluster/backup?consistency=stale").status == 200
 
 
 # The question to storage.

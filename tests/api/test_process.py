@@ -1,6 +1,5 @@
-"""The api process as its supervisor sees it:
-
-start, beats, stop, taken address; and as a client sees it while others restart.
+"""The api process as its supervisor sees it (start, heartbeats, stop, a port in use), and as a client sees it while
+the other processes restart.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""When a node begins to take requests."""
+"""A starting node accepts connections once it can serve, or after a short wait."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients hear of a server that stops: an answer to all that they have sent, and not a broken connection."""
+"""A stopping server answers every request that its clients have sent, instead of breaking their connections."""
 
 from __future__ import annotations
 

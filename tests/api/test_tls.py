@@ -25,7 +25,7 @@ from vaultdb.net.tls import Trust
 pytestmark = pytest.mark.system
 
 
-def test_every_lane_of_http_answers(tls_server: ApiServer) -> None:
+def test_every_frontend_of_http_answers(tls_server: ApiServer) -> None:
     """Each way through the api; and one that is refused while it still sends."""
     assert tls_server.request("PUT", "/key/a", body=b"x" * 100_000).status == 200
     assert tls_server.request("GET", "/key/a").body == b'{"a": "%s"}' % (b"x" * 100_000)

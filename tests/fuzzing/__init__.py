@@ -1,1 +1,1 @@
-"""The parsers, with any input. table.py lists them, with what each promises."""
+"""Fuzz tests of all parsers. table.py collects the targets."""

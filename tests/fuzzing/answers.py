@@ -1,4 +1,4 @@
-"""What the Python client reads: the answers of a node, or of whoever listens where one should be."""
+"""Fuzzes the Python client's parsers of responses, which may come from a node or from any other server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files that people write: tables and JSON Lines to import, and the configuration."""
+"""Fuzzes the parsers of user files: tables and JSON Lines to import, and the configuration."""
 
 from __future__ import annotations
 

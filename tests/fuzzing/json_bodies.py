@@ -1,4 +1,4 @@
-"""JSON that clients send: the parsers of vaultdb/api/requests, against the standard library's."""
+"""Fuzzes the api's parsers of JSON bodies, and compares them with the standard library's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What stands on disk: the segments of the log, the commands in its entries, and stored answers."""
+"""Fuzzes the parsers of data on disk: log segments, the commands in their entries, and stored results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What nodes send to each other, and what stands in the log about them."""
+"""Fuzzes the parsers of messages between nodes, and of the log entries about members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TARGETS, with the targets of all modules entered."""
+"""Imports all target modules, so that TARGETS is complete."""
 
 from __future__ import annotations
 

@@ -1,1 +1,15 @@
-"""The api process of a node: HTTP in front, the node's consensus and storage processes behind."""
+"""The api process of a node. It serves HTTP and the Redis protocol, and keeps nothing that a restart could lose.
+
+A package imports only those above it in this list, and http/ and resp/ do not import each other.
+
+    transport/     listening sockets, and the set of a server's connections
+    model/         plain types and the `Node` interface; no I/O
+    gateway/       implements `Node` with messages to the consensus and storage processes
+    status/        the status page, metrics and health checks
+    auth/          tokens, rights and the audit log
+    http/          the HTTP server and its endpoints
+    resp/          the Redis server and Lua scripts
+    flask_app.py   the HTTP API as a Flask application
+    local_node.py  completes the gateway to a `Node`
+    process.py     assembles and runs everything
+"""

@@ -111,7 +111,7 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
         return _to_flask_response(_execute_blocking(cast(Service, admitted), plan, body))
 
     @app.after_request
-    def named(response: flask.Response) -> flask.Response:
+    def add_request_id(response: flask.Response) -> flask.Response:
         if name := request_id.of(_headers()):
             response.headers["X-Request-Id"] = name.decode()
         return response
@@ -123,11 +123,11 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
         app.add_url_rule(rule, route.path, answer, methods=methods, provide_automatic_options=False)
 
     @app.errorhandler(VaultError)
-    def refused(error: VaultError) -> flask.Response:
+    def on_vault_error(error: VaultError) -> flask.Response:
         return _to_flask_response(responses.problem(error))
 
     @app.errorhandler(HTTPException)
-    def foreign(error: HTTPException) -> flask.Response:
+    def on_http_exception(error: HTTPException) -> flask.Response:
         """Convert Werkzeug's own errors to this API's error format."""
         try:
             if error.code in (404, 405):
@@ -138,10 +138,10 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
                 raise TooLarge(f"the body is over the limit of {limits.HTTP_BODY_BYTES_MAX} bytes")
             raise BadRequest(error.description or "the request is malformed")
         except VaultError as api_error:
-            return refused(api_error)
+            return on_vault_error(api_error)
 
     @app.errorhandler(Exception)
-    def unexpected(error: Exception) -> flask.Response:
+    def on_unexpected_error(error: Exception) -> flask.Response:
         log.error("request failed", path=flask.request.path, exc_info=error)
         return _to_flask_response(responses.internal_error())
 

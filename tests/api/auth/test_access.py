@@ -1,4 +1,4 @@
-"""Rights, the door of a node, and how it knows which tokens are valid."""
+"""Rights, authentication, and how a node learns which tokens are valid."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The audit log tells of orders to the cluster."""
+"""The audit log records admin requests."""
 
 from __future__ import annotations
 

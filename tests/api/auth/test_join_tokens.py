@@ -1,4 +1,4 @@
-"""A token that lets one node join: it is void before that, and good for nothing else."""
+"""A join token lets one node join. It is consumed before the node is added, and allows nothing else."""
 
 from __future__ import annotations
 

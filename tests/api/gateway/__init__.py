@@ -1,0 +1,1 @@
+"""Tests of the gateway, against scripted or in-memory sibling processes."""

@@ -1,4 +1,4 @@
-"""The gateway against scripted siblings: no sockets, and no time but what the test says."""
+"""The gateway against scripted sibling processes, without sockets and with a clock that the test controls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""At the leader linearizable reads need no question to consensus, as long as its lease lasts."""
+"""On the leader, linearizable reads do not ask consensus while the lease is valid."""
 
 from __future__ import annotations
 

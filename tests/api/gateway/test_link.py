@@ -1,4 +1,4 @@
-"""The link over real sockets: restarts of the other side, and no message left lying for want of an edge."""
+"""The ZeroMQ link over real sockets: the other side restarts, and edge-triggered polling loses no message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values that the api answers without storage: at every moment, between any two stores of the other process."""
+"""The read cache returns current values, however reads interleave with storage's updates of shared memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Does the node serve? What a read that goes the whole way tells, and what raises a doubt. No time passes."""
+"""Readiness probes: what their results mean, and what triggers one. No real time passes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scans over a node in memory: views are shared, kept and given back, and what is under way is bounded."""
+"""Scans over a node in memory: views are shared, kept and released, and concurrent scans are limited."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Watches over a node in memory: what is promised to a subscriber, and what may not cost the others anything."""
+"""Watches over a node in memory: what a subscriber receives, and that it does not slow down other clients."""
 
 from __future__ import annotations
 
@@ -371,7 +371,7 @@ def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: thousands of overlapping ranges do not multiply what is kept."""
-    monkeypatch.setattr(watch_tail, "FRAMES_MAX", 100)
+    monkeypatch.setattr(watch_tail, "MATCHES_MAX", 100)
 
     @in_world
     async def run(world: World) -> None:
@@ -384,7 +384,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
         for watcher in watchers:
             await watcher.until(has(watcher, 200))
             check_chain(watcher, 0)
-        assert world.gateway.watches.ring._frames <= 100
+        assert world.gateway.watches.ring._matches <= 100
         for watcher in watchers:
             await watcher.close()
 

@@ -1,4 +1,4 @@
-"""How a batch is carried out: what is under way at once, and what ends it early."""
+"""How a batch is executed: which operations are in flight together, and what ends it early."""
 
 from __future__ import annotations
 

@@ -48,13 +48,13 @@ def body(value: Any) -> bytes:
     ],
 )
 def test_requests_become_operations(
-    lane: Frontend, method: str, target: str, value: Any, asked: tuple[str, Any]
+    frontend: Frontend, method: str, target: str, value: Any, asked: tuple[str, Any]
 ) -> None:
     """Promise: each request is passed on as one operation, and its document is the answer."""
-    reply = lane.request(method, target, body=b"" if value is None else body(value))
+    reply = frontend.request(method, target, body=b"" if value is None else body(value))
     assert (reply.status, reply.json["asked"]) == (200, asked[0])
     assert reply.headers["content-type"] == "application/json"
-    assert lane.store.administered == [asked]
+    assert frontend.store.administered == [asked]
 
 
 @pytest.mark.parametrize(
@@ -93,10 +93,10 @@ def test_requests_become_operations(
         (body({"changes": [NEW, {"change": "remove"}]}), 'changes[1]: the field "id" is missing'),
     ],
 )
-def test_bad_changes_are_refused_by_field(lane: Frontend, sent: bytes, phrase: str) -> None:
+def test_bad_changes_are_refused_by_field(frontend: Frontend, sent: bytes, phrase: str) -> None:
     """Promise: what is not a change never reaches the cluster; the sentence names the field."""
-    assert phrase in problem(lane.request("POST", "/cluster/members", body=sent), 400, "bad_request")
-    assert lane.store.administered == []
+    assert phrase in problem(frontend.request("POST", "/cluster/members", body=sent), 400, "bad_request")
+    assert frontend.store.administered == []
 
 
 @pytest.mark.parametrize(
@@ -126,22 +126,22 @@ def test_bad_changes_are_refused_by_field(lane: Frontend, sent: bytes, phrase: s
         ("DELETE", "/cluster/members/1?x", b"", 'the parameter "x" is unknown; this route has none'),
     ],
 )
-def test_bad_requests_are_refused(lane: Frontend, method: str, target: str, sent: bytes, phrase: str) -> None:
-    assert phrase in problem(lane.request(method, target, body=sent), 400, "bad_request")
-    assert lane.store.administered == []
+def test_bad_requests_are_refused(frontend: Frontend, method: str, target: str, sent: bytes, phrase: str) -> None:
+    assert phrase in problem(frontend.request(method, target, body=sent), 400, "bad_request")
+    assert frontend.store.administered == []
 
 
-def test_limits_of_a_change(lane: Frontend) -> None:
+def test_limits_of_a_change(frontend: Frontend) -> None:
     """Promise: at the limit it passes, one more is 413 with the limit named, and nothing was asked of the cluster."""
     one = body({"change": "promote", "id": 5})
-    assert lane.request("POST", "/cluster/members", body=one.ljust(limits.ADMIN_BODY_BYTES_MAX)).status == 200
-    over = lane.request("POST", "/cluster/members", body=one.ljust(limits.ADMIN_BODY_BYTES_MAX + 1))
+    assert frontend.request("POST", "/cluster/members", body=one.ljust(limits.ADMIN_BODY_BYTES_MAX)).status == 200
+    over = frontend.request("POST", "/cluster/members", body=one.ljust(limits.ADMIN_BODY_BYTES_MAX + 1))
     assert str(limits.ADMIN_BODY_BYTES_MAX) in problem(over, 413, "too_large")
     changes = [{"change": "remove", "id": i} for i in range(cluster.CHANGES_MAX)]
-    assert lane.request("POST", "/cluster/members", body=body({"changes": changes})).status == 200
-    over = lane.request("POST", "/cluster/members", body=body({"changes": [*changes, changes[0]]}))
+    assert frontend.request("POST", "/cluster/members", body=body({"changes": changes})).status == 200
+    over = frontend.request("POST", "/cluster/members", body=body({"changes": [*changes, changes[0]]}))
     assert str(cluster.CHANGES_MAX) in problem(over, 413, "too_large")
-    assert len(lane.store.administered) == 2
+    assert len(frontend.store.administered) == 2
 
 
 @pytest.mark.parametrize(
@@ -153,20 +153,20 @@ def test_limits_of_a_change(lane: Frontend) -> None:
         ("/cluster/version", "GET, HEAD, OPTIONS, POST", "DELETE"),
     ],
 )
-def test_methods(lane: Frontend, target: str, allowed: str, wrong: str) -> None:
+def test_methods(frontend: Frontend, target: str, allowed: str, wrong: str) -> None:
     """Promise: a wrong method is 405 with the right ones; OPTIONS tells them."""
     for method in (wrong, "PUT", "PATCH"):
-        reply = lane.request(method, target)
+        reply = frontend.request(method, target)
         problem(reply, 405, "method_not_allowed")
         assert reply.headers["allow"] == allowed
-    reply = lane.request("OPTIONS", target)
+    reply = frontend.request("OPTIONS", target)
     assert (reply.status, reply.body, reply.stable_headers) == (204, b"", {"allow": allowed, "vaultdb-api": "1"})
 
 
 @pytest.mark.parametrize("method", ["GET", "POST", "DELETE"])
 @pytest.mark.parametrize("target", ["/cluster", "/cluster/", "/cluster/members/", "/cluster/members/1/2", "/cluster/x"])
-def test_other_paths_are_404(lane: Frontend, method: str, target: str) -> None:
-    problem(lane.request(method, target), 404, "not_found")
+def test_other_paths_are_404(frontend: Frontend, method: str, target: str) -> None:
+    problem(frontend.request(method, target), 404, "not_found")
 
 
 @pytest.mark.parametrize(
@@ -180,13 +180,13 @@ def test_other_paths_are_404(lane: Frontend, method: str, target: str) -> None:
 )
 @pytest.mark.parametrize("headers", [{"Origin": "http://elsewhere.example"}, {"Sec-Fetch-Site": "cross-site"}])
 def test_pages_of_other_sites_cannot_change_members(
-    lane: Frontend, method: str, target: str, headers: dict[str, str]
+    frontend: Frontend, method: str, target: str, headers: dict[str, str]
 ) -> None:
     """Promise: as for other writes, what a browser sends for another site's page changes nothing."""
     sent = body(NEW) if target == "/cluster/members" else b""
-    reply = lane.request(method, target, {"Host": "localhost:11000", **headers}, sent)
+    reply = frontend.request(method, target, {"Host": "localhost:11000", **headers}, sent)
     assert "another site" in problem(reply, 403, "forbidden")
-    assert lane.store.administered == []
+    assert frontend.store.administered == []
 
 
 @pytest.mark.parametrize(
@@ -197,11 +197,11 @@ def test_pages_of_other_sites_cannot_change_members(
         (Busy("too much"), 429, "busy", "rejected"),
     ],
 )
-def test_refusals_come_through(lane: Frontend, failure: VaultError, status: int, code: str, outcome: str) -> None:
+def test_refusals_come_through(frontend: Frontend, failure: VaultError, status: int, code: str, outcome: str) -> None:
     """Promise: the leader's reason and its status reach who asked."""
-    lane.store.failure = failure
+    frontend.store.failure = failure
     for method, target in (("GET", "/cluster/members"), ("DELETE", "/cluster/members/1"), ("POST", "/cluster/leader")):
-        assert problem(lane.request(method, target), status, code, outcome) == str(failure)
+        assert problem(frontend.request(method, target), status, code, outcome) == str(failure)
 
 
 @pytest.mark.system
@@ -236,7 +236,7 @@ def test_a_body_in_chunks_is_taken_whole(server: ApiServer) -> None:
 
 def test_a_truncated_body_changes_nothing() -> None:
     """Promise: a sender that goes away amid its body has asked for nothing, and holds no thread meanwhile."""
-    lane = HttpFrontend()
+    frontend = HttpFrontend()
     head = b"POST /cluster/members HTTP/1.1\r\nHost: x\r\nContent-Length: 40\r\n\r\n"
-    assert lane.send_part(head + b'{"change": "promote", "id": 5}') == b""
-    assert lane.store.administered == []
+    assert frontend.send_part(head + b'{"change": "promote", "id": 5}') == b""
+    assert frontend.store.administered == []

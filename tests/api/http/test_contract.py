@@ -30,47 +30,47 @@ def problem(reply: Reply, status: int, code: str, outcome: str = "rejected") -> 
 
 
 class TestWrites:
-    def test_post_sets_all_keys_as_one_command(self, lane: Frontend) -> None:
+    def test_post_sets_all_keys_as_one_command(self, frontend: Frontend) -> None:
         """Promise: POST /key is atomic, one revision for all its keys, and the answer names it."""
-        reply = lane.request("POST", "/key", body=b'{"a": "1", "b": "2"}')
+        reply = frontend.request("POST", "/key", body=b'{"a": "1", "b": "2"}')
         assert (reply.status, reply.body) == (200, b'{"revision": 1}')
         assert reply.headers["etag"] == '"1"'
         assert reply.headers["content-type"] == "application/json"
-        assert lane.store.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
+        assert frontend.store.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
 
-    def test_post_takes_what_curl_sends(self, lane: Frontend) -> None:
+    def test_post_takes_what_curl_sends(self, frontend: Frontend) -> None:
         """Promise: curl -d works as it is, whatever Content-Type it makes up."""
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
-        assert lane.request("POST", "/key", headers, b'{"price": "100.50"}').status == 200
-        assert lane.request("GET", "/key/price").body == b'{"price": "100.50"}'
+        assert frontend.request("POST", "/key", headers, b'{"price": "100.50"}').status == 200
+        assert frontend.request("GET", "/key/price").body == b'{"price": "100.50"}'
 
     @pytest.mark.parametrize("value", [b"v", b"", b"\x00\xff\x80", b"x" * limits.VALUE_BYTES_MAX])
-    def test_put_keeps_every_byte(self, lane: Frontend, value: bytes) -> None:
+    def test_put_keeps_every_byte(self, frontend: Frontend, value: bytes) -> None:
         """Promise: a value is any bytes, none included, up to the limit."""
-        reply = lane.request("PUT", "/key/k", body=value)
+        reply = frontend.request("PUT", "/key/k", body=value)
         assert (reply.status, reply.body, reply.headers["etag"]) == (200, b'{"revision": 1}', '"1"')
-        read = lane.request("GET", "/key/k", RAW)
+        read = frontend.request("GET", "/key/k", RAW)
         assert read.body == value
         assert read.headers["content-type"] == "application/octet-stream"
 
-    def test_delete_tells_whether_there_was_a_key(self, lane: Frontend) -> None:
+    def test_delete_tells_whether_there_was_a_key(self, frontend: Frontend) -> None:
         """Promise: DELETE is 200 either way, and says how many keys went."""
-        lane.request("PUT", "/key/k", body=b"v")
-        assert lane.request("DELETE", "/key/k").body == b'{"revision": 2, "deleted": 1}'
-        reply = lane.request("DELETE", "/key/k")
+        frontend.request("PUT", "/key/k", body=b"v")
+        assert frontend.request("DELETE", "/key/k").body == b'{"revision": 2, "deleted": 1}'
+        reply = frontend.request("DELETE", "/key/k")
         assert (reply.status, reply.body) == (200, b'{"revision": 2, "deleted": 0}')
 
-    def test_queued_is_202_without_a_revision(self, lane: Frontend) -> None:
+    def test_queued_is_202_without_a_revision(self, frontend: Frontend) -> None:
         """Promise: ack=queued is told apart from done."""
         for method, target in (("POST", "/key"), ("PUT", "/key/k"), ("DELETE", "/key/k")):
-            reply = lane.request(method, target + "?ack=queued", body=b'{"a": "1"}' if method != "DELETE" else b"")
+            reply = frontend.request(method, target + "?ack=queued", body=b'{"a": "1"}' if method != "DELETE" else b"")
             assert (reply.status, reply.body) == (202, b'{"ack": "queued"}')
             assert reply.headers["vaultdb-ack"] == "queued"
 
-    def test_a_full_queue_falls_back_to_the_commit_and_says_so(self, lane: Frontend) -> None:
+    def test_a_full_queue_falls_back_to_the_commit_and_says_so(self, frontend: Frontend) -> None:
         """Promise: with the queue full, ack=queued waits for the commit, and body and header say committed."""
-        lane.store.queue_is_full = True
-        reply = lane.request("POST", "/key?ack=queued", body=b'{"a": "1"}')
+        frontend.store.queue_is_full = True
+        reply = frontend.request("POST", "/key?ack=queued", body=b'{"a": "1"}')
         assert (reply.status, reply.body) == (200, b'{"revision": 1, "ack": "committed"}')
         assert (reply.headers["vaultdb-ack"], reply.headers["etag"]) == ("committed", '"1"')
 
@@ -102,28 +102,28 @@ class TestWrites:
             (b'{"a": ' + b"9" * 10_000 + b"}", 'the value of "a" is a number'),
         ],
     )
-    def test_a_bad_body_is_400_and_changes_nothing(self, lane: Frontend, body: bytes, phrase: str) -> None:
+    def test_a_bad_body_is_400_and_changes_nothing(self, frontend: Frontend, body: bytes, phrase: str) -> None:
         """Promise: what is not an object of strings is refused with a sentence that says why."""
-        assert phrase in problem(lane.request("POST", "/key", body=body), 400, "bad_request")
-        assert lane.store.data == {}
+        assert phrase in problem(frontend.request("POST", "/key", body=body), 400, "bad_request")
+        assert frontend.store.data == {}
 
-    def test_limits_of_a_write(self, lane: Frontend) -> None:
+    def test_limits_of_a_write(self, frontend: Frontend) -> None:
         """Promise: over a limit is 413 with the limit named, at the door."""
-        reply = lane.request("PUT", "/key/k", body=b"x" * (limits.VALUE_BYTES_MAX + 1))
+        reply = frontend.request("PUT", "/key/k", body=b"x" * (limits.VALUE_BYTES_MAX + 1))
         assert str(limits.VALUE_BYTES_MAX) in problem(reply, 413, "too_large")
         at_limit = json.dumps({"k" * limits.KEY_BYTES_MAX: "x" * limits.VALUE_BYTES_MAX}).encode()
-        assert lane.request("POST", "/key", body=at_limit).status == 200
+        assert frontend.request("POST", "/key", body=at_limit).status == 200
         over = json.dumps({"k" * (limits.KEY_BYTES_MAX + 1): "x"}).encode()
-        assert str(limits.KEY_BYTES_MAX) in problem(lane.request("POST", "/key", body=over), 413, "too_large")
+        assert str(limits.KEY_BYTES_MAX) in problem(frontend.request("POST", "/key", body=over), 413, "too_large")
         operations = {f"k{i}": "" for i in range(limits.COMMAND_OPERATIONS_MAX)}
-        assert lane.request("POST", "/key", body=json.dumps(operations).encode()).status == 200
+        assert frontend.request("POST", "/key", body=json.dumps(operations).encode()).status == 200
         operations["more"] = ""
-        detail = problem(lane.request("POST", "/key", body=json.dumps(operations).encode()), 413, "too_large")
+        detail = problem(frontend.request("POST", "/key", body=json.dumps(operations).encode()), 413, "too_large")
         assert str(limits.COMMAND_OPERATIONS_MAX) in detail
         large = json.dumps({f"k{i}": "x" * 1_000_000 for i in range(5)}).encode()
-        assert str(limits.COMMAND_BYTES_MAX) in problem(lane.request("POST", "/key", body=large), 413, "too_large")
+        assert str(limits.COMMAND_BYTES_MAX) in problem(frontend.request("POST", "/key", body=large), 413, "too_large")
         huge = b" " * (limits.HTTP_BODY_BYTES_MAX + 1)
-        assert str(limits.HTTP_BODY_BYTES_MAX) in problem(lane.request("POST", "/key", body=huge), 413, "too_large")
+        assert str(limits.HTTP_BODY_BYTES_MAX) in problem(frontend.request("POST", "/key", body=huge), 413, "too_large")
 
     @pytest.mark.parametrize(
         ("method", "target", "name"),
@@ -140,30 +140,30 @@ class TestWrites:
         ],
     )
     def test_conditions_that_are_not_heeded_are_refused(
-        self, lane: Frontend, method: str, target: str, name: str
+        self, frontend: Frontend, method: str, target: str, name: str
     ) -> None:
         """Promise: a write whose condition is not supported does not happen."""
         body = b"" if method == "DELETE" else b'{"a": "1"}'
-        assert name in problem(lane.request(method, target, {name: '"1"'}, body), 501, "not_implemented")
-        assert lane.store.data == {}
+        assert name in problem(frontend.request(method, target, {name: '"1"'}, body), 501, "not_implemented")
+        assert frontend.store.data == {}
 
     @pytest.mark.parametrize(
         ("method", "target", "body"), [("PUT", "/key/k", b"v"), ("POST", "/key", b'{"k": "v"}'), ("GET", "/key/k", b"")]
     )
     @pytest.mark.parametrize("name", ["If-Unmodified-Since", "If-Modified-Since", "If-Range", "Range"])
     def test_what_compares_dates_or_asks_for_parts_is_ignored(
-        self, lane: Frontend, method: str, target: str, body: bytes, name: str
+        self, frontend: Frontend, method: str, target: str, body: bytes, name: str
     ) -> None:
         """Promise: RFC 9110 wants dates ignored where a server has none (13.1.3, 13.1.4), and lets it ignore ranges."""
-        lane.request("PUT", "/key/k", body=b"v")
+        frontend.request("PUT", "/key/k", body=b"v")
         value = "bytes=0-0" if name == "Range" else "Thu, 01 Jan 2026 00:00:00 GMT"
-        reply = lane.request(method, target, {name: value}, body)
-        assert (reply.status, lane.store.data[b"k"][0]) == (200, b"v")
+        reply = frontend.request(method, target, {name: value}, body)
+        assert (reply.status, frontend.store.data[b"k"][0]) == (200, b"v")
         assert method != "GET" or reply.json == {"k": "v"}
 
-    def test_an_encoded_body_is_refused(self, lane: Frontend) -> None:
+    def test_an_encoded_body_is_refused(self, frontend: Frontend) -> None:
         """Promise: compressed bytes are not stored as if they were the value."""
-        problem(lane.request("PUT", "/key/k", {"Content-Encoding": "gzip"}, b"x"), 415, "unsupported_media")
+        problem(frontend.request("PUT", "/key/k", {"Content-Encoding": "gzip"}, b"x"), 415, "unsupported_media")
 
     @pytest.mark.parametrize(("method", "target"), [("PUT", "/key/k"), ("DELETE", "/key/k"), ("POST", "/key")])
     @pytest.mark.parametrize(
@@ -180,15 +180,15 @@ class TestWrites:
         ],
     )
     def test_pages_of_other_sites_cannot_write(
-        self, lane: Frontend, method: str, target: str, headers: dict[str, str]
+        self, frontend: Frontend, method: str, target: str, headers: dict[str, str]
     ) -> None:
         """Promise: what a browser sends for a page that is not this node's changes nothing (cross-site request
         forgery): a POST of text/plain needs no preflight.
         """
         body = b"" if method == "DELETE" else b'{"a": "1"}'
         headers = {"Host": "localhost:11000", "Content-Type": "text/plain", **headers}
-        assert "another site" in problem(lane.request(method, target, headers, body), 403, "forbidden")
-        assert (lane.store.data, lane.store.applied) == ({}, 0)
+        assert "another site" in problem(frontend.request(method, target, headers, body), 403, "forbidden")
+        assert (frontend.store.data, frontend.store.applied) == ({}, 0)
 
     @pytest.mark.parametrize(
         "headers",
@@ -201,25 +201,25 @@ class TestWrites:
             {"Host": "localhost:11000", "Sec-Fetch-Site": "none"},
         ],
     )
-    def test_own_pages_and_programs_can_write(self, lane: Frontend, headers: dict[str, str]) -> None:
+    def test_own_pages_and_programs_can_write(self, frontend: Frontend, headers: dict[str, str]) -> None:
         """Promise: a page from the same host and port may write, as may every client that is no browser."""
-        assert lane.request("PUT", "/key/k", headers, b"v").status == 200
-        assert lane.request("GET", "/key/k", {"Origin": "http://elsewhere.example"}).status == 200
+        assert frontend.request("PUT", "/key/k", headers, b"v").status == 200
+        assert frontend.request("GET", "/key/k", {"Origin": "http://elsewhere.example"}).status == 200
 
 
 class TestReads:
-    def test_json_is_exact_and_keeps_unicode(self, lane: Frontend) -> None:
+    def test_json_is_exact_and_keeps_unicode(self, frontend: Frontend) -> None:
         """Promise: {"key": "value"}, UTF-8 as it is; revision of the value, of the store, and the applied index."""
-        lane.request("PUT", "/key/%C3%A9", body='h\u00e9 "q"\n'.encode())
-        lane.request("PUT", "/key/other", body=b"")
-        reply = lane.request("GET", "/key/%C3%A9")
+        frontend.request("PUT", "/key/%C3%A9", body='h\u00e9 "q"\n'.encode())
+        frontend.request("PUT", "/key/other", body=b"")
+        reply = frontend.request("GET", "/key/%C3%A9")
         assert reply.body == '{"\u00e9": "h\u00e9 \\"q\\"\\n"}'.encode()
         assert reply.headers["etag"] == '"1"'
         assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("2", "2")
 
-    def test_missing_is_404(self, lane: Frontend) -> None:
+    def test_missing_is_404(self, frontend: Frontend) -> None:
         """Promise: a missing key is not an empty value."""
-        reply = lane.request("GET", "/key/nothing")
+        reply = frontend.request("GET", "/key/nothing")
         assert "nothing" in problem(reply, 404, "not_found")
         assert reply.headers["vaultdb-revision"] == "0"
 
@@ -227,44 +227,46 @@ class TestReads:
         ("query", "linearizable"), [("", 1), ("?consistency=linearizable", 1), ("?consistency=stale", 0)]
     )
     def test_consistency_is_linearizable_unless_stale_is_asked(
-        self, lane: Frontend, query: str, linearizable: int
+        self, frontend: Frontend, query: str, linearizable: int
     ) -> None:
         """Promise: only a reader who asks for stale gets it."""
-        lane.request("PUT", "/key/k", body=b"v")
-        assert lane.request("GET", "/key/k" + query).status == 200
-        assert lane.store.linearizable_reads == linearizable
+        frontend.request("PUT", "/key/k", body=b"v")
+        assert frontend.request("GET", "/key/k" + query).status == 200
+        assert frontend.store.linearizable_reads == linearizable
 
     @pytest.mark.parametrize("accept", ["application/json", "text/html, application/*;q=0", "*/*;q=0"])
-    def test_what_json_cannot_hold_is_406_for_clients_that_take_nothing_else(self, lane: Frontend, accept: str) -> None:
+    def test_what_json_cannot_hold_is_406_for_clients_that_take_nothing_else(
+        self, frontend: Frontend, accept: str
+    ) -> None:
         """Promise: bytes are never bent to fit JSON; the sentence tells the way out."""
-        lane.request("PUT", "/key/k", body=b"\xff")
-        reply = lane.request("GET", "/key/k", {"Accept": accept})
+        frontend.request("PUT", "/key/k", body=b"\xff")
+        reply = frontend.request("GET", "/key/k", {"Accept": accept})
         assert "Accept: application/octet-stream" in problem(reply, 406, "not_acceptable")
 
     @pytest.mark.parametrize("accept", [None, "*/*", "text/html, */*;q=0.8", "application/json, application/*;q=0.1"])
-    def test_what_json_cannot_hold_comes_as_it_is(self, lane: Frontend, accept: str | None) -> None:
+    def test_what_json_cannot_hold_comes_as_it_is(self, frontend: Frontend, accept: str | None) -> None:
         """Promise: `curl` shows any value."""
-        lane.request("PUT", "/key/k", body=b"\xff\x00")
-        reply = lane.request("GET", "/key/k", {} if accept is None else {"Accept": accept})
+        frontend.request("PUT", "/key/k", body=b"\xff\x00")
+        reply = frontend.request("GET", "/key/k", {} if accept is None else {"Accept": accept})
         assert (reply.status, reply.body) == (200, b"\xff\x00")
         assert (reply.headers["content-type"], reply.headers["etag"]) == ("application/octet-stream", '"1"')
 
-    def test_no_form_of_a_value_is_stored(self, lane: Frontend) -> None:
+    def test_no_form_of_a_value_is_stored(self, frontend: Frontend) -> None:
         """Promise: a browser never shows the JSON for the bytes, or the reverse: both have the same entity tag."""
-        lane.request("PUT", "/key/k", body=b"v")
+        frontend.request("PUT", "/key/k", body=b"v")
         for headers in ({}, {"Accept": "application/octet-stream"}, {"If-None-Match": '"1"'}):
-            assert lane.request("GET", "/key/k", headers).headers["cache-control"] == "no-store"
+            assert frontend.request("GET", "/key/k", headers).headers["cache-control"] == "no-store"
 
     @pytest.mark.parametrize(
         ("tag", "status"), [('"1"', 200), ('"7", "1"', 200), ("*", 200), ('"2"', 412), ('"2", W/"1"', 412), ("1", 400)]
     )
-    def test_if_match(self, lane: Frontend, tag: str, status: int) -> None:
+    def test_if_match(self, frontend: Frontend, tag: str, status: int) -> None:
         """Promise: a read with a condition answers with that revision or not at all."""
-        lane.request("PUT", "/key/k", body=b"v")
-        reply = lane.request("GET", "/key/k", {"If-Match": tag})
+        frontend.request("PUT", "/key/k", body=b"v")
+        reply = frontend.request("GET", "/key/k", {"If-Match": tag})
         assert reply.status == status
         assert status == 400 or reply.headers["etag"] == '"1"'
-        assert lane.request("GET", "/key/none", {"If-Match": tag}).status == (400 if status == 400 else 404)
+        assert frontend.request("GET", "/key/none", {"If-Match": tag}).status == (400 if status == 400 else 404)
 
     @pytest.mark.parametrize(
         ("method", "target", "headers"),
@@ -283,11 +285,11 @@ class TestReads:
         ],
     )
     def test_every_answer_says_that_a_node_gave_it(
-        self, lane: Frontend, method: str, target: str, headers: dict[str, str]
+        self, frontend: Frontend, method: str, target: str, headers: dict[str, str]
     ) -> None:
         """Promise: clients can tell a node's 404 from that of a proxy."""
-        lane.request("PUT", "/key/k", body=b"v")
-        assert lane.request(method, target, headers).headers["vaultdb-api"] == "1"
+        frontend.request("PUT", "/key/k", body=b"v")
+        assert frontend.request(method, target, headers).headers["vaultdb-api"] == "1"
 
     @pytest.mark.parametrize(
         ("accept", "raw"),
@@ -303,40 +305,40 @@ class TestReads:
             ("text/html,application/xhtml+xml,*/*;q=0.8", False),
         ],
     )
-    def test_accept_chooses_the_form(self, lane: Frontend, accept: str, raw: bool) -> None:
-        lane.request("PUT", "/key/k", body=b"v")
-        reply = lane.request("GET", "/key/k", {"Accept": accept})
+    def test_accept_chooses_the_form(self, frontend: Frontend, accept: str, raw: bool) -> None:
+        frontend.request("PUT", "/key/k", body=b"v")
+        reply = frontend.request("GET", "/key/k", {"Accept": accept})
         assert reply.body == (b"v" if raw else b'{"k": "v"}')
         assert reply.headers["vary"] == "accept", "or a cache would answer one form with the other"
 
     @pytest.mark.parametrize(
         ("tag", "status"), [('"1"', 304), ('W/"1"', 304), ('"7", "1"', 304), ("*", 304), ('"2"', 200), ("1", 200)]
     )
-    def test_if_none_match(self, lane: Frontend, tag: str, status: int) -> None:
+    def test_if_none_match(self, frontend: Frontend, tag: str, status: int) -> None:
         """Promise: a client that has the revision gets no body."""
-        lane.request("PUT", "/key/k", body=b"v")
-        reply = lane.request("GET", "/key/k", {"If-None-Match": tag})
+        frontend.request("PUT", "/key/k", body=b"v")
+        reply = frontend.request("GET", "/key/k", {"If-None-Match": tag})
         assert (reply.status, reply.headers["etag"]) == (status, '"1"')
         assert (reply.body == b"") == (status == 304)
         assert ("content-type" in reply.headers) == (status == 200)
-        head = lane.request("HEAD", "/key/k", {"If-None-Match": tag})
+        head = frontend.request("HEAD", "/key/k", {"If-None-Match": tag})
         assert (head.status, head.stable_headers) == (status, reply.stable_headers)
 
-    def test_head_is_get_without_the_body(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/k", body=b"v")
-        head, get = lane.request("HEAD", "/key/k"), lane.request("GET", "/key/k")
+    def test_head_is_get_without_the_body(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/k", body=b"v")
+        head, get = frontend.request("HEAD", "/key/k"), frontend.request("GET", "/key/k")
         assert (head.status, head.body, head.stable_headers) == (200, b"", get.stable_headers)
-        lane.request("PUT", "/key/k", body=b"\xff")
+        frontend.request("PUT", "/key/k", body=b"\xff")
         for target in ("/key/k", "/key/none", "/key/", "/key/k?x=1", "/nothing", "/", "/digest", "/health/ready"):
-            head, get = lane.request("HEAD", target), lane.request("GET", target)
+            head, get = frontend.request("HEAD", target), frontend.request("GET", target)
             assert (head.status, head.body, head.stable_headers) == (get.status, b"", get.stable_headers), target
 
-    def test_a_read_has_no_body(self, lane: Frontend) -> None:
+    def test_a_read_has_no_body(self, frontend: Frontend) -> None:
         """Promise: nothing that a client sends is silently dropped."""
         for method in ("GET", "DELETE"):
-            assert "no body" in problem(lane.request(method, "/key/k", body=b"x"), 400, "bad_request")
+            assert "no body" in problem(frontend.request(method, "/key/k", body=b"x"), 400, "bad_request")
         for target in ("/status", "/health/live", "/health/ready", "/digest"):
-            assert "no body" in problem(lane.request("GET", target, body=b"x"), 400, "bad_request")
+            assert "no body" in problem(frontend.request("GET", target, body=b"x"), 400, "bad_request")
 
 
 class TestKeys:
@@ -364,19 +366,19 @@ class TestKeys:
             (quote("\u00e9" * (limits.KEY_BYTES_MAX // 2)), "\u00e9".encode() * (limits.KEY_BYTES_MAX // 2)),
         ],
     )
-    def test_a_key_is_the_decoded_rest_of_the_path(self, lane: Frontend, path: str, key: bytes) -> None:
+    def test_a_key_is_the_decoded_rest_of_the_path(self, frontend: Frontend, path: str, key: bytes) -> None:
         """Promise: no slash is merged, no dot resolved, no redirect; a key can be any UTF-8.
 
         Catches: a route whose pattern stops at a newline.
         """
-        assert lane.request("PUT", f"/key/{path}", body=b"v").status == 200
-        assert lane.store.data == {key: (b"v", 1)}
-        assert lane.request("GET", f"/key/{path}").json == {key.decode(): "v"}
-        assert lane.request("DELETE", f"/key/{path}").json["deleted"] == 1
+        assert frontend.request("PUT", f"/key/{path}", body=b"v").status == 200
+        assert frontend.store.data == {key: (b"v", 1)}
+        assert frontend.request("GET", f"/key/{path}").json == {key.decode(): "v"}
+        assert frontend.request("DELETE", f"/key/{path}").json["deleted"] == 1
 
-    def test_the_route_itself_may_be_encoded(self, lane: Frontend) -> None:
-        lane.request("PUT", "/%6Bey/k", body=b"v")
-        assert lane.store.data == {b"k": (b"v", 1)}
+    def test_the_route_itself_may_be_encoded(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/%6Bey/k", body=b"v")
+        assert frontend.store.data == {b"k": (b"v", 1)}
 
     @pytest.mark.parametrize(
         ("path", "status", "phrase"),
@@ -388,10 +390,10 @@ class TestKeys:
             ("k" * (limits.KEY_BYTES_MAX + 1), 413, str(limits.KEY_BYTES_MAX)),
         ],
     )
-    def test_bad_keys_are_refused(self, lane: Frontend, path: str, status: int, phrase: str) -> None:
+    def test_bad_keys_are_refused(self, frontend: Frontend, path: str, status: int, phrase: str) -> None:
         for method in ("GET", "PUT", "DELETE"):
             code = "too_large" if status == 413 else "bad_request"
-            assert phrase in problem(lane.request(method, f"/key/{path}"), status, code)
+            assert phrase in problem(frontend.request(method, f"/key/{path}"), status, code)
 
 
 class TestRoutes:
@@ -408,18 +410,18 @@ class TestRoutes:
             ("/health/ready", "GET, HEAD, OPTIONS"),
         ],
     )
-    def test_methods(self, lane: Frontend, target: str, allowed: str) -> None:
+    def test_methods(self, frontend: Frontend, target: str, allowed: str) -> None:
         """Promise: a wrong method is 405 with the right ones; OPTIONS tells them."""
         for method in ("PATCH", "POST" if target != "/key" else "GET"):
-            reply = lane.request(method, target)
+            reply = frontend.request(method, target)
             problem(reply, 405, "method_not_allowed")
             assert reply.headers["allow"] == allowed
-        reply = lane.request("OPTIONS", target)
+        reply = frontend.request("OPTIONS", target)
         assert (reply.status, reply.body, reply.stable_headers) == (204, b"", {"allow": allowed, "vaultdb-api": "1"})
 
     @pytest.mark.parametrize("target", ["/nothing", "/keys/", "/status/", "//status", "//key/k", "/KEY/k", "/key%00"])
-    def test_other_paths_are_404(self, lane: Frontend, target: str) -> None:
-        problem(lane.request("GET", target), 404, "not_found")
+    def test_other_paths_are_404(self, frontend: Frontend, target: str) -> None:
+        problem(frontend.request("GET", target), 404, "not_found")
 
     @pytest.mark.parametrize(
         ("method", "target", "phrase"),
@@ -435,26 +437,26 @@ class TestRoutes:
             ("GET", "/key/k?" + "&".join(f"p{i}=" for i in range(40)), "more than"),
         ],
     )
-    def test_unknown_parameters_are_named(self, lane: Frontend, method: str, target: str, phrase: str) -> None:
+    def test_unknown_parameters_are_named(self, frontend: Frontend, method: str, target: str, phrase: str) -> None:
         """Promise: a misspelt option is refused, never silently the default."""
-        assert phrase in problem(lane.request(method, target), 400, "bad_request")
+        assert phrase in problem(frontend.request(method, target), 400, "bad_request")
 
-    def test_index_and_health(self, lane: Frontend) -> None:
-        assert lane.request("GET", "/").json["name"] == "VaultDB"
+    def test_index_and_health(self, frontend: Frontend) -> None:
+        assert frontend.request("GET", "/").json["name"] == "VaultDB"
         for path, body in (("/health/live", b'{"live": true}'), ("/health/ready", b'{"ready": true}')):
-            reply = lane.request("GET", path)
+            reply = frontend.request("GET", path)
             assert (reply.status, reply.body) == (200, body)
-            assert lane.request("HEAD", path).stable_headers == reply.stable_headers
+            assert frontend.request("HEAD", path).stable_headers == reply.stable_headers
 
-    def test_not_ready_is_503_with_the_reason(self, lane: Frontend) -> None:
-        lane.store.failure = Unavailable("there is no leader")
-        assert "there is no leader" in problem(lane.request("GET", "/health/ready"), 503, "unavailable")
-        assert lane.request("GET", "/health/live").status == 200
+    def test_not_ready_is_503_with_the_reason(self, frontend: Frontend) -> None:
+        frontend.store.failure = Unavailable("there is no leader")
+        assert "there is no leader" in problem(frontend.request("GET", "/health/ready"), 503, "unavailable")
+        assert frontend.request("GET", "/health/live").status == 200
 
-    def test_digest(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/k", body=b"v")
-        digest = lane.request("GET", "/digest").json
-        assert digest == lane.store.digest()._asdict()
+    def test_digest(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/k", body=b"v")
+        digest = frontend.request("GET", "/digest").json
+        assert digest == frontend.store.digest()._asdict()
 
 
 class TestOutcomes:
@@ -468,49 +470,49 @@ class TestOutcomes:
         ],
     )
     def test_rejected_says_that_nothing_happened(
-        self, lane: Frontend, failure: VaultError, status: int, code: str
+        self, frontend: Frontend, failure: VaultError, status: int, code: str
     ) -> None:
         """Promise: code, sentence, Retry-After and outcome come through from where the request was refused."""
-        lane.store.failure = failure
+        frontend.store.failure = failure
         for method, target in (("PUT", "/key/k"), ("GET", "/key/k")):
-            reply = lane.request(method, target)
+            reply = frontend.request(method, target)
             assert problem(reply, status, code) == str(failure)
             expected = None if failure.retry_after_s is None else str(failure.retry_after_s)
             assert reply.headers.get("retry-after") == expected
 
-    def test_unknown_is_told_apart(self, lane: Frontend) -> None:
+    def test_unknown_is_told_apart(self, frontend: Frontend) -> None:
         """Promise: a write that may have happened is 504 with outcome unknown, never an error that looks like a no."""
-        lane.store.failure = Unknown("no answer")
-        problem(lane.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
+        frontend.store.failure = Unknown("no answer")
+        problem(frontend.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
 
-    def test_a_bug_is_500_without_a_traceback(self, fake_lane: Frontend) -> None:
+    def test_a_bug_is_500_without_a_traceback(self, fake_frontend: Frontend) -> None:
         """Promise: an unexpected exception leaks nothing, and leaves the outcome open."""
-        fake_lane.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
+        fake_frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
         with capture_logs() as logged:
-            reply = fake_lane.request("PUT", "/key/k", body=b"v")
+            reply = fake_frontend.request("PUT", "/key/k", body=b"v")
         assert "secret" not in problem(reply, 500, "internal_error", "unknown")
         assert b"Traceback" not in reply.body
         assert [entry["event"] for entry in logged] == ["request failed"]
 
 
 @pytest.mark.parametrize("target", ["/", "/docs", "/digest", "/key/k", "/txn"])
-def test_options_takes_any_body(lane: Frontend, target: str) -> None:
-    assert lane.request("OPTIONS", target, body=b"hello").status == 204
+def test_options_takes_any_body(frontend: Frontend, target: str) -> None:
+    assert frontend.request("OPTIONS", target, body=b"hello").status == 204
 
 
 @pytest.mark.parametrize("target", ["/", "/docs", "/status"])
-def test_a_get_may_have_a_type_but_no_body(lane: Frontend, target: str) -> None:
+def test_a_get_may_have_a_type_but_no_body(frontend: Frontend, target: str) -> None:
     """Planted: werkzeug's client makes the request for Flask. It drops a body, and makes one for this type."""
-    assert lane.request("GET", target, {"Content-Type": "multipart/form-data"}).status == 200
-    assert "no body" in problem(lane.request("GET", target, body=b"x"), 400, "bad_request")
+    assert frontend.request("GET", target, {"Content-Type": "multipart/form-data"}).status == 200
+    assert "no body" in problem(frontend.request("GET", target, body=b"x"), 400, "bad_request")
 
 
 def test_an_order_that_met_a_fault_is_noted_as_answered() -> None:
     """Catches: the audit log said that nobody waited for the answer."""
-    lane = HttpFrontend()
-    lane.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
+    frontend = HttpFrontend()
+    frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
     with capture_logs() as logged:
-        assert lane.request("POST", "/cluster/leader").status == 500
+        assert frontend.request("POST", "/cluster/leader").status == 500
     assert [entry["status"] for entry in logged if "order" in entry] == [500]
 
 

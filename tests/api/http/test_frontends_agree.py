@@ -1,4 +1,4 @@
-"""The lanes cannot be told apart: they answer the same requests on the same store with the same bytes."""
+"""Flask and the node's own server answer the same requests on the same store with the same bytes."""
 
 from __future__ import annotations
 
@@ -126,8 +126,8 @@ CLUSTER: Script = [
 
 @pytest.mark.system
 @pytest.mark.parametrize("script", [KEYS, WRITES, CLUSTER], ids=["keys", "writes", "cluster"])
-def test_the_lanes_answer_alike_to_the_byte(server: ApiServer, script: Script) -> None:
-    """Promise: status, headers and body do not tell which lane answered."""
+def test_the_frontends_answer_alike_to_the_byte(server: ApiServer, script: Script) -> None:
+    """Promise: status, headers and body do not tell which frontend answered."""
     assert server.siblings is not None
     server.siblings.store.reset()
     flask, http = FlaskFrontend(), HttpFrontend()

@@ -1,4 +1,4 @@
-"""A node's own HTTP bounds what it asks other processes, and keeps nothing of what has ended."""
+"""The HTTP handler limits its queries to other processes, and keeps no reference to finished requests."""
 
 from __future__ import annotations
 

@@ -34,14 +34,14 @@ from vaultdb.wire import ipc
 
 
 class Stage:
-    """A lane whose storage has a past. `waited_for`: the index that the last question had to wait for."""
+    """A frontend whose storage has a past. `waited_for`: the index that the last question had to wait for."""
 
-    def __init__(self, lane: WorldFrontend, desk: Desk) -> None:
-        self.lane = lane
+    def __init__(self, frontend: WorldFrontend, desk: Desk) -> None:
+        self.frontend = frontend
         self.desk = desk
         self.waited_for = -1
-        self._take = lane.world.storage.take
-        lane.world.storage.take = self.take  # type: ignore[method-assign]
+        self._take = frontend.world.storage.take
+        frontend.world.storage.take = self.take  # type: ignore[method-assign]
 
     def take(self, kind: int, _instance_id: int, *fields: Any) -> None:
         if kind != ipc.HISTORY_QUERY:
@@ -53,18 +53,18 @@ class Stage:
         self.desk.past.begin(question)
         while self.desk.past.busy:
             self.desk.past.advance(0)
-        self.lane.world.storage.say(ipc.HISTORY_REPLY, *self.desk.answers.pop())
+        self.frontend.world.storage.say(ipc.HISTORY_REPLY, *self.desk.answers.pop())
 
     def get(self, target: str, **headers: str) -> Reply:
-        return self.lane.request("GET", target, headers)
+        return self.frontend.request("GET", target, headers)
 
 
 @pytest.fixture(params=["flask", "http"])
 def stage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Stage]:
     engine = Engine(tmp_path / "db", settings(revisions=20))
-    lane = WorldFrontend(request.param)
-    yield Stage(lane, Desk(engine))
-    lane.close()
+    frontend = WorldFrontend(request.param)
+    yield Stage(frontend, Desk(engine))
+    frontend.close()
     engine.close()
 
 
@@ -88,7 +88,7 @@ def test_a_read_of_the_past_waits_as_every_other_one(stage: Stage) -> None:
     """Planted bug: storage is asked without an index, and tells a node's own past."""
     stage.desk.write({b"a": b"1"})
     for _ in range(3):
-        stage.lane.write((b"b", b"1"))
+        stage.frontend.write((b"b", b"1"))
     for target in ("/key/a?revision=1", "/history?key=a", "/diff?from_revision=1"):
         assert stage.get(target).status == 200
         assert stage.waited_for == 3
@@ -264,7 +264,7 @@ def test_if_match_does_not_go_with_a_revision(stage: Stage) -> None:
 
 
 def test_questions_are_bounded(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stage.lane.world.gateway._history._limit, "in_flight", QUERIES_MAX)
+    monkeypatch.setattr(stage.frontend.world.gateway._history._limit, "in_flight", QUERIES_MAX)
     assert stage.get("/history?key=a").status == 429
 
 

@@ -40,7 +40,7 @@ def test_a_truncated_request_changes_nothing(server: ApiServer, store: Store, re
     assert (store.data, store.applied) == ({}, 0)
 
 
-def test_a_truncated_body_changes_nothing_in_either_lane() -> None:
+def test_a_truncated_body_changes_nothing_in_either_frontend() -> None:
     http = HttpFrontend()
     assert http.send_part(put("k", "Content-Length: 10\r\n", b"half")) == b""
     assert http.send_part(put("k", "Transfer-Encoding: chunked\r\n", b"1\r\na\r\n1\r\nb\r\n")) == b""
@@ -333,7 +333,7 @@ def test_a_client_of_redis_is_told_that_it_has_the_wrong_port(server: ApiServer,
 
 
 def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: Store) -> None:
-    """Promise: requests sent ahead are answered one by one, in order, slow and fast lane mixed."""
+    """Promise: requests sent ahead are answered one by one, in order, slow and fast frontend mixed."""
     requests = b"".join(
         put(f"k{i}", "Content-Length: 1\r\n", b"v")
         + b"GET /digest HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -418,6 +418,6 @@ def test_bodies_under_way_are_bounded_in_sum(monkeypatch: pytest.MonkeyPatch, pi
             assert senders[0].client.statuses == [200]
         assert connections.unfinished_bytes == 0
 
-    lane = HttpFrontend()
-    asyncio.run(fill(lane.handler))
-    assert lane.store.revision == 1
+    frontend = HttpFrontend()
+    asyncio.run(fill(frontend.handler))
+    assert frontend.store.revision == 1

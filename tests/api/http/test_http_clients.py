@@ -1,4 +1,4 @@
-"""Clients of every age send what HTTP allows: it works or is refused with a sentence, and is never misunderstood."""
+"""Unusual but valid HTTP either works or is refused with a clear error, and is never misunderstood."""
 
 from __future__ import annotations
 
@@ -75,22 +75,22 @@ class TestUpgrades:
 
 class TestCodings:
     @pytest.mark.parametrize("coding", ["gzip, chunked", "GZIP , Chunked", "deflate,gzip,chunked"])
-    def test_a_body_compressed_on_its_way_is_501(self, lane: Frontend, coding: str) -> None:
+    def test_a_body_compressed_on_its_way_is_501(self, frontend: Frontend, coding: str) -> None:
         """Promise: what was compressed for the way is not taken for the value (RFC 9112, 6.1)."""
-        reply = lane.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
+        reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (501, "not_implemented")
         assert coding in reply.json["detail"]
-        assert lane.store.data == {}
+        assert frontend.store.data == {}
 
     @pytest.mark.parametrize("coding", ["gzip", "identity", "chunked, gzip"])
-    def test_a_body_without_an_end_is_400(self, lane: Frontend, coding: str) -> None:
+    def test_a_body_without_an_end_is_400(self, frontend: Frontend, coding: str) -> None:
         """Promise: where `chunked` does not come last, nobody knows where the body ends (RFC 9112, 6.3)."""
-        reply = lane.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
+        reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (400, "bad_request")
-        assert lane.store.data == {}
+        assert frontend.store.data == {}
 
     @pytest.mark.parametrize("coding", ["gzip", "identity, BR"])
-    def test_a_compressed_body_is_415(self, lane: Frontend, coding: str) -> None:
+    def test_a_compressed_body_is_415(self, frontend: Frontend, coding: str) -> None:
         """Promise: on no route a body that is compressed is taken for what it holds."""
         for method, target in (
             ("PUT", "/key/k"),
@@ -104,9 +104,9 @@ class TestCodings:
             ("POST", "/cluster/members"),
             ("POST", "/cluster/leader"),
         ):
-            reply = lane.request(method, target, {"Content-Encoding": coding}, b"\x1f\x8b")
+            reply = frontend.request(method, target, {"Content-Encoding": coding}, b"\x1f\x8b")
             assert (reply.status, reply.json["code"]) == (415, "unsupported_media"), target
-        assert (lane.store.data, lane.store.administered) == ({}, [])
+        assert (frontend.store.data, frontend.store.administered) == ({}, [])
 
 
 @pytest.mark.system

@@ -53,11 +53,11 @@ WITH_OTHER_QUOTES = {
 
 
 @pytest.mark.parametrize("target", ROUTES)
-def test_every_route_says_what_came_and_what_to_send(lane: Frontend, target: str) -> None:
+def test_every_route_says_what_came_and_what_to_send(frontend: Frontend, target: str) -> None:
     """Promise: whoever sent no JSON at all reads what it was, and what the route takes."""
-    detail = problem(lane.request("POST", target, body=b"a=b"), 400, "bad_request")
+    detail = problem(frontend.request("POST", target, body=b"a=b"), 400, "bad_request")
     assert detail == f"the body is not JSON: it is a form; send {ROUTES[target][1]}"
-    assert (lane.store.applied, lane.store.administered) == (0, [])
+    assert (frontend.store.applied, frontend.store.administered) == (0, [])
 
 
 def refused(body: bytes) -> str:
@@ -87,11 +87,11 @@ def test_quotes_that_a_shell_has_changed(kind: str) -> None:
 
 
 @pytest.mark.parametrize("target", ROUTES)
-def test_a_byte_order_mark_is_taken(lane: Frontend, target: str) -> None:
+def test_a_byte_order_mark_is_taken(frontend: Frontend, target: str) -> None:
     """Promise: a file that Notepad or PowerShell saved as UTF-8 is read like any other."""
-    assert lane.request("POST", target, body=ROUTES[target][0].encode("utf-8-sig")).status in (200, 201)
+    assert frontend.request("POST", target, body=ROUTES[target][0].encode("utf-8-sig")).status in (200, 201)
     if "\u00e9" in ROUTES[target][0]:
-        assert lane.store.data == {b"a": ("\u00e9".encode(), 1)}
+        assert frontend.store.data == {b"a": ("\u00e9".encode(), 1)}
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
@@ -138,9 +138,9 @@ def test_within_json_the_place_and_what_stands_there_are_named(body: bytes, phra
         ("/cluster/members", b'{"changes": [{"change": "remove"}]}', {"operation": "changes[0]", "field": "id"}),
     ],
 )
-def test_programs_are_told_which_one_it_is(lane: Frontend, target: str, body: bytes, about: dict[str, Any]) -> None:
+def test_programs_are_told_which_one_it_is(frontend: Frontend, target: str, body: bytes, about: dict[str, Any]) -> None:
     """Promise: the one item among many that is refused stands beside the sentence, so that nobody has to parse that."""
-    reply = lane.request("POST", target, body=body)
+    reply = frontend.request("POST", target, body=body)
     problem(reply, *((413, "too_large") if len(body) > limits.KEY_BYTES_MAX else (400, "bad_request")))
     known = ("type", "title", "status", "detail", "code", "outcome")
     assert {name: told for name, told in reply.json.items() if name not in known} == about

@@ -48,9 +48,9 @@ OPERATIONS = [
 
 def test_every_route_is_described() -> None:
     """Promise: a route is in the description, on the page for people and on the index page as soon as it is there."""
-    lane = FlaskFrontend()
-    paths = lane.request("GET", "/openapi.json").json["paths"]
-    page = lane.request("GET", "/docs").body.decode()
+    frontend = FlaskFrontend()
+    paths = frontend.request("GET", "/openapi.json").json["paths"]
+    page = frontend.request("GET", "/docs").body.decode()
     for route in ROUTES:
         for method, operation in route.operations.items():
             path = route.path.replace("<", "{").replace(">", "}")
@@ -87,7 +87,7 @@ def test_every_field_that_the_server_parses_is_described() -> None:
     parsed = {
         "Transaction": {*transactions._SECTIONS},
         "Comparison": {*transactions._COMPARE_FIELDS},
-        "Operation": {*transactions.FIELDS},
+        "Operation": {*transactions.OPERATION_FIELDS},
         "Batch": {*batches._FIELDS},
         "BatchOperation": {*batches._OPERATION_FIELDS},
         "MemberChange": cluster_requests._TYPES.keys() - {"level"},

@@ -17,19 +17,19 @@ NDJSON = {"Accept": "application/x-ndjson"}
 
 
 @pytest.fixture(params=["flask", "http"])
-def lane(request: pytest.FixtureRequest) -> Iterator[WorldFrontend]:
-    lane = WorldFrontend(request.param)
-    yield lane
-    lane.close()
+def frontend(request: pytest.FixtureRequest) -> Iterator[WorldFrontend]:
+    frontend = WorldFrontend(request.param)
+    yield frontend
+    frontend.close()
 
 
-def fill(lane: WorldFrontend, count: int, prefix: bytes = b"k") -> None:
+def fill(frontend: WorldFrontend, count: int, prefix: bytes = b"k") -> None:
     for number in range(count):
-        lane.write((b"%s%04d" % (prefix, number), b"v%d" % number))
+        frontend.write((b"%s%04d" % (prefix, number), b"v%d" % number))
 
 
-async def forget_views(lane: WorldFrontend) -> None:
-    lane.memory.views.clear()
+async def forget_views(frontend: WorldFrontend) -> None:
+    frontend.memory.views.clear()
 
 
 def keys_of(body: bytes) -> list[str]:
@@ -37,10 +37,10 @@ def keys_of(body: bytes) -> list[str]:
 
 
 class TestPages:
-    def test_a_page_tells_state_rows_and_that_there_is_no_more(self, lane: WorldFrontend) -> None:
-        lane.write((b"a", b"1"), (b"b", b'"q"\n'))
-        lane.write((b"c", b"3"))
-        reply = lane.request("GET", "/keys")
+    def test_a_page_tells_state_rows_and_that_there_is_no_more(self, frontend: WorldFrontend) -> None:
+        frontend.write((b"a", b"1"), (b"b", b'"q"\n'))
+        frontend.write((b"c", b"3"))
+        reply = frontend.request("GET", "/keys")
         assert reply.json == {
             "revision": 2,
             "keys": [
@@ -60,61 +60,61 @@ class TestPages:
     @pytest.mark.parametrize("limit", [pytest.param(1, marks=pytest.mark.long), 7, 150, 10_000])
     @pytest.mark.parametrize("reverse", [False, True])
     def test_pages_follow_one_another_without_gap_or_overlap(
-        self, lane: WorldFrontend, query: str, limit: int, reverse: bool
+        self, frontend: WorldFrontend, query: str, limit: int, reverse: bool
     ) -> None:
         """Promise: all pages show the state of the first one, whatever is written meanwhile."""
-        fill(lane, 220)
+        fill(frontend, 220)
         if query in ("prefix=k", "start=k&end=l"):
-            lane.write((b"j", b""), (b"l", b""))
-        whole = sorted(key.decode() for key in lane.memory.data if not query or (key[:1] in b"kl" and key != b"l"))
+            frontend.write((b"j", b""), (b"l", b""))
+        whole = sorted(key.decode() for key in frontend.memory.data if not query or (key[:1] in b"kl" and key != b"l"))
         if query == "":
-            whole = sorted(key.decode() for key in lane.memory.data)
+            whole = sorted(key.decode() for key in frontend.memory.data)
         parameters = f"{query}&limit={limit}&reverse={'true' if reverse else 'false'}"
         found: list[str] = []
         revision = None
         while True:
-            page = lane.request("GET", f"/keys?{parameters}").json
+            page = frontend.request("GET", f"/keys?{parameters}").json
             assert len(page["keys"]) <= limit
             revision = revision or page["revision"]
             assert page["revision"] == revision
             found += [row["key"] for row in page["keys"]]
-            lane.write((b"k9999", b"new"), (b"k0001", None))
+            frontend.write((b"k9999", b"new"), (b"k0001", None))
             assert page["more"] == (page["cursor"] is not None)
             if not page["more"]:
                 break
             assert limit < 10_000 or len(page["keys"]) < limit
             parameters = f"cursor={page['cursor']}&limit={limit}"
         assert found == (whole[::-1] if reverse else whole)
-        assert not lane.memory.views
+        assert not frontend.memory.views
 
-    def test_a_page_of_more_than_storage_gives_at_once(self, lane: WorldFrontend) -> None:
-        fill(lane, 450)
-        page = lane.request("GET", "/keys?limit=420").json
+    def test_a_page_of_more_than_storage_gives_at_once(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 450)
+        page = frontend.request("GET", "/keys?limit=420").json
         assert (len(page["keys"]), page["more"]) == (420, True)
 
-    def test_a_page_has_fewer_keys_rather_than_more_bytes(self, lane: WorldFrontend) -> None:
+    def test_a_page_has_fewer_keys_rather_than_more_bytes(self, frontend: WorldFrontend) -> None:
         """Promise: an answer is bounded, whatever the values are."""
         for number in range(300):
-            lane.write((b"k%03d" % number, b"x" * 20_000))
-        page = lane.request("GET", "/keys?limit=300").json
+            frontend.write((b"k%03d" % number, b"x" * 20_000))
+        page = frontend.request("GET", "/keys?limit=300").json
         assert page["more"]
         assert len(page["keys"]) < 300
 
-    def test_what_is_asked_for(self, lane: WorldFrontend) -> None:
-        fill(lane, 5)
-        only = lane.request("GET", "/keys?keys_only=true&limit=2").json
+    def test_what_is_asked_for(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 5)
+        only = frontend.request("GET", "/keys?keys_only=true&limit=2").json
         assert only["keys"] == [{"key": "k0000", "revision": 1}, {"key": "k0001", "revision": 2}]
-        again = lane.request("GET", f"/keys?cursor={only['cursor']}").json
+        again = frontend.request("GET", f"/keys?cursor={only['cursor']}").json
         assert again["keys"][0] == {"key": "k0002", "revision": 3}
-        assert keys_of(lane.request("GET", "/keys?revision_at_least=4").body) == ["k0003", "k0004"]
-        assert keys_of(lane.request("GET", "/keys?start=k0001&end=k0003").body) == ["k0001", "k0002"]
-        assert lane.request("GET", "/keys?count=true&prefix=k").json == {"revision": 5, "count": 5}
-        assert lane.request("GET", "/keys?count=true&revision_at_least=3").json == {"revision": 5, "count": 3}
-        assert lane.request("GET", "/keys?prefix=none").json["keys"] == []
+        assert keys_of(frontend.request("GET", "/keys?revision_at_least=4").body) == ["k0003", "k0004"]
+        assert keys_of(frontend.request("GET", "/keys?start=k0001&end=k0003").body) == ["k0001", "k0002"]
+        assert frontend.request("GET", "/keys?count=true&prefix=k").json == {"revision": 5, "count": 5}
+        assert frontend.request("GET", "/keys?count=true&revision_at_least=3").json == {"revision": 5, "count": 3}
+        assert frontend.request("GET", "/keys?prefix=none").json["keys"] == []
 
-    def test_bytes_that_are_no_text_come_as_base64(self, lane: WorldFrontend) -> None:
-        lane.write(("é/ü".encode(), b"\xff\x00"))
-        row = lane.request("GET", "/keys?prefix=" + quote("é")).json["keys"][0]
+    def test_bytes_that_are_no_text_come_as_base64(self, frontend: WorldFrontend) -> None:
+        frontend.write(("é/ü".encode(), b"\xff\x00"))
+        row = frontend.request("GET", "/keys?prefix=" + quote("é")).json["keys"][0]
         assert row == {"key": "é/ü", "value_base64": "/wA=", "revision": 1}
 
     @pytest.mark.parametrize(
@@ -142,72 +142,74 @@ class TestPages:
             ("consistency=bounded&max_staleness_ms=x", "max_staleness_ms"),
         ],
     )
-    def test_what_makes_no_sense_is_400(self, lane: WorldFrontend, query: str, phrase: str) -> None:
-        assert phrase in problem(lane.request("GET", "/keys?" + quote(query, safe="=&%")), 400, "bad_request")
+    def test_what_makes_no_sense_is_400(self, frontend: WorldFrontend, query: str, phrase: str) -> None:
+        assert phrase in problem(frontend.request("GET", "/keys?" + quote(query, safe="=&%")), 400, "bad_request")
 
-    def test_limits_of_the_range(self, lane: WorldFrontend) -> None:
+    def test_limits_of_the_range(self, frontend: WorldFrontend) -> None:
         key = "k" * limits.KEY_BYTES_MAX
-        assert lane.request("GET", f"/keys?prefix={key}").status == 200
-        problem(lane.request("GET", f"/keys?prefix={key}k"), 413, "too_large")
+        assert frontend.request("GET", f"/keys?prefix={key}").status == 200
+        problem(frontend.request("GET", f"/keys?prefix={key}k"), 413, "too_large")
 
-    def test_a_cursor_that_was_changed_is_400(self, lane: WorldFrontend) -> None:
-        fill(lane, 3)
-        cursor: str = lane.request("GET", "/keys?limit=1").json["cursor"]
+    def test_a_cursor_that_was_changed_is_400(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 3)
+        cursor: str = frontend.request("GET", "/keys?limit=1").json["cursor"]
         for place in range(0, len(cursor), 7):
             changed = cursor[:place] + ("A" if cursor[place] != "A" else "B") + cursor[place + 1 :]
-            problem(lane.request("GET", f"/keys?cursor={changed}"), 400, "bad_request")
-        problem(lane.request("GET", f"/keys?cursor={cursor}&prefix=k"), 400, "bad_request")
-        assert lane.request("GET", f"/keys?cursor={cursor}").status == 200
+            problem(frontend.request("GET", f"/keys?cursor={changed}"), 400, "bad_request")
+        problem(frontend.request("GET", f"/keys?cursor={cursor}&prefix=k"), 400, "bad_request")
+        assert frontend.request("GET", f"/keys?cursor={cursor}").status == 200
 
-    def test_a_cursor_whose_view_is_gone_is_410(self, lane: WorldFrontend) -> None:
-        fill(lane, 3)
-        cursor = lane.request("GET", "/keys?limit=1").json["cursor"]
-        lane.run(forget_views(lane))
-        detail = problem(lane.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
+    def test_a_cursor_whose_view_is_gone_is_410(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 3)
+        cursor = frontend.request("GET", "/keys?limit=1").json["cursor"]
+        frontend.run(forget_views(frontend))
+        detail = problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
         assert "begin again" in detail
 
-    def test_a_cursor_of_another_node_is_410(self, lane: WorldFrontend) -> None:
+    def test_a_cursor_of_another_node_is_410(self, frontend: WorldFrontend) -> None:
         other = WorldFrontend("http")
         try:
             fill(other, 3, b"other")
             cursor = other.request("GET", "/keys?limit=1").json["cursor"]
         finally:
             other.close()
-        fill(lane, 3)
-        assert lane.request("GET", "/keys?limit=1").json["cursor"], "a view with the same number, revision and index"
-        problem(lane.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
+        fill(frontend, 3)
+        assert frontend.request("GET", "/keys?limit=1").json["cursor"], (
+            "a view with the same number, revision and index"
+        )
+        problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
 
-    def test_pages_behind_a_cursor_tell_the_level_of_the_first(self, lane: WorldFrontend) -> None:
+    def test_pages_behind_a_cursor_tell_the_level_of_the_first(self, frontend: WorldFrontend) -> None:
         """Promise: every page says what it is; its age nobody knows any more."""
-        fill(lane, 3)
+        fill(frontend, 3)
         for query, level in (("", "linearizable"), ("&consistency=stale", "stale")):
-            cursor = lane.request("GET", f"/keys?limit=1{query}").json["cursor"]
+            cursor = frontend.request("GET", f"/keys?limit=1{query}").json["cursor"]
             for headers in ({}, NDJSON):
-                reply = lane.request("GET", f"/keys?limit=1&cursor={cursor}", headers)
+                reply = frontend.request("GET", f"/keys?limit=1&cursor={cursor}", headers)
                 assert reply.headers["vaultdb-consistency"] == level
                 assert "vaultdb-staleness-ms" not in reply.headers
 
     @pytest.mark.parametrize("reverse", [False, True])
     @pytest.mark.parametrize("headers", [{}, NDJSON])
     def test_rare_rows_are_found_however_far_apart(
-        self, lane: WorldFrontend, headers: dict[str, str], reverse: bool
+        self, frontend: WorldFrontend, headers: dict[str, str], reverse: bool
     ) -> None:
         """Promise: whatever storage finds at once, nothing is left out. Planted bug: a page without rows is the end."""
-        fill(lane, 950)
-        lane.write((b"k0350", b"new"), (b"k0949", b"new"))
+        fill(frontend, 950)
+        frontend.write((b"k0350", b"new"), (b"k0949", b"new"))
         query = f"revision_at_least=951&reverse={str(reverse).lower()}"
-        body = lane.request("GET", f"/keys?{query}", headers).body
+        body = frontend.request("GET", f"/keys?{query}", headers).body
         rows = json.loads(body)["keys"] if not headers else [json.loads(line) for line in body.splitlines()[1:-1]]
         expected = ["k0350", "k0949"]
         assert [row["key"] for row in rows] == (expected[::-1] if reverse else expected)
-        assert not lane.memory.views
+        assert not frontend.memory.views
 
-    def test_methods(self, lane: WorldFrontend) -> None:
-        fill(lane, 2)
-        head, get = lane.request("HEAD", "/keys"), lane.request("GET", "/keys")
+    def test_methods(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 2)
+        head, get = frontend.request("HEAD", "/keys"), frontend.request("GET", "/keys")
         assert (head.status, head.body, head.stable_headers) == (200, b"", get.stable_headers)
-        assert lane.request("HEAD", "/keys", NDJSON).body == b""
-        assert not lane.memory.views
+        assert frontend.request("HEAD", "/keys", NDJSON).body == b""
+        assert not frontend.memory.views
 
 
 class TestStreams:
@@ -216,58 +218,62 @@ class TestStreams:
         return [json.loads(line) for line in body.splitlines()]
 
     @pytest.mark.parametrize("reverse", [False, True])
-    def test_a_stream_is_the_whole_range_of_one_state(self, lane: WorldFrontend, reverse: bool) -> None:
-        fill(lane, 1_234)
-        with lane.open("GET", f"/keys?reverse={'true' if reverse else 'false'}", NDJSON) as (status, headers, chunks):
+    def test_a_stream_is_the_whole_range_of_one_state(self, frontend: WorldFrontend, reverse: bool) -> None:
+        fill(frontend, 1_234)
+        with frontend.open("GET", f"/keys?reverse={'true' if reverse else 'false'}", NDJSON) as (
+            status,
+            headers,
+            chunks,
+        ):
             assert (status, headers["content-type"]) == (200, "application/x-ndjson")
             assert headers["vaultdb-revision"] == "1234"
             body = b""
             for chunk in chunks:
                 body += chunk
-                lane.write((b"k0005", b"changed"), (b"zzz", b"new"))
+                frontend.write((b"k0005", b"changed"), (b"zzz", b"new"))
         first, *rows, last = self.lines(body)
         assert first == {"revision": 1234}
         assert last == {"count": 1234, "more": False, "cursor": None}
         expected = [{"key": f"k{n:04}", "value": f"v{n}", "revision": n + 1} for n in range(1234)]
         assert rows == (expected[::-1] if reverse else expected)
 
-    def test_a_stream_with_a_limit_ends_with_a_cursor(self, lane: WorldFrontend) -> None:
-        fill(lane, 300)
-        *_, last = self.lines(lane.request("GET", "/keys?limit=250", NDJSON).body)
+    def test_a_stream_with_a_limit_ends_with_a_cursor(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 300)
+        *_, last = self.lines(frontend.request("GET", "/keys?limit=250", NDJSON).body)
         assert (last["count"], last["more"]) == (250, True)
-        assert len(lane.request("GET", f"/keys?cursor={last['cursor']}").json["keys"]) == 50
-        assert not lane.memory.views
+        assert len(frontend.request("GET", f"/keys?cursor={last['cursor']}").json["keys"]) == 50
+        assert not frontend.memory.views
 
-    def test_an_empty_range(self, lane: WorldFrontend) -> None:
-        assert self.lines(lane.request("GET", "/keys?prefix=none", NDJSON).body) == [
+    def test_an_empty_range(self, frontend: WorldFrontend) -> None:
+        assert self.lines(frontend.request("GET", "/keys?prefix=none", NDJSON).body) == [
             {"revision": 0},
             {"count": 0, "more": False, "cursor": None},
         ]
 
-    def test_a_view_that_is_lost_ends_the_stream_with_an_error(self, lane: WorldFrontend) -> None:
+    def test_a_view_that_is_lost_ends_the_stream_with_an_error(self, frontend: WorldFrontend) -> None:
         """Promise: a stream without its last line is not whole, and says why. Planted bug that this catches: a stream
         that goes on in a new view.
         """
-        fill(lane, 1_000)
-        with lane.open("GET", "/keys", NDJSON) as (_, _, chunks):
+        fill(frontend, 1_000)
+        with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
             body = next(chunks) + next(chunks)
-            lane.run(forget_views(lane))
+            frontend.run(forget_views(frontend))
             body += b"".join(chunks)
         last = self.lines(body)[-1]
         assert last["error"]["code"] == "cursor_expired"  # type: ignore[index]
 
-    def test_a_client_that_goes_away_frees_the_view(self, lane: WorldFrontend) -> None:
-        fill(lane, 1_000)
-        with lane.open("GET", "/keys", NDJSON) as (_, _, chunks):
+    def test_a_client_that_goes_away_frees_the_view(self, frontend: WorldFrontend) -> None:
+        fill(frontend, 1_000)
+        with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
             next(chunks)
             next(chunks)
 
         async def settle() -> int:
-            return lane.world.gateway.scans.streams
+            return frontend.world.gateway.scans.streams
 
-        assert lane.run(settle()) == 0
-        lane.run(settle())
-        assert not lane.memory.views
+        assert frontend.run(settle()) == 0
+        frontend.run(settle())
+        assert not frontend.memory.views
 
     @pytest.mark.parametrize(
         ("accept", "is_streamed"),
@@ -279,8 +285,8 @@ class TestStreams:
             ("application/x-ndjson;q=0", False),
         ],
     )
-    def test_accept_chooses(self, lane: WorldFrontend, accept: str, is_streamed: bool) -> None:
-        reply = lane.request("GET", "/keys", {"Accept": accept})
+    def test_accept_chooses(self, frontend: WorldFrontend, accept: str, is_streamed: bool) -> None:
+        reply = frontend.request("GET", "/keys", {"Accept": accept})
         assert (reply.headers["content-type"] == "application/x-ndjson") == is_streamed
 
 
@@ -297,22 +303,22 @@ class TestLevels:
     )
     @pytest.mark.parametrize("path", ["/key/k0000", "/keys"])
     def test_each_asks_whom_it_must_and_says_what_it_is(
-        self, lane: WorldFrontend, path: str, query: str, level: str, staleness: str | None, asked: list[int]
+        self, frontend: WorldFrontend, path: str, query: str, level: str, staleness: str | None, asked: list[int]
     ) -> None:
-        fill(lane, 3)
-        lane.world.consensus.age_ms = int(staleness or 0)
-        reply = lane.request("GET", f"{path}?{query}")
+        fill(frontend, 3)
+        frontend.world.consensus.age_ms = int(staleness or 0)
+        reply = frontend.request("GET", f"{path}?{query}")
         assert reply.status == 200
         assert reply.headers["vaultdb-consistency"] == level
         assert reply.headers.get("vaultdb-staleness-ms") == staleness
-        assert [message[4] if len(message) > 4 else -1 for message in lane.world.consensus.sent] == asked
-        (question,) = lane.world.storage.sent
+        assert [message[4] if len(message) > 4 else -1 for message in frontend.world.consensus.sent] == asked
+        (question,) = frontend.world.storage.sent
         assert question[4] == (2 if "min_revision" in query else 0)
 
-    def test_too_stale_is_503(self, lane: WorldFrontend) -> None:
-        lane.world.consensus.refusal = ("too_stale", "no leader was heard for 900 ms")
+    def test_too_stale_is_503(self, frontend: WorldFrontend) -> None:
+        frontend.world.consensus.refusal = ("too_stale", "no leader was heard for 900 ms")
         for path in ("/key/k", "/keys"):
-            reply = lane.request("GET", f"{path}?consistency=bounded&max_staleness_ms=250")
+            reply = frontend.request("GET", f"{path}?consistency=bounded&max_staleness_ms=250")
             assert "900 ms" in problem(reply, 503, "too_stale")
             assert reply.headers["retry-after"] == "1"
 
@@ -324,17 +330,17 @@ class TestWatches:
             found += events_of(next(chunks))
         return found
 
-    def test_a_watch_from_a_revision_shows_what_followed_and_goes_on(self, lane: WorldFrontend) -> None:
+    def test_a_watch_from_a_revision_shows_what_followed_and_goes_on(self, frontend: WorldFrontend) -> None:
         """Promise: one event per revision, with all its keys that match, in order, each with the one before it."""
-        lane.write((b"a", b"1"))
-        lane.write((b"a", b"2"), (b"b", b"2"), (b"z", b"2"))
-        lane.write((b"z", b"3"))
-        lane.write((b"b", None))
-        with lane.open("GET", "/watch?start=a&end=c&from_revision=2") as (status, headers, chunks):
+        frontend.write((b"a", b"1"))
+        frontend.write((b"a", b"2"), (b"b", b"2"), (b"z", b"2"))
+        frontend.write((b"z", b"3"))
+        frontend.write((b"b", None))
+        with frontend.open("GET", "/watch?start=a&end=c&from_revision=2") as (status, headers, chunks):
             assert (status, headers["content-type"]) == (200, "text/event-stream")
             assert headers["cache-control"] == "no-store"
             begin, two, four = self.read(chunks, 3)
-            lane.write((b"a", b"\xff"))
+            frontend.write((b"a", b"\xff"))
             (five,) = self.read(chunks, 1)
         assert begin == Sent("progress", 1, {"revision": 1, "previous": 1})
         changes = [{"key": "a", "value": "2"}, {"key": "b", "value": "2"}]
@@ -344,54 +350,54 @@ class TestWatches:
         assert five.data["changes"] == [{"key": "a", "value_base64": "/w=="}]
         assert (five.id, five.data["previous"]) == (5, 4)
 
-    def test_without_a_position_it_begins_now(self, lane: WorldFrontend) -> None:
-        lane.write((b"a", b"1"))
-        with lane.open("GET", "/watch") as (_, headers, chunks):
+    def test_without_a_position_it_begins_now(self, frontend: WorldFrontend) -> None:
+        frontend.write((b"a", b"1"))
+        with frontend.open("GET", "/watch") as (_, headers, chunks):
             assert headers["vaultdb-revision"] == "1"
             assert self.read(chunks, 1) == [Sent("progress", 1, {"revision": 1, "previous": 1})]
-            lane.write((b"b", b"2"))
+            frontend.write((b"b", b"2"))
             assert self.read(chunks, 1)[0].data["changes"] == [{"key": "b", "value": "2"}]
 
-    def test_last_event_id_wins_and_resumes_behind_it(self, lane: WorldFrontend) -> None:
+    def test_last_event_id_wins_and_resumes_behind_it(self, frontend: WorldFrontend) -> None:
         """Planted bug that this catches: resuming at the id instead of behind it."""
         for number in range(5):
-            lane.write((b"a", b"%d" % number))
-        with lane.open("GET", "/watch?from_revision=1", {"Last-Event-ID": "3"}) as (_, _, chunks):
+            frontend.write((b"a", b"%d" % number))
+        with frontend.open("GET", "/watch?from_revision=1", {"Last-Event-ID": "3"}) as (_, _, chunks):
             begin, first, second = self.read(chunks, 3)
         assert (begin.id, first.id, second.id) == (3, 4, 5)
         assert (first.data["previous"], second.data["previous"]) == (3, 4)
 
-    def test_one_key_and_keys_only(self, lane: WorldFrontend) -> None:
-        lane.write((b"a", b"1"), (b"aa", b"1"))
-        lane.write((b"a", None))
-        with lane.open("GET", "/watch?key=a&keys_only=true&from_revision=1") as (_, _, chunks):
+    def test_one_key_and_keys_only(self, frontend: WorldFrontend) -> None:
+        frontend.write((b"a", b"1"), (b"aa", b"1"))
+        frontend.write((b"a", None))
+        with frontend.open("GET", "/watch?key=a&keys_only=true&from_revision=1") as (_, _, chunks):
             _, one, two = self.read(chunks, 3)
         assert one.data["changes"] == [{"key": "a"}]
         assert two.data["changes"] == [{"key": "a", "deleted": True}]
 
-    def test_what_is_gone_is_said_to_be_gone(self, lane: WorldFrontend) -> None:
+    def test_what_is_gone_is_said_to_be_gone(self, frontend: WorldFrontend) -> None:
         for number in range(9):
-            lane.write((b"a", b"%d" % number))
-        lane.memory.trim_below(5)
-        with lane.open("GET", "/watch?from_revision=3") as (status, _, chunks):
+            frontend.write((b"a", b"%d" % number))
+        frontend.memory.trim_below(5)
+        with frontend.open("GET", "/watch?from_revision=3") as (status, _, chunks):
             events = events_of(b"".join(chunks))
         assert status == 200
         assert [event.kind for event in events] == ["progress", "compacted"]
         assert (events[1].id, events[1].data["oldest_revision"]) == (-1, 5)
-        with lane.open("GET", "/watch?from_revision=5") as (_, _, chunks):
+        with frontend.open("GET", "/watch?from_revision=5") as (_, _, chunks):
             assert [event.id for event in self.read(chunks, 6)] == [4, 5, 6, 7, 8, 9]
 
-    def test_only_who_comes_back_with_the_id_of_compacted_is_told_to_stop(self, lane: WorldFrontend) -> None:
+    def test_only_who_comes_back_with_the_id_of_compacted_is_told_to_stop(self, frontend: WorldFrontend) -> None:
         """Promise: 204 ends an EventSource, which would ask for what is gone for ever; a program that resumes behind a
         revision is told `compacted` each time.
         """
-        lane.write((b"a", b"1"))
-        lane.write((b"a", b"2"))
-        lane.memory.trim_below(2)
+        frontend.write((b"a", b"1"))
+        frontend.write((b"a", b"2"))
+        frontend.memory.trim_below(2)
         for query in ("", "?from_revision=1&conflate=true"):
-            reply = lane.request("GET", "/watch" + query, {"Last-Event-ID": "-1"})
+            reply = frontend.request("GET", "/watch" + query, {"Last-Event-ID": "-1"})
             assert (reply.status, reply.body) == (204, b"")
-        with lane.open("GET", "/watch", {"Last-Event-ID": "0"}) as (status, _, chunks):
+        with frontend.open("GET", "/watch", {"Last-Event-ID": "0"}) as (status, _, chunks):
             assert [event.kind for event in events_of(b"".join(chunks))] == ["progress", "compacted"]
         assert status == 200
 
@@ -412,30 +418,30 @@ class TestWatches:
         ],
     )
     def test_what_makes_no_sense_is_400(
-        self, lane: WorldFrontend, query: str, headers: dict[str, str], phrase: str
+        self, frontend: WorldFrontend, query: str, headers: dict[str, str], phrase: str
     ) -> None:
-        lane.write((b"a", b"1"))
-        assert phrase in problem(lane.request("GET", "/watch?" + query, headers), 400, "bad_request")
+        frontend.write((b"a", b"1"))
+        assert phrase in problem(frontend.request("GET", "/watch?" + query, headers), 400, "bad_request")
 
-    def test_from_the_next_revision_on_is_allowed(self, lane: WorldFrontend) -> None:
-        lane.write((b"a", b"1"))
-        with lane.open("GET", "/watch?from_revision=2") as (_, _, chunks):
+    def test_from_the_next_revision_on_is_allowed(self, frontend: WorldFrontend) -> None:
+        frontend.write((b"a", b"1"))
+        with frontend.open("GET", "/watch?from_revision=2") as (_, _, chunks):
             assert self.read(chunks, 1)[0].id == 1
 
-    def test_head_tells_the_headers_and_ends(self, lane: WorldFrontend) -> None:
-        reply = lane.request("HEAD", "/watch")
+    def test_head_tells_the_headers_and_ends(self, frontend: WorldFrontend) -> None:
+        reply = frontend.request("HEAD", "/watch")
         assert (reply.status, reply.body) == (200, b"")
         assert reply.headers["content-type"] == "text/event-stream"
 
-    def test_a_client_that_goes_away_leaves_nothing(self, lane: WorldFrontend) -> None:
-        with lane.open("GET", "/watch") as (_, _, chunks):
+    def test_a_client_that_goes_away_leaves_nothing(self, frontend: WorldFrontend) -> None:
+        with frontend.open("GET", "/watch") as (_, _, chunks):
             next(chunks)
 
         async def watches() -> int:
-            return len(lane.world.gateway.watches)
+            return len(frontend.world.gateway.watches)
 
-        assert lane.run(watches()) == 0
+        assert frontend.run(watches()) == 0
 
-    def test_without_a_leader_it_is_refused(self, lane: WorldFrontend) -> None:
-        lane.world.consensus.refusal = ("unavailable", "there is no leader")
-        problem(lane.request("GET", "/watch"), 503, "unavailable")
+    def test_without_a_leader_it_is_refused(self, frontend: WorldFrontend) -> None:
+        frontend.world.consensus.refusal = ("unavailable", "there is no leader")
+        problem(frontend.request("GET", "/watch"), 503, "unavailable")

@@ -1,4 +1,4 @@
-"""Requests that can be followed: their ids in answers, and the log of those that take long."""
+"""Request ids in responses, and the log of slow requests."""
 
 from __future__ import annotations
 

@@ -19,26 +19,26 @@ from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.errors import Busy, Unavailable, Unknown
 
 
-def post(lane: Frontend, target: str, document: Any = None, headers: dict[str, str] | None = None) -> Reply:
-    return lane.request("POST", target, headers, b"" if document is None else json.dumps(document).encode())
+def post(frontend: Frontend, target: str, document: Any = None, headers: dict[str, str] | None = None) -> Reply:
+    return frontend.request("POST", target, headers, b"" if document is None else json.dumps(document).encode())
 
 
-def transact(lane: Frontend, **fields: Any) -> Any:
-    reply = post(lane, "/txn", fields)
+def transact(frontend: Frontend, **fields: Any) -> Any:
+    reply = post(frontend, "/txn", fields)
     assert reply.status == 200, reply
     return reply.json
 
 
 class TestConditions:
-    def test_if_match_writes_over_that_revision_only(self, lane: Frontend) -> None:
+    def test_if_match_writes_over_that_revision_only(self, frontend: Frontend) -> None:
         """Promise: compare-and-set. A stale revision changes nothing, and the answer names the present one."""
-        lane.request("PUT", "/key/k", body=b"1")
-        reply = lane.request("PUT", "/key/k", {"If-Match": '"1"'}, b"2")
+        frontend.request("PUT", "/key/k", body=b"1")
+        reply = frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"2")
         assert (reply.status, reply.body, reply.headers["etag"]) == (200, b'{"revision": 2}', '"2"')
-        reply = lane.request("PUT", "/key/k", {"If-Match": '"1"'}, b"3")
+        reply = frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"3")
         assert "has revision 2" in problem(reply, 412, "precondition_failed")
         assert (reply.headers["etag"], reply.headers["vaultdb-revision"]) == ('"2"', "2")
-        assert lane.store.data == {b"k": (b"2", 2)}
+        assert frontend.store.data == {b"k": (b"2", 2)}
 
     @pytest.mark.parametrize(
         ("there", "name", "value", "status"),
@@ -62,39 +62,39 @@ class TestConditions:
     )
     @pytest.mark.parametrize("method", ["PUT", "DELETE"])
     def test_every_condition(
-        self, lane: Frontend, method: str, there: bool, name: str, value: str, status: int
+        self, frontend: Frontend, method: str, there: bool, name: str, value: str, status: int
     ) -> None:
         """Promise: both headers mean what RFC 9110 says, for PUT and DELETE alike."""
         if there:
-            lane.request("PUT", "/key/k", body=b"old")
-        before = dict(lane.store.data)
-        reply = lane.request(method, "/key/k", {name: value}, b"new" if method == "PUT" else b"")
+            frontend.request("PUT", "/key/k", body=b"old")
+        before = dict(frontend.store.data)
+        reply = frontend.request(method, "/key/k", {name: value}, b"new" if method == "PUT" else b"")
         assert reply.status == status
         if status == 412:
             problem(reply, 412, "precondition_failed")
-            assert lane.store.data == before
+            assert frontend.store.data == before
             assert reply.headers.get("etag") == ('"1"' if there else None)
-            assert reply.headers["vaultdb-revision"] == str(lane.store.revision)
+            assert reply.headers["vaultdb-revision"] == str(frontend.store.revision)
         elif method == "PUT":
-            assert (lane.store.data[b"k"][0], reply.headers["etag"]) == (b"new", f'"{lane.store.revision}"')
+            assert (frontend.store.data[b"k"][0], reply.headers["etag"]) == (b"new", f'"{frontend.store.revision}"')
         else:
-            assert (lane.store.data, reply.json["deleted"]) == ({}, int(there))
+            assert (frontend.store.data, reply.json["deleted"]) == ({}, int(there))
 
-    def test_a_list_of_revisions_is_exactly_once(self, lane: Frontend) -> None:
+    def test_a_list_of_revisions_is_exactly_once(self, frontend: Frontend) -> None:
         """Promise: a retry gets the first answer, though the key has another revision by then."""
-        lane.request("PUT", "/key/k", body=b"1")
+        frontend.request("PUT", "/key/k", body=b"1")
         headers = {"If-Match": '"7", "1"', "Idempotency-Key": "a"}
-        first = lane.request("PUT", "/key/k", headers, b"2")
-        again = lane.request("PUT", "/key/k", headers, b"2")
+        first = frontend.request("PUT", "/key/k", headers, b"2")
+        again = frontend.request("PUT", "/key/k", headers, b"2")
         assert (first.status, again.status, again.headers["idempotent-replayed"]) == (200, 200, "true")
-        assert (again.json, lane.store.data) == (first.json, {b"k": (b"2", first.json["revision"])})
+        assert (again.json, frontend.store.data) == (first.json, {b"k": (b"2", first.json["revision"])})
         in_session = {"If-Match": '"7", "1"', "Vaultdb-Session": "aa; seq=1; lowest=1"}
-        assert "one entity tag" in problem(lane.request("PUT", "/key/k", in_session, b"3"), 400, "bad_request")
+        assert "one entity tag" in problem(frontend.request("PUT", "/key/k", in_session, b"3"), 400, "bad_request")
 
-    def test_both_conditions_must_hold(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/k", body=b"1")
+    def test_both_conditions_must_hold(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/k", body=b"1")
         both = {"If-Match": '"1"', "If-None-Match": '"1"'}
-        problem(lane.request("PUT", "/key/k", both, b"2"), 412, "precondition_failed")
+        problem(frontend.request("PUT", "/key/k", both, b"2"), 412, "precondition_failed")
 
     @pytest.mark.parametrize(
         ("name", "value", "phrase"),
@@ -110,51 +110,53 @@ class TestConditions:
             ("If-None-Match", ",".join(['"1"'] * 20), "If-None-Match"),
         ],
     )
-    def test_conditions_that_can_never_hold_are_400(self, lane: Frontend, name: str, value: str, phrase: str) -> None:
+    def test_conditions_that_can_never_hold_are_400(
+        self, frontend: Frontend, name: str, value: str, phrase: str
+    ) -> None:
         """Promise: a client that sends no entity tag of ours learns it, instead of being told 412 for ever."""
-        assert phrase in problem(lane.request("PUT", "/key/k", {name: value}, b"v"), 400, "bad_request")
-        assert lane.store.data == {}
+        assert phrase in problem(frontend.request("PUT", "/key/k", {name: value}, b"v"), 400, "bad_request")
+        assert frontend.store.data == {}
 
-    def test_a_condition_needs_the_commit(self, lane: Frontend) -> None:
+    def test_a_condition_needs_the_commit(self, frontend: Frontend) -> None:
         for headers in ({"If-Match": "*"}, {"Idempotency-Key": "a"}):
-            reply = lane.request("PUT", "/key/k?ack=queued", headers, b"v")
+            reply = frontend.request("PUT", "/key/k?ack=queued", headers, b"v")
             assert "ack=queued" in problem(reply, 400, "bad_request")
 
-    def test_conditions_keep_ttl(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/k?ttl_ms=1000", {"If-None-Match": "*"}, b"v")
-        assert lane.store.data == {b"k": (b"v", 1, 1001, 0)}
+    def test_conditions_keep_ttl(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/k?ttl_ms=1000", {"If-None-Match": "*"}, b"v")
+        assert frontend.store.data == {b"k": (b"v", 1, 1001, 0)}
 
-    def test_the_state_machine_compares_not_the_api(self, lane: Frontend) -> None:
+    def test_the_state_machine_compares_not_the_api(self, frontend: Frontend) -> None:
         """Promise: the condition is decided where the write is ordered. Catches: a read in the api that compares and
         then writes, between which anybody may write too.
         """
-        lane.request("PUT", "/key/k", body=b"v")
-        lane.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
-        lane.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
-        post(lane, "/batch", {"operations": [{"put": "k", "value": "x", "if_revision": 2}]})
-        assert (lane.store.reads, lane.store.linearizable_reads) == (0, 0)
+        frontend.request("PUT", "/key/k", body=b"v")
+        frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
+        frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
+        post(frontend, "/batch", {"operations": [{"put": "k", "value": "x", "if_revision": 2}]})
+        assert (frontend.store.reads, frontend.store.linearizable_reads) == (0, 0)
 
 
 class TestTimeToLive:
-    def test_ttl_and_lease_of_plain_writes(self, lane: Frontend) -> None:
+    def test_ttl_and_lease_of_plain_writes(self, frontend: Frontend) -> None:
         """Promise: ttl_ms counts in log time from the write; a lease binds; a put without them frees the key."""
-        lease = post(lane, "/lease", {"ttl_ms": 5000}).json["lease"]
-        lane.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
-        lane.request("PUT", f"/key/b?lease={lease}", body=b"v")
-        post(lane, "/key?ttl_ms=50", {"c": "1", "d": "2"})
-        held = {key: versioned[2:] for key, versioned in lane.store.data.items()}
+        lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
+        frontend.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
+        frontend.request("PUT", f"/key/b?lease={lease}", body=b"v")
+        post(frontend, "/key?ttl_ms=50", {"c": "1", "d": "2"})
+        held = {key: versioned[2:] for key, versioned in frontend.store.data.items()}
         assert held == {b"a": (1001, 0), b"b": (0, int(lease, 16)), b"c": (51, 0), b"d": (51, 0)}
-        lane.request("PUT", "/key/a", body=b"v")
-        assert len(lane.store.data[b"a"]) == 2
+        frontend.request("PUT", "/key/a", body=b"v")
+        assert len(frontend.store.data[b"a"]) == 2
 
-    def test_what_is_due_goes_before_the_next_write(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
-        lane.store.clock_ms = 1000
-        lane.request("PUT", "/key/b", body=b"v")
-        assert set(lane.store.data) == {b"a", b"b"}
-        lane.store.clock_ms = 1001
-        lane.request("PUT", "/key/b", body=b"v")
-        assert set(lane.store.data) == {b"b"}
+    def test_what_is_due_goes_before_the_next_write(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
+        frontend.store.clock_ms = 1000
+        frontend.request("PUT", "/key/b", body=b"v")
+        assert set(frontend.store.data) == {b"a", b"b"}
+        frontend.store.clock_ms = 1001
+        frontend.request("PUT", "/key/b", body=b"v")
+        assert set(frontend.store.data) == {b"b"}
 
     @pytest.mark.parametrize(
         ("method", "target", "status", "code", "phrase"),
@@ -174,21 +176,21 @@ class TestTimeToLive:
             ("DELETE", "/key/k?ttl_ms=1", 400, "bad_request", 'the parameter "ttl_ms" is unknown'),
         ],
     )
-    def test_refusals(self, lane: Frontend, method: str, target: str, status: int, code: str, phrase: str) -> None:
+    def test_refusals(self, frontend: Frontend, method: str, target: str, status: int, code: str, phrase: str) -> None:
         body = b"v" if method == "PUT" else b""
-        assert phrase in problem(lane.request(method, target, body=body), status, code)
-        assert lane.store.data == {}
+        assert phrase in problem(frontend.request(method, target, body=body), status, code)
+        assert frontend.store.data == {}
 
-    def test_limits(self, lane: Frontend) -> None:
-        assert lane.request("PUT", f"/key/k?ttl_ms={limits.TTL_MS_MAX}", body=b"v").status == 200
+    def test_limits(self, frontend: Frontend) -> None:
+        assert frontend.request("PUT", f"/key/k?ttl_ms={limits.TTL_MS_MAX}", body=b"v").status == 200
 
 
 class TestTransactions:
-    def test_then_or_else_as_one_revision(self, lane: Frontend) -> None:
+    def test_then_or_else_as_one_revision(self, frontend: Frontend) -> None:
         """Promise: one step over many keys; each operation sees those before it; one result for each."""
-        lane.request("PUT", "/key/cash", body=b"100")
+        frontend.request("PUT", "/key/cash", body=b"100")
         done = transact(
-            lane,
+            frontend,
             compare=[{"key": "cash", "revision": 1}, {"key": "order/1", "exists": False}],
             then=[
                 {"put": "order/1", "value": "open"},
@@ -212,14 +214,17 @@ class TestTransactions:
             ],
         }
         refused = transact(
-            lane, compare=[{"key": "cash", "exists": True}], then=[{"delete": "order/1"}], **{"else": [{"get": "cash"}]}
+            frontend,
+            compare=[{"key": "cash", "exists": True}],
+            then=[{"delete": "order/1"}],
+            **{"else": [{"get": "cash"}]},
         )
         assert refused == {
             "revision": 2,
             "succeeded": False,
             "results": [{"key": "cash", "value": None, "revision": 0}],
         }
-        assert lane.store.data == {b"order/1": (b"open", 2)}
+        assert frontend.store.data == {b"order/1": (b"open", 2)}
 
     @pytest.mark.parametrize(
         ("compare", "holds"),
@@ -237,30 +242,30 @@ class TestTransactions:
             ({"exists": False, "relation": "="}, False),
         ],
     )
-    def test_comparisons(self, lane: Frontend, compare: dict[str, Any], holds: bool) -> None:
-        lane.request("PUT", "/key/k", body=b"5")
-        assert transact(lane, compare=[{"key": "k", **compare}], then=[{"get": "k"}])["succeeded"] is holds
+    def test_comparisons(self, frontend: Frontend, compare: dict[str, Any], holds: bool) -> None:
+        frontend.request("PUT", "/key/k", body=b"5")
+        assert transact(frontend, compare=[{"key": "k", **compare}], then=[{"get": "k"}])["succeeded"] is holds
 
-    def test_values_of_any_bytes(self, lane: Frontend) -> None:
+    def test_values_of_any_bytes(self, frontend: Frontend) -> None:
         """Promise: what is no text comes and goes in base64."""
         encoded = base64.b64encode(b"\x00\xff").decode()
-        done = transact(lane, then=[{"put": "k", "value_base64": encoded}, {"get": "k"}])
-        assert lane.store.data == {b"k": (b"\x00\xff", 1)}
+        done = transact(frontend, then=[{"put": "k", "value_base64": encoded}, {"get": "k"}])
+        assert frontend.store.data == {b"k": (b"\x00\xff", 1)}
         assert done["results"][1] == {"key": "k", "value_base64": encoded, "revision": 1}
 
-    def test_ttl_and_lease(self, lane: Frontend) -> None:
-        lease = post(lane, "/lease", {"ttl_ms": 5000}).json["lease"]
-        transact(lane, then=[{"put": "a", "value": "", "ttl_ms": 10}, {"put": "b", "value": "", "lease": lease}])
-        assert lane.store.data == {b"a": (b"", 1, 11, 0), b"b": (b"", 1, 0, int(lease, 16))}
+    def test_ttl_and_lease(self, frontend: Frontend) -> None:
+        lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
+        transact(frontend, then=[{"put": "a", "value": "", "ttl_ms": 10}, {"put": "b", "value": "", "lease": lease}])
+        assert frontend.store.data == {b"a": (b"", 1, 11, 0), b"b": (b"", 1, 0, int(lease, 16))}
 
-    def test_a_failing_operation_fails_the_whole(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/n", body=b"5")
-        reply = post(lane, "/txn", {"then": [{"put": "a", "value": "1"}, {"increment": "n", "by": -6, "min": 0}]})
+    def test_a_failing_operation_fails_the_whole(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/n", body=b"5")
+        reply = post(frontend, "/txn", {"then": [{"put": "a", "value": "1"}, {"increment": "n", "by": -6, "min": 0}]})
         problem(reply, 409, "out_of_range")
         assert reply.headers["vaultdb-revision"] == "1"
-        reply = post(lane, "/txn", {"then": [{"put": "a", "value": "x"}, {"increment": "a"}]})
+        reply = post(frontend, "/txn", {"then": [{"put": "a", "value": "x"}, {"increment": "a"}]})
         problem(reply, 409, "not_a_number")
-        assert lane.store.data == {b"n": (b"5", 1)}
+        assert frontend.store.data == {b"n": (b"5", 1)}
 
     @pytest.mark.parametrize(
         ("document", "code", "sentence", "about"),
@@ -292,15 +297,15 @@ class TestTransactions:
         ],
     )
     def test_the_failure_names_the_operation(
-        self, lane: Frontend, document: Any, code: str, sentence: str, about: dict[str, Any]
+        self, frontend: Frontend, document: Any, code: str, sentence: str, about: dict[str, Any]
     ) -> None:
         """Promise: a position limit is told from missing cash, by people and by programs. A retry is told the code."""
-        post(lane, "/key", {"cash": "40", "position": "200", "name": "ten"})
+        post(frontend, "/key", {"cash": "40", "position": "200", "name": "ten"})
         named = {"Idempotency-Key": "order-1"}
-        reply = post(lane, "/txn", document, named)
+        reply = post(frontend, "/txn", document, named)
         assert problem(reply, 404 if code == "lease_not_found" else 409, code) == sentence
         assert {name: reply.json.get(name) for name in about} == about
-        again = post(lane, "/txn", document, named)
+        again = post(frontend, "/txn", document, named)
         problem(again, reply.status, code)
         assert again.headers["idempotent-replayed"] == "true"
 
@@ -342,11 +347,11 @@ class TestTransactions:
             ([], ["the body is an array; it must be a JSON object"]),
         ],
     )
-    def test_refusals_name_field_and_position(self, lane: Frontend, document: Any, phrases: list[str]) -> None:
+    def test_refusals_name_field_and_position(self, frontend: Frontend, document: Any, phrases: list[str]) -> None:
         """Promise: whoever reads the sentence knows which field of which element is wrong."""
-        detail = problem(post(lane, "/txn", document), 400, "bad_request")
+        detail = problem(post(frontend, "/txn", document), 400, "bad_request")
         assert all(phrase in detail for phrase in phrases), detail
-        assert lane.store.applied == 0
+        assert frontend.store.applied == 0
 
     @pytest.mark.parametrize(
         ("body", "phrase"),
@@ -368,53 +373,57 @@ class TestTransactions:
             (b'{"then": [{"put": {}}]}', 'then[0]: the field "put" is an object'),
         ],
     )
-    def test_what_is_no_json(self, lane: Frontend, body: bytes, phrase: str) -> None:
-        assert phrase in problem(lane.request("POST", "/txn", body=body), 400, "bad_request")
+    def test_what_is_no_json(self, frontend: Frontend, body: bytes, phrase: str) -> None:
+        assert phrase in problem(frontend.request("POST", "/txn", body=body), 400, "bad_request")
 
-    def test_limits(self, lane: Frontend) -> None:
+    def test_limits(self, frontend: Frontend) -> None:
         operations = [{"get": "k"}] * limits.COMMAND_OPERATIONS_MAX
-        assert len(transact(lane, then=operations)["results"]) == limits.COMMAND_OPERATIONS_MAX
-        problem(post(lane, "/txn", {"then": [*operations, {"get": "k"}]}), 413, "too_large")
-        problem(post(lane, "/txn", {"then": operations[1:], "else": operations[:2]}), 413, "too_large")
+        assert len(transact(frontend, then=operations)["results"]) == limits.COMMAND_OPERATIONS_MAX
+        problem(post(frontend, "/txn", {"then": [*operations, {"get": "k"}]}), 413, "too_large")
+        problem(post(frontend, "/txn", {"then": operations[1:], "else": operations[:2]}), 413, "too_large")
         value = "x" * (limits.VALUE_BYTES_MAX + 1)
-        assert "then[0]: " in problem(post(lane, "/txn", {"then": [{"put": "k", "value": value}]}), 413, "too_large")
+        assert "then[0]: " in problem(
+            post(frontend, "/txn", {"then": [{"put": "k", "value": value}]}), 413, "too_large"
+        )
         large = [{"put": f"k{i}", "value": "x" * 1_000_000} for i in range(5)]
-        problem(post(lane, "/txn", {"then": large}), 413, "too_large")
-        transact(lane, then=large[:4])
+        problem(post(frontend, "/txn", {"then": large}), 413, "too_large")
+        transact(frontend, then=large[:4])
         gets = [{"get": f"k{i % 4}"} for i in range(5)]
-        problem(post(lane, "/txn", {"then": gets}), 413, "answer_too_large")
+        problem(post(frontend, "/txn", {"then": gets}), 413, "answer_too_large")
 
 
 class TestIncrement:
-    def test_it_counts(self, lane: Frontend) -> None:
+    def test_it_counts(self, frontend: Frontend) -> None:
         """Promise: by one without a body; the answer holds the new value and its revision."""
-        reply = post(lane, "/key/n/increment")
+        reply = post(frontend, "/key/n/increment")
         assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"revision": 1, "value": 1}, '"1"')
-        assert post(lane, "/key/n/increment", {"by": -5}).json == {"revision": 2, "value": -4}
-        assert post(lane, "/key/n/increment", {}).json["value"] == -3
-        assert lane.store.data == {b"n": (b"-3", 3)}
+        assert post(frontend, "/key/n/increment", {"by": -5}).json == {"revision": 2, "value": -4}
+        assert post(frontend, "/key/n/increment", {}).json["value"] == -3
+        assert frontend.store.data == {b"n": (b"-3", 3)}
 
-    def test_bounds_and_non_numbers_are_409(self, lane: Frontend) -> None:
-        problem(post(lane, "/key/n/increment", {"by": 5, "max": 4}), 409, "out_of_range")
-        reply = post(lane, "/key/n/increment", {"by": -1, "min": 0})
+    def test_bounds_and_non_numbers_are_409(self, frontend: Frontend) -> None:
+        problem(post(frontend, "/key/n/increment", {"by": 5, "max": 4}), 409, "out_of_range")
+        reply = post(frontend, "/key/n/increment", {"by": -1, "min": 0})
         assert problem(reply, 409, "out_of_range") == '"n" would be -1 (0 - 1), which is below the min of 0'
         assert (reply.json["key"], reply.json["min"]) == ("n", 0)
-        post(lane, "/key/n/increment", {"by": 2**63 - 1})
-        reply = post(lane, "/key/n/increment")
+        post(frontend, "/key/n/increment", {"by": 2**63 - 1})
+        reply = post(frontend, "/key/n/increment")
         problem(reply, 409, "out_of_range")
         assert reply.headers["vaultdb-revision"] == "1"
-        lane.request("PUT", "/key/t", body=b"ten")
-        problem(post(lane, "/key/t/increment"), 409, "not_a_number")
+        frontend.request("PUT", "/key/t", body=b"ten")
+        problem(post(frontend, "/key/t/increment"), 409, "not_a_number")
 
     @pytest.mark.parametrize(("path", "key"), [("a/b", b"a/b"), ("increment", b"increment"), ("a%2F", b"a/")])
-    def test_the_key_is_what_stands_before_the_end(self, lane: Frontend, path: str, key: bytes) -> None:
-        assert post(lane, f"/key/{path}/increment").status == 200
-        assert set(lane.store.data) == {key}
+    def test_the_key_is_what_stands_before_the_end(self, frontend: Frontend, path: str, key: bytes) -> None:
+        assert post(frontend, f"/key/{path}/increment").status == 200
+        assert set(frontend.store.data) == {key}
 
-    def test_other_methods_mean_a_key_of_that_name(self, lane: Frontend) -> None:
-        lane.request("PUT", "/key/a/increment", body=b"v")
-        assert lane.request("GET", "/key/a/increment").json == {"a/increment": "v"}
-        assert lane.request("OPTIONS", "/key/a/increment").headers["allow"] == "DELETE, GET, HEAD, OPTIONS, POST, PUT"
+    def test_other_methods_mean_a_key_of_that_name(self, frontend: Frontend) -> None:
+        frontend.request("PUT", "/key/a/increment", body=b"v")
+        assert frontend.request("GET", "/key/a/increment").json == {"a/increment": "v"}
+        assert (
+            frontend.request("OPTIONS", "/key/a/increment").headers["allow"] == "DELETE, GET, HEAD, OPTIONS, POST, PUT"
+        )
 
     @pytest.mark.parametrize(
         ("target", "body", "status", "phrase"),
@@ -429,15 +438,15 @@ class TestIncrement:
             ("/key/n/increment", b" " * (limits.SMALL_BODY_BYTES_MAX + 1), 413, str(limits.SMALL_BODY_BYTES_MAX)),
         ],
     )
-    def test_refusals(self, lane: Frontend, target: str, body: bytes, status: int, phrase: str) -> None:
+    def test_refusals(self, frontend: Frontend, target: str, body: bytes, status: int, phrase: str) -> None:
         code = "too_large" if status == 413 else "bad_request"
-        assert phrase in problem(lane.request("POST", target, body=body), status, code)
-        assert lane.store.applied == 0
+        assert phrase in problem(frontend.request("POST", target, body=body), status, code)
+        assert frontend.store.applied == 0
 
 
 class TestRanges:
-    def fill(self, lane: Frontend) -> None:
-        post(lane, "/key", dict.fromkeys(("a", "b/1", "b/2", "b0", "c", "\u00e9"), ""))
+    def fill(self, frontend: Frontend) -> None:
+        post(frontend, "/key", dict.fromkeys(("a", "b/1", "b/2", "b0", "c", "\u00e9"), ""))
 
     @pytest.mark.parametrize(
         ("query", "left"),
@@ -452,22 +461,22 @@ class TestRanges:
             ("prefix=%C3%A9", ["a", "b/1", "b/2", "b0", "c"]),
         ],
     )
-    def test_a_range_goes_as_one_revision(self, lane: Frontend, query: str, left: list[str]) -> None:
-        self.fill(lane)
-        reply = lane.request("DELETE", f"/keys?{query}")
+    def test_a_range_goes_as_one_revision(self, frontend: Frontend, query: str, left: list[str]) -> None:
+        self.fill(frontend)
+        reply = frontend.request("DELETE", f"/keys?{query}")
         if query in ("start=&end=", "prefix=%C3"):
             problem(reply, 400, "bad_request")
             return
-        assert {key.decode() for key in lane.store.data} == set(left)
+        assert {key.decode() for key in frontend.store.data} == set(left)
         assert reply.json == {"revision": 2, "deleted": 6 - len(left), "more": False}
 
-    def test_limit_and_more(self, lane: Frontend) -> None:
+    def test_limit_and_more(self, frontend: Frontend) -> None:
         """Promise: a large range goes in steps, in key order, and the answer says whether more is there."""
-        self.fill(lane)
-        assert lane.request("DELETE", "/keys?prefix=&limit=2").json == {"revision": 2, "deleted": 2, "more": True}
-        assert lane.request("DELETE", "/keys?prefix=b&limit=2").json == {"revision": 3, "deleted": 2, "more": False}
-        assert lane.request("DELETE", "/keys?prefix=x").json == {"revision": 3, "deleted": 0, "more": False}
-        assert set(lane.store.data) == {b"c", "\u00e9".encode()}
+        self.fill(frontend)
+        assert frontend.request("DELETE", "/keys?prefix=&limit=2").json == {"revision": 2, "deleted": 2, "more": True}
+        assert frontend.request("DELETE", "/keys?prefix=b&limit=2").json == {"revision": 3, "deleted": 2, "more": False}
+        assert frontend.request("DELETE", "/keys?prefix=x").json == {"revision": 3, "deleted": 0, "more": False}
+        assert set(frontend.store.data) == {b"c", "\u00e9".encode()}
 
     @pytest.mark.parametrize(
         ("query", "phrase"),
@@ -483,17 +492,17 @@ class TestRanges:
             ("prefix=a&cursor=x", 'the parameter "cursor" is unknown'),
         ],
     )
-    def test_refusals(self, lane: Frontend, query: str, phrase: str) -> None:
+    def test_refusals(self, frontend: Frontend, query: str, phrase: str) -> None:
         """Promise: no typing error deletes everything."""
-        self.fill(lane)
-        assert phrase in problem(lane.request("DELETE", f"/keys?{query}"), 400, "bad_request")
-        assert len(lane.store.data) == 6
+        self.fill(frontend)
+        assert phrase in problem(frontend.request("DELETE", f"/keys?{query}"), 400, "bad_request")
+        assert len(frontend.store.data) == 6
 
 
 class TestBatches:
-    def test_each_operation_has_its_own_result(self, lane: Frontend) -> None:
+    def test_each_operation_has_its_own_result(self, frontend: Frontend) -> None:
         """Promise: independent operations, each with its own revision and outcome. Catches: one revision for all."""
-        lane.request("PUT", "/key/bytes", body=b"\xff")
+        frontend.request("PUT", "/key/bytes", body=b"\xff")
         operations = [
             {"put": "a", "value": "1"},
             {"put": "b", "value": "2", "ttl_ms": 1000},
@@ -508,7 +517,7 @@ class TestBatches:
             {"get": "bytes"},
             {"get": "bytes", "if_revision": 9},
         ]
-        results = post(lane, "/batch", {"operations": operations}).json["results"]
+        results = post(frontend, "/batch", {"operations": operations}).json["results"]
         details = [result.pop("detail", None) for result in results]
 
         def at(place: int, key: str) -> dict[str, str]:
@@ -538,10 +547,10 @@ class TestBatches:
             (Busy("full"), 429, "rejected"),
         ],
     )
-    def test_failures_are_results(self, fake_lane: Frontend, failure: Exception, status: int, outcome: str) -> None:
+    def test_failures_are_results(self, fake_frontend: Frontend, failure: Exception, status: int, outcome: str) -> None:
         """Promise: the batch is 200; a write that may have happened says so in its result."""
-        fake_lane.store.failure = failure  # type: ignore[assignment]
-        reply = post(fake_lane, "/batch", {"operations": [{"put": "a", "value": "1"}, {"get": "a"}]})
+        fake_frontend.store.failure = failure  # type: ignore[assignment]
+        reply = post(fake_frontend, "/batch", {"operations": [{"put": "a", "value": "1"}, {"get": "a"}]})
         assert reply.status == 200
         told = [(result["status"], result["outcome"], result["detail"]) for result in reply.json["results"]]
         assert told == [(status, outcome, str(failure))] * 2
@@ -559,40 +568,40 @@ class TestBatches:
             ({"operations": [{"put": "a", "value": ""}, {"delete": "a", "value": ""}]}, "operations[1]: "),
         ],
     )
-    def test_a_malformed_batch_does_nothing(self, lane: Frontend, document: Any, phrase: str) -> None:
-        assert phrase in problem(post(lane, "/batch", document), 400, "bad_request")
-        assert lane.store.applied == 0
+    def test_a_malformed_batch_does_nothing(self, frontend: Frontend, document: Any, phrase: str) -> None:
+        assert phrase in problem(post(frontend, "/batch", document), 400, "bad_request")
+        assert frontend.store.applied == 0
 
-    def test_limits(self, lane: Frontend) -> None:
+    def test_limits(self, frontend: Frontend) -> None:
         operations = [{"increment": "n"}] * limits.BATCH_OPERATIONS_MAX
-        results = post(lane, "/batch", {"operations": operations}).json["results"]
+        results = post(frontend, "/batch", {"operations": operations}).json["results"]
         assert [result["value"] for result in results] == list(range(1, limits.BATCH_OPERATIONS_MAX + 1))
         assert "operations" in problem(
-            post(lane, "/batch", {"operations": [*operations, {"get": "n"}]}), 413, "too_large"
+            post(frontend, "/batch", {"operations": [*operations, {"get": "n"}]}), 413, "too_large"
         )
 
-    def test_the_answer_is_bounded(self, lane: Frontend) -> None:
+    def test_the_answer_is_bounded(self, frontend: Frontend) -> None:
         """Promise: gets beyond BATCH_ANSWER_BYTES_MAX are told so, and the others answered."""
-        lane.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
+        frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
         operations = [{"get": "k"}] * 9 + [{"put": "other", "value": ""}]
-        results = post(lane, "/batch", {"operations": operations}).json["results"]
+        results = post(frontend, "/batch", {"operations": operations}).json["results"]
         assert [result["status"] for result in results] == [200] * 7 + [413] * 2 + [200]
 
-    def test_a_write_is_told_as_done_when_gets_have_used_up_the_answer(self, lane: Frontend) -> None:
+    def test_a_write_is_told_as_done_when_gets_have_used_up_the_answer(self, frontend: Frontend) -> None:
         """Promise: what is committed is not told as rejected. Planted bug: the room of the gets' values charged for
         results of writes too; put and increment are done, and told as 413.
         """
         rest = limits.BATCH_ANSWER_BYTES_MAX - 7 * (limits.VALUE_BYTES_MAX + 256) - 256 - 100
-        lane.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
-        lane.request("PUT", "/key/rest", body=b"x" * rest)
+        frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
+        frontend.request("PUT", "/key/rest", body=b"x" * rest)
         operations = [{"get": "k"}] * 7 + [{"get": "rest"}, {"put": "a", "value": "1"}, {"increment": "n", "by": 5}]
-        results = post(lane, "/batch", {"operations": operations}, {"Idempotency-Key": "b"}).json["results"]
+        results = post(frontend, "/batch", {"operations": operations}, {"Idempotency-Key": "b"}).json["results"]
         assert [result["status"] for result in results] == [200] * 10
-        assert (lane.store.data[b"a"][0], lane.store.data[b"n"][0]) == (b"1", b"5")
+        assert (frontend.store.data[b"a"][0], frontend.store.data[b"n"][0]) == (b"1", b"5")
 
 
-def opened(lane: Frontend, ttl_ms: int = 10_000) -> str:
-    reply = post(lane, "/session", {"ttl_ms": ttl_ms})
+def opened(frontend: Frontend, ttl_ms: int = 10_000) -> str:
+    reply = post(frontend, "/session", {"ttl_ms": ttl_ms})
     assert reply.status == 201
     session: str = reply.json["session"]
     return session
@@ -616,44 +625,44 @@ class TestExactlyOnce:
     @pytest.mark.parametrize("name", ["Idempotency-Key", "Vaultdb-Session"])
     @pytest.mark.parametrize(("method", "target", "headers", "body"), REQUESTS)
     def test_a_retry_gets_the_first_answer(
-        self, lane: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
+        self, frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
     ) -> None:
         """Promise: the same answer as the first time and nothing done again, and the header says so."""
-        lane.request("PUT", "/key/k", body=b"before")
-        value = "order-1" if name == "Idempotency-Key" else f"{opened(lane)}; seq=1; lowest=1"
+        frontend.request("PUT", "/key/k", body=b"before")
+        value = "order-1" if name == "Idempotency-Key" else f"{opened(frontend)}; seq=1; lowest=1"
         named = {**headers, name: value}
-        first = lane.request(method, target, named, body)
+        first = frontend.request(method, target, named, body)
         assert first.status in (200, 201), first
         assert "idempotent-replayed" not in first.headers
-        lane.request("PUT", "/key/other", body=b"meanwhile")
-        revision, data = lane.store.revision, dict(lane.store.data)
-        again = lane.request(method, target, named, body)
-        assert (lane.store.revision, lane.store.data) == (revision, data)
+        frontend.request("PUT", "/key/other", body=b"meanwhile")
+        revision, data = frontend.store.revision, dict(frontend.store.data)
+        again = frontend.request(method, target, named, body)
+        assert (frontend.store.revision, frontend.store.data) == (revision, data)
         if target == "/batch":
             assert again.json["results"] == [{**first.json["results"][0], "replayed": True}]
         else:
             assert again.headers.pop("idempotent-replayed") == "true"
             assert (again.status, again.stable_headers, again.body) == (first.status, first.stable_headers, first.body)
 
-    def test_a_refusal_is_replayed_too(self, lane: Frontend) -> None:
+    def test_a_refusal_is_replayed_too(self, frontend: Frontend) -> None:
         """Promise: a compare-and-set that failed the first time fails the second, even if it would succeed now."""
-        lane.request("PUT", "/key/k", body=b"1")
+        frontend.request("PUT", "/key/k", body=b"1")
         named = {"If-Match": '"2"', "Idempotency-Key": "cas"}
-        problem(lane.request("PUT", "/key/k", named, b"2"), 412, "precondition_failed")
-        lane.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
-        again = lane.request("PUT", "/key/k", named, b"2")
+        problem(frontend.request("PUT", "/key/k", named, b"2"), 412, "precondition_failed")
+        frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
+        again = frontend.request("PUT", "/key/k", named, b"2")
         problem(again, 412, "precondition_failed")
         assert (again.headers["etag"], again.headers["idempotent-replayed"]) == ('"1"', "true")
         named = {"Idempotency-Key": "n"}
-        problem(post(lane, "/key/n/increment", {"min": 5}, named), 409, "out_of_range")
-        again = post(lane, "/key/n/increment", {"min": 5}, named)
+        problem(post(frontend, "/key/n/increment", {"min": 5}, named), 409, "out_of_range")
+        again = post(frontend, "/key/n/increment", {"min": 5}, named)
         problem(again, 409, "out_of_range")
         assert again.headers["idempotent-replayed"] == "true"
 
-    def test_a_failed_condition_over_a_large_value_is_412(self, lane: Frontend) -> None:
+    def test_a_failed_condition_over_a_large_value_is_412(self, frontend: Frontend) -> None:
         """Promise: the size of the value that stands in the way is no matter. Catches: an answer that holds it."""
-        lane.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
-        reply = lane.request("PUT", "/key/k", {"If-None-Match": "*", "Idempotency-Key": "a"}, b"")
+        frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
+        reply = frontend.request("PUT", "/key/k", {"If-None-Match": "*", "Idempotency-Key": "a"}, b"")
         problem(reply, 412, "precondition_failed")
         assert reply.headers["etag"] == '"1"'
 
@@ -669,46 +678,46 @@ class TestExactlyOnce:
         ],
     )
     def test_the_same_name_for_another_write_is_422(
-        self, lane: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
+        self, frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
     ) -> None:
         """Promise: a name belongs to one command, value, conditions and ttl included. Catches: a fingerprint that
         leaves the value out.
         """
-        value = "order-1" if name == "Idempotency-Key" else f"{opened(lane)}; seq=1; lowest=1"
-        lane.request("PUT", "/key/k", {name: value}, b"v")
-        before = dict(lane.store.data)
-        problem(lane.request(method, target, {**headers, name: value}, body), 422, "idempotency_mismatch")
-        assert lane.store.data == before
+        value = "order-1" if name == "Idempotency-Key" else f"{opened(frontend)}; seq=1; lowest=1"
+        frontend.request("PUT", "/key/k", {name: value}, b"v")
+        before = dict(frontend.store.data)
+        problem(frontend.request(method, target, {**headers, name: value}, body), 422, "idempotency_mismatch")
+        assert frontend.store.data == before
 
-    def test_names_drawn_for_a_retry_are_the_same(self, lane: Frontend) -> None:
+    def test_names_drawn_for_a_retry_are_the_same(self, frontend: Frontend) -> None:
         """Promise: POST /lease with another ttl under the same key is 422; without a key every lease is another."""
         named = {"Idempotency-Key": "lease-1"}
-        lease = post(lane, "/lease", {"ttl_ms": 5000}, named).json["lease"]
-        assert post(lane, "/lease", {"ttl_ms": 5000}, named).json["lease"] == lease
-        problem(post(lane, "/lease", {"ttl_ms": 6000}, named), 422, "idempotency_mismatch")
-        others = {post(lane, "/lease", {"ttl_ms": 5000}).json["lease"] for _ in range(5)}
+        lease = post(frontend, "/lease", {"ttl_ms": 5000}, named).json["lease"]
+        assert post(frontend, "/lease", {"ttl_ms": 5000}, named).json["lease"] == lease
+        problem(post(frontend, "/lease", {"ttl_ms": 6000}, named), 422, "idempotency_mismatch")
+        others = {post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"] for _ in range(5)}
         assert len(others | {lease}) == 6
 
-    def test_a_batch_names_its_operations(self, lane: Frontend) -> None:
+    def test_a_batch_names_its_operations(self, frontend: Frontend) -> None:
         """Promise: each operation of a batch is done once, under the key and its position, or seq and position."""
         operations = [{"increment": "n"}, {"get": "n"}, {"increment": "n"}]
-        for named in ({"Idempotency-Key": "b"}, {"Vaultdb-Session": f"{opened(lane)}; seq=5; lowest=5"}):
-            before = len(lane.store.data) and int(lane.store.data[b"n"][0])
+        for named in ({"Idempotency-Key": "b"}, {"Vaultdb-Session": f"{opened(frontend)}; seq=5; lowest=5"}):
+            before = len(frontend.store.data) and int(frontend.store.data[b"n"][0])
             for _ in range(2):
-                results = post(lane, "/batch", {"operations": operations}, named).json["results"]
+                results = post(frontend, "/batch", {"operations": operations}, named).json["results"]
                 assert [results[0]["value"], results[2]["value"]] == [before + 1, before + 2]
             assert "replayed" in results[0]
         changed = [{"increment": "n", "by": 2}, *operations[1:]]
-        results = post(lane, "/batch", {"operations": changed}, {"Idempotency-Key": "b"}).json["results"]
+        results = post(frontend, "/batch", {"operations": changed}, {"Idempotency-Key": "b"}).json["results"]
         assert [result["status"] for result in results] == [422, 200, 200]
 
-    def test_no_other_request_has_the_name_of_a_batch_s_operation(self, lane: Frontend) -> None:
+    def test_no_other_request_has_the_name_of_a_batch_s_operation(self, frontend: Frontend) -> None:
         """Promise: a write under a name of its own is done. Planted bug: an operation named by the key, a slash and its
         position: a client whose keys look like that is told an old answer, and its write never happens.
         """
         batch = {"operations": [{"get": "n"}, {"increment": "n"}]}
-        assert post(lane, "/batch", batch, {"Idempotency-Key": "o"}).json["results"][1]["value"] == 1
-        reply = post(lane, "/key/n/increment", None, {"Idempotency-Key": "o/1"})
+        assert post(frontend, "/batch", batch, {"Idempotency-Key": "o"}).json["results"][1]["value"] == 1
+        reply = post(frontend, "/key/n/increment", None, {"Idempotency-Key": "o/1"})
         assert reply.json["value"] == 2
         assert "idempotent-replayed" not in reply.headers
 
@@ -734,19 +743,19 @@ class TestExactlyOnce:
             ({"Vaultdb-Session": "ab; seq=9999999999999999999; lowest=1"}, "seq"),
         ],
     )
-    def test_malformed_names_are_400(self, lane: Frontend, headers: dict[str, str], phrase: str) -> None:
-        if not all(value.isascii() for value in headers.values()) and not isinstance(lane, FlaskFrontend):
+    def test_malformed_names_are_400(self, frontend: Frontend, headers: dict[str, str], phrase: str) -> None:
+        if not all(value.isascii() for value in headers.values()) and not isinstance(frontend, FlaskFrontend):
             headers = {name: value.encode().decode("latin-1") for name, value in headers.items()}
         for method, target in (("PUT", "/key/k"), ("POST", "/batch"), ("POST", "/txn")):
             body = {"PUT": b"v", "POST": b'{"operations": [{"delete": "a"}]}'}[method]
-            assert phrase in problem(lane.request(method, target, headers, body), 400, "bad_request")
-        assert lane.store.applied == 0
+            assert phrase in problem(frontend.request(method, target, headers, body), 400, "bad_request")
+        assert frontend.store.applied == 0
 
-    def test_the_longest_key(self, lane: Frontend) -> None:
-        assert lane.request("PUT", "/key/k", {"Idempotency-Key": "k" * 255}, b"v").status == 200
-        reply = post(lane, "/batch", {"operations": [{"delete": "a"}]}, {"Idempotency-Key": "k" * 254})
+    def test_the_longest_key(self, frontend: Frontend) -> None:
+        assert frontend.request("PUT", "/key/k", {"Idempotency-Key": "k" * 255}, b"v").status == 200
+        reply = post(frontend, "/batch", {"operations": [{"delete": "a"}]}, {"Idempotency-Key": "k" * 254})
         assert "254 characters; the limit for this write is 253" in problem(reply, 400, "bad_request")
-        assert post(lane, "/batch", {"operations": [{"delete": "a"}]}, {"Idempotency-Key": "k" * 253}).status == 200
+        assert post(frontend, "/batch", {"operations": [{"delete": "a"}]}, {"Idempotency-Key": "k" * 253}).status == 200
 
     @pytest.mark.system
     @pytest.mark.parametrize("target", ["PUT /key/k", "POST /batch"])
@@ -759,74 +768,74 @@ class TestExactlyOnce:
         assert answer.startswith(b"HTTP/1.1 400 "), answer
         assert b"Idempotency-Key" in answer
 
-    def test_sessions_refuse_what_is_not_open(self, lane: Frontend) -> None:
+    def test_sessions_refuse_what_is_not_open(self, frontend: Frontend) -> None:
         """Promise: a number below lowest, or more than the window above it, and a session that is gone are refused."""
-        session = opened(lane)
+        session = opened(frontend)
         write = ("PUT", "/key/k")
-        assert lane.request(*write, {"Vaultdb-Session": f"{session}; seq=3; lowest=3"}, b"v").status == 200
+        assert frontend.request(*write, {"Vaultdb-Session": f"{session}; seq=3; lowest=3"}, b"v").status == 200
         problem(
-            lane.request(*write, {"Vaultdb-Session": f"{session}; seq=2; lowest=2"}, b"v"), 409, "sequence_not_open"
+            frontend.request(*write, {"Vaultdb-Session": f"{session}; seq=2; lowest=2"}, b"v"), 409, "sequence_not_open"
         )
         above = f"{session}; seq={3 + limits.SESSION_WINDOW}; lowest=3"
-        problem(lane.request(*write, {"Vaultdb-Session": above}, b"v"), 409, "sequence_not_open")
-        assert lane.request("DELETE", f"/session/{session}").status == 200
-        reply = lane.request(*write, {"Vaultdb-Session": f"{session}; seq=4; lowest=3"}, b"v")
+        problem(frontend.request(*write, {"Vaultdb-Session": above}, b"v"), 409, "sequence_not_open")
+        assert frontend.request("DELETE", f"/session/{session}").status == 200
+        reply = frontend.request(*write, {"Vaultdb-Session": f"{session}; seq=4; lowest=3"}, b"v")
         problem(reply, 410, "session_not_found")
 
 
 class TestTooMuchAtOnce:
-    def test_it_is_to_be_sent_again(self, lane: Frontend, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_it_is_to_be_sent_again(self, frontend: Frontend, monkeypatch: pytest.MonkeyPatch) -> None:
         """Promise: a write that came among others which do much is refused for now, like one that finds no leader; the
         retry under the same name is done. Catches: 400, or a stored answer.
         """
-        lane.request("PUT", "/key/k", body=b"v")
+        frontend.request("PUT", "/key/k", body=b"v")
         name = {"Idempotency-Key": "a"}
         with monkeypatch.context() as patch:
             patch.setattr(limits, "ENTRY_REMOVALS_MAX", 1)
-            reply = lane.request("DELETE", "/keys?prefix=k", name)
+            reply = frontend.request("DELETE", "/keys?prefix=k", name)
             assert "send it again" in problem(reply, 503, "too_much_at_once")
             assert (reply.headers["retry-after"], reply.headers["vaultdb-revision"]) == ("1", "1")
-        reply = lane.request("DELETE", "/keys?prefix=k", name)
+        reply = frontend.request("DELETE", "/keys?prefix=k", name)
         assert (reply.status, reply.json["deleted"]) == (200, 1)
         assert "idempotent-replayed" not in reply.headers
 
 
 class TestLeasesAndSessions:
-    def test_life_of_a_lease(self, lane: Frontend) -> None:
+    def test_life_of_a_lease(self, frontend: Frontend) -> None:
         """Promise: granted, kept alive, revoked with its keys; and gone by itself when nobody keeps it."""
-        reply = post(lane, "/lease", {"ttl_ms": 5000})
+        reply = post(frontend, "/lease", {"ttl_ms": 5000})
         lease = reply.json["lease"]
         assert (reply.status, reply.json) == (201, {"lease": lease, "ttl_ms": 5000, "revision": 0})
         assert reply.headers["location"] == f"/lease/{lease}"
-        post(lane, f"/key?lease={lease}", {"a": "", "b": ""})
-        assert post(lane, f"/lease/{lease}/keepalive").json == {"lease": lease, "ttl_ms": 5000, "revision": 1}
-        revoked = lane.request("DELETE", f"/lease/{lease}")
+        post(frontend, f"/key?lease={lease}", {"a": "", "b": ""})
+        assert post(frontend, f"/lease/{lease}/keepalive").json == {"lease": lease, "ttl_ms": 5000, "revision": 1}
+        revoked = frontend.request("DELETE", f"/lease/{lease}")
         assert (revoked.status, revoked.json) == (200, {"lease": lease, "deleted": 2, "revision": 2})
-        assert lane.store.data == {}
+        assert frontend.store.data == {}
         for method, target in (("POST", f"/lease/{lease}/keepalive"), ("DELETE", f"/lease/{lease}")):
-            problem(lane.request(method, target), 404, "lease_not_found")
+            problem(frontend.request(method, target), 404, "lease_not_found")
 
-    def test_a_lease_that_nobody_keeps_takes_its_keys_along(self, lane: Frontend) -> None:
-        lease = post(lane, "/lease", {"ttl_ms": 5000}).json["lease"]
-        lane.request("PUT", f"/key/a?lease={lease}", body=b"")
-        lane.store.clock_ms = 4000
-        post(lane, f"/lease/{lease}/keepalive")
-        lane.store.clock_ms = 8999
-        lane.request("DELETE", "/key/none")
-        assert set(lane.store.data) == {b"a"}
-        lane.store.clock_ms = 9001
-        lane.request("DELETE", "/key/none")
-        assert lane.store.data == {}
+    def test_a_lease_that_nobody_keeps_takes_its_keys_along(self, frontend: Frontend) -> None:
+        lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
+        frontend.request("PUT", f"/key/a?lease={lease}", body=b"")
+        frontend.store.clock_ms = 4000
+        post(frontend, f"/lease/{lease}/keepalive")
+        frontend.store.clock_ms = 8999
+        frontend.request("DELETE", "/key/none")
+        assert set(frontend.store.data) == {b"a"}
+        frontend.store.clock_ms = 9001
+        frontend.request("DELETE", "/key/none")
+        assert frontend.store.data == {}
 
-    def test_life_of_a_session(self, lane: Frontend) -> None:
-        reply = post(lane, "/session", {"ttl_ms": 10_000})
+    def test_life_of_a_session(self, frontend: Frontend) -> None:
+        reply = post(frontend, "/session", {"ttl_ms": 10_000})
         session = reply.json["session"]
         assert (reply.status, reply.json) == (201, {"session": session, "ttl_ms": 10_000, "revision": 0})
         assert (len(bytes.fromhex(session)), reply.headers["location"]) == (16, f"/session/{session}")
-        assert post(lane, f"/session/{session}/keepalive").json == {"session": session, "revision": 0}
-        assert lane.request("DELETE", f"/session/{session}").json == {"session": session, "revision": 0}
+        assert post(frontend, f"/session/{session}/keepalive").json == {"session": session, "revision": 0}
+        assert frontend.request("DELETE", f"/session/{session}").json == {"session": session, "revision": 0}
         for method, target in (("POST", f"/session/{session}/keepalive"), ("DELETE", f"/session/{session}")):
-            problem(lane.request(method, target), 410, "session_not_found")
+            problem(frontend.request(method, target), 410, "session_not_found")
 
     @pytest.mark.parametrize(
         ("method", "target", "body", "phrase"),
@@ -846,9 +855,9 @@ class TestLeasesAndSessions:
             ("DELETE", "/session/%C3%A9", b"", "hexadecimal"),
         ],
     )
-    def test_refusals(self, lane: Frontend, method: str, target: str, body: bytes, phrase: str) -> None:
-        assert phrase in problem(lane.request(method, target, body=body), 400, "bad_request")
-        assert lane.store.applied == 0
+    def test_refusals(self, frontend: Frontend, method: str, target: str, body: bytes, phrase: str) -> None:
+        assert phrase in problem(frontend.request(method, target, body=body), 400, "bad_request")
+        assert frontend.store.applied == 0
 
 
 class TestRoutes:
@@ -867,36 +876,36 @@ class TestRoutes:
             ("/key/k", "DELETE, GET, HEAD, OPTIONS, PUT"),
         ],
     )
-    def test_methods(self, lane: Frontend, target: str, allowed: str) -> None:
+    def test_methods(self, frontend: Frontend, target: str, allowed: str) -> None:
         """Promise: a wrong method is 405 with the right ones; OPTIONS tells them."""
         for method in {"PATCH", "HEAD", "GET", "DELETE", "POST", "PUT"} - set(allowed.split(", ")):
-            reply = lane.request(method, target)
+            reply = frontend.request(method, target)
             assert (reply.status, reply.headers["allow"]) == (405, allowed), method
-        reply = lane.request("OPTIONS", target)
+        reply = frontend.request("OPTIONS", target)
         assert (reply.status, reply.body, reply.stable_headers) == (204, b"", {"allow": allowed, "vaultdb-api": "1"})
 
     @pytest.mark.parametrize(
         "target", ["/txn/", "/lease/", "/lease/1/", "/lease/1/2", "/lease//keepalive", "/leases", "/session/a/b/c"]
     )
-    def test_other_paths_are_404(self, lane: Frontend, target: str) -> None:
+    def test_other_paths_are_404(self, frontend: Frontend, target: str) -> None:
         for method in ("POST", "DELETE"):
-            problem(lane.request(method, target), 404, "not_found")
+            problem(frontend.request(method, target), 404, "not_found")
 
-    def test_the_index_lists_every_route(self, fake_lane: Frontend) -> None:
+    def test_the_index_lists_every_route(self, fake_frontend: Frontend) -> None:
         """Promise: what the index page lists is what OPTIONS tells."""
-        listed = {route["path"]: route["methods"] for route in fake_lane.request("GET", "/").json["routes"]}
+        listed = {route["path"]: route["methods"] for route in fake_frontend.request("GET", "/").json["routes"]}
         assert listed == {route.path: route.methods.split(", ") for route in ROUTES}
         for path, methods in listed.items():
             target = path.replace("<key>", "k").replace("<id>", "1")
-            assert fake_lane.request("OPTIONS", target).headers["allow"] == ", ".join(methods), path
+            assert fake_frontend.request("OPTIONS", target).headers["allow"] == ", ".join(methods), path
 
-    def test_pages_of_other_sites_cannot_write(self, lane: Frontend) -> None:
+    def test_pages_of_other_sites_cannot_write(self, frontend: Frontend) -> None:
         for method, target, _, body in TestExactlyOnce.REQUESTS:
-            reply = lane.request(method, target, {"Origin": "http://elsewhere.example"}, body)
+            reply = frontend.request(method, target, {"Origin": "http://elsewhere.example"}, body)
             problem(reply, 403, "forbidden")
-        assert lane.store.applied == 0
+        assert frontend.store.applied == 0
 
 
-def test_bytes_come_back_as_they_were(fake_lane: Frontend) -> None:
-    fake_lane.request("PUT", "/key/k", {"Idempotency-Key": "1"}, bytes(range(256)))
-    assert fake_lane.request("GET", "/key/k", RAW).body == bytes(range(256))
+def test_bytes_come_back_as_they_were(fake_frontend: Frontend) -> None:
+    fake_frontend.request("PUT", "/key/k", {"Idempotency-Key": "1"}, bytes(range(256)))
+    assert fake_frontend.request("GET", "/key/k", RAW).body == bytes(range(256))

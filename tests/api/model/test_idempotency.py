@@ -1,4 +1,4 @@
-"""The names of writes: a retry is known by them, also in the next release."""
+"""Idempotency keys identify a retry, also across an upgrade to the next release."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""GET /cluster/health: one node asks the others, and judges all."""
+"""GET /cluster/health: one node fetches the status of the others, and evaluates them all."""
 
 from __future__ import annotations
 

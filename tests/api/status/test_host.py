@@ -1,4 +1,4 @@
-"""What a node observes of its machine: slow writes, the trend of its disk."""
+"""The host monitor: slow writes, and the trend of free disk space."""
 
 from __future__ import annotations
 

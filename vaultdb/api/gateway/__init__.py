@@ -1,1 +1,11 @@
-"""The way to the node's other processes, and what is under way there."""
+"""Passes requests to the node's consensus and storage processes, and returns their results as data.
+
+gateway.py                              the entry point: admission control, and the routing of replies
+writes.py, reads.py                     batch the writes and reads of keys
+cache/                                  the read cache
+scans/, watches/, history.py            ranges of keys, their changes, and earlier revisions
+backup.py, retention.py                 administrative requests
+readiness.py                            probes whether the node can serve
+ipc/                                    messages to the other processes
+concurrency.py, counters.py, stages.py  limits and measurements
+"""

@@ -65,7 +65,7 @@ ADMIN_REQUESTS_MAX = 4
 wait.
 """
 DIGESTS_MAX = 2
-"""The number of state hashes that may be computed at once. Each is a scan of the whole store."""
+"""The maximum number of state hashes that are computed at once. Each scans the whole store."""
 REVISION_KEY = b"\x00watch"
 """A key that is read, and never written, to learn the current revision."""
 

@@ -86,7 +86,7 @@ class ReadQuery:
     deadline_ns: int
     kind: int
     fields: tuple[object, ...]
-    """The fields that follow the number of the message."""
+    """The fields of the message after its kind, instance id and number."""
     resend_after_ns: int | None
     on_reply: Callable[..., None]
     """Called with the fields of the reply."""

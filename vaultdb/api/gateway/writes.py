@@ -94,7 +94,7 @@ class _PendingWrite:
     """The number of commands that have not completed yet."""
     stages: StageTimer | None
     by: str
-    """The name of the token that they came with, or "" if this node requires none."""
+    """The name of the client's token, or "" if this node requires none."""
 
 
 class WriteBatcher:

@@ -11,11 +11,10 @@ from collections.abc import Sequence
 from itertools import accumulate
 
 from vaultdb import limits
-from vaultdb.api.model import operations as single
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read, write_all
-from vaultdb.api.model.operations import conditional, conditional_result
+from vaultdb.api.model.operations import as_command, conditional, conditional_result
 from vaultdb.api.model.results import Versioned, WriteResult
 from vaultdb.errors import BadRequest, Forbidden, PreconditionFailed, TooLarge, Unavailable, VaultError, shown
 from vaultdb.kv import commands
@@ -46,7 +45,7 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
     if kind == commands.GET:
         return kind, key, if_revision, None
     if if_revision is None:
-        return kind, key, None, single.as_command(operation)
+        return kind, key, None, as_command(operation)
     compares = [commands.compare_revision(key, if_revision)]
     return kind, key, if_revision, conditional(compares, operation, key)
 

@@ -12,9 +12,9 @@ def too_many_operations(operations_max: int) -> TooLarge:
     return TooLarge(f"the request has more than {operations_max} operations; that is the limit")
 
 
-def with_position(error: BadRequest | TooLarge, place: str) -> BadRequest | TooLarge:
+def with_position(error: BadRequest | TooLarge, position: str) -> BadRequest | TooLarge:
     """Return a copy of the error that names the position of the failed operation, such as `then[3]`."""
-    return type(error)(f"{place}: {error}").naming(operation=place, **error.about)
+    return type(error)(f"{position}: {error}").naming(operation=position, **error.about)
 
 
 def error_fields(error: VaultError) -> dict[str, Any]:
@@ -28,4 +28,5 @@ def error_fields(error: VaultError) -> dict[str, Any]:
 
 
 def outcome_of(error: VaultError) -> str:
+    """Return "rejected" if the error guarantees that nothing was changed, and otherwise "unknown"."""
     return "rejected" if isinstance(error, Rejected) else "unknown"

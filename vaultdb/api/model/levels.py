@@ -10,15 +10,13 @@ Every level may have a `min_revision`. The read then also waits for that revisio
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from vaultdb.errors import BadRequest
 
-T = TypeVar("T")
-
 DEFAULT = "linearizable"
 NO_BOUND = -1
-"""A `max_staleness_ms` that requires confirmation by the leader."""
+"""The `max_staleness_ms` of all levels except `bounded`. Consensus reads it as a request for a fresh read index."""
 STALENESS_MS_MAX = 3_600_000
 REVISION_MAX = (1 << 56) - 1
 
@@ -47,7 +45,7 @@ STALE = ConsistencyLevel("stale")
 
 
 def parse_number(name: str, text: str, lowest: int, highest: int) -> int:
-    """The value of a parameter that must be a decimal number. Raises BadRequest, naming the parameter."""
+    """Parse a decimal number between two inclusive limits. Raises BadRequest, naming the parameter `name`."""
     if not (text.isascii() and text.isdigit() and len(text) <= 20 and lowest <= int(text) <= highest):
         raise BadRequest(f"{name} must be a number from {lowest} to {highest}")
     return int(text)

@@ -20,6 +20,9 @@ from vaultdb.errors import BadRequest, PreconditionFailed, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command, Op
 
+SESSION_BYTES = 16
+_LEASE_BYTES = 8
+
 _FIELDS_BY_VERB = {
     "put": frozenset(("put", "value", "value_base64", "ttl_ms", "lease")),
     "delete": frozenset(("delete",)),
@@ -111,10 +114,6 @@ def precondition_failed(key: bytes, revision: int) -> PreconditionFailed:
     """Return the error for a failed condition. `revision` is the key's actual revision, or 0 if it does not exist."""
     state = f"has revision {revision}" if revision else "does not exist"
     return PreconditionFailed(f"the condition does not hold: the key {shown(key.decode())} {state}", revision)
-
-
-SESSION_BYTES = 16
-_LEASE_BYTES = 8
 
 
 def grant_lease(idempotency_key: IdempotencyKey | None, ttl_ms: int) -> commands.LeaseGrant:

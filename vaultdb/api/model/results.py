@@ -13,7 +13,7 @@ Fields = dict[str, Any]
 
 
 class WriteResult(NamedTuple):
-    """A write that is done or, with `queued`, one that is in the leader's replication queue and has no revision yet."""
+    """The result of a committed write or, with `queued`, of one that the leader has accepted but not committed yet."""
 
     revision: int
     """The revision of this command, or the store's current one if the command changed nothing. 0 if queued."""
@@ -21,7 +21,7 @@ class WriteResult(NamedTuple):
     """The number of keys written or deleted. 0 if queued."""
     queued: bool = False
     body: Any = None
-    """Further results, depending on the kind of command (kv.commands)."""
+    """The rest of the result, whose form depends on the kind of command (kv/commands.py)."""
     replayed: bool = False
     """Whether this is the stored result of an earlier attempt of the same write."""
 
@@ -42,7 +42,7 @@ class ReadResult(NamedTuple):
     """One key, as storage had it at `applied_index`."""
 
     value: bytes | None
-    """None if the key does not exist."""
+    """The value, or None if the key does not exist."""
     value_revision: int
     """The revision of the command that wrote the value, or 0 without a value."""
     applied_index: int
@@ -77,7 +77,7 @@ class ReadValues(NamedTuple):
     """The maximum age of the state when the read was admitted, or None if it is unknown."""
 
     def result(self, position: int = 0, *, with_lease: bool = True) -> ReadResult:
-        """The result for one of the keys, with or without its lease."""
+        """Return the result for the key at `position`. Its lease is hidden unless `with_lease` is set."""
         found = self.found[position]
         if found is None:
             return ReadResult(None, 0, self.applied_index, self.revision, self.staleness_ms)

@@ -9,6 +9,8 @@ from vaultdb.api.model.chunks import ChunkSource
 from vaultdb.api.model.ranges import Range
 from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED, Author
 
+_CAUSES = {TTL_EXPIRED: "ttl_over", LEASE_ENDED: "lease_ended", LEASE_REVOKED: "lease_revoked"}
+
 
 class WatchSpec(NamedTuple):
     """Describes a watch of a range of keys."""
@@ -71,9 +73,6 @@ class OpenWatch(ChunkSource, Protocol):
     def is_mid_change(self) -> bool:
         """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
         ...
-
-
-_CAUSES = {TTL_EXPIRED: "ttl_over", LEASE_ENDED: "lease_ended", LEASE_REVOKED: "lease_revoked"}
 
 
 def author_of(by: Author | None) -> tuple[str | None, str | None]:

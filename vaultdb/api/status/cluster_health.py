@@ -28,14 +28,14 @@ async def check_cluster(node: NodeConfig, own_status: Fields, token: str) -> Fie
     members = node.config.nodes if status.membership is None else [one.address for one in status.membership.members]
     trust = trust_of(node.config.security)
 
-    async def look(client: StatusClient) -> NodeObservation:
+    async def fetch(client: StatusClient) -> NodeObservation:
         try:
             return await client.observe()
         finally:
             client.close()
 
     others = [StatusClient(one, TIMEOUT_MS, trust, token=token) for one in members if one.id != node.id]
-    seen = [NodeObservation(address=node.me, status=status), *await asyncio.gather(*map(look, others))]
+    seen = [NodeObservation(address=node.me, status=status), *await asyncio.gather(*map(fetch, others))]
     usable = [one for one in seen if token or not one.rejects_token]
     usable.sort(key=lambda one: one.address.id)
     cluster = ClusterObservation(tuple(usable), wall_ms(), Observer.for_this_process(node.name))

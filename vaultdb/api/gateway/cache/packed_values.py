@@ -27,9 +27,9 @@ _HEAD_BYTES = _HEAD.size
 _BINDING = Struct("<QQ")
 """The deadline and lease that follow the value of a key that expires."""
 _BOUND = 1 << 30
-"""Added to the size of the value if a _BINDING follows it."""
+"""A flag in a record's value size: a _BINDING follows the value."""
 _MISSING = 1 << 31
-"""Stands for the size of the value if there is no such key."""
+"""The value size in the record of a key that does not exist."""
 _WAYS = 8
 _BYTES_PER_SLOT = 96
 """The index has one slot for this many bytes of capacity. Values of 100 bytes then use two thirds of the slots."""

@@ -100,8 +100,8 @@ class ReadCache:
         self, keys: Sequence[bytes], min_index: int, min_revision: int, staleness_ms: int | None = None
     ) -> ReadValues | None:
         """Return the values that storage would return, or None if at least one key is not cached or not current."""
-        held = self._table.lookup_current(self._entries, keys, min_index, min_revision, True)
-        return None if held is None else ReadValues(held.found, held.revision, held.index, staleness_ms)
+        cached = self._table.lookup_current(self._entries, keys, min_index, min_revision, True)
+        return None if cached is None else ReadValues(cached.found, cached.revision, cached.index, staleness_ms)
 
     def lookup_partial(
         self, keys: Sequence[bytes], min_index: int, min_revision: int
@@ -109,13 +109,13 @@ class ReadCache:
         """Like `values`, but return the keys that are cached and the positions of the others. See `AppliedTable`."""
         return self._table.lookup_current(self._entries, keys, min_index, min_revision, False)
 
-    def is_valid_at(self, held: CacheLookup[Versioned | None], keys: Sequence[bytes], index: int) -> bool:
+    def is_valid_at(self, cached: CacheLookup[Versioned | None], keys: Sequence[bytes], index: int) -> bool:
         """Return whether the cached part of a `lookup_partial` result is also current at the log index `index`."""
-        if held.index == index:
+        if cached.index == index:
             return True
-        missing = set(held.missing)
+        missing = set(cached.missing)
         cached_keys = [key for position, key in enumerate(keys) if position not in missing]
-        return self._table.are_unchanged(cached_keys, held.index, index)
+        return self._table.are_unchanged(cached_keys, cached.index, index)
 
     def put(self, keys: Sequence[bytes], read_at: int, found: Sequence[Versioned | None]) -> None:
         """Cache the values that storage read at the log index `read_at`."""

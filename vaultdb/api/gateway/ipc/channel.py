@@ -132,7 +132,7 @@ class IpcChannel:
         for number in expired:
             self._in_flight.pop(number).expire(sent=True)
         if any(now_ns >= message.deadline_ns for message in self._unsent):
-            unsent, self._unsent = self._unsent, deque(b for b in self._unsent if now_ns < b.deadline_ns)
+            unsent, self._unsent = self._unsent, deque(queued for queued in self._unsent if now_ns < queued.deadline_ns)
             for message in unsent:
                 if now_ns >= message.deadline_ns:
                     message.expire(sent=False)

@@ -1,7 +1,7 @@
-"""A DEALER socket to one sibling process, driven by the event loop.
+"""A ZeroMQ DEALER socket to one sibling process, driven by the event loop.
 
-ZMQ_FD is edge-triggered: whatever touches the socket may swallow the edge, so EVENTS is looked at again after every
-message and after every send, before the loop may sleep.
+ZMQ_FD is edge-triggered, and any operation on the socket may consume the edge. So EVENTS is checked again after every
+receive and every send, before the event loop may sleep.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ class IpcQuery(Generic[T]):
     deadline_ns: int
     kind: int
     fields: tuple[object, ...]
-    """The fields that follow the number of the message."""
+    """The fields of the message after its kind, instance id and number."""
     parse_reply: Callable[..., T]
     """Converts the fields of the reply to the result, or raises a VaultError."""
     on_timeout: Callable[[bool], T]

@@ -1,0 +1,7 @@
+"""Range scans.
+
+scanner.py     pages, streams and counts
+views.py       scans of the current state, through a snapshot that storage keeps
+historical.py  scans of an earlier revision
+cursors.py     encodes where the next page begins
+"""

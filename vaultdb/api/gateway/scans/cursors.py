@@ -40,7 +40,7 @@ class ScanCursor(NamedTuple):
     flags: int
     revision_at_least: int
     consistency: str
-    """The read level at which the view was taken."""
+    """The name of the consistency level at which the scan began."""
 
 
 class CursorCodec:

@@ -93,7 +93,7 @@ class ViewRegistry:
             self._release_unused(view)
 
     def keep(self, view: int) -> None:
-        """Keep a view for a cursor."""
+        """Keep a view for the next page, evicting the least recently used one if there are too many."""
         self._kept[view] = None
         self._kept.move_to_end(view)
         if len(self._kept) > CURSORS_MAX:

@@ -125,7 +125,7 @@ class Waiter(Protocol):
 class WatchChannel:
     """The changes in the ring that match one filter. They are numbered from 0 in their order."""
 
-    __slots__ = ("_frames", "end", "is_dirty", "watch_filter", "watches")
+    __slots__ = ("_changes", "end", "is_dirty", "watch_filter", "watches")
 
     def __init__(self, watch_filter: WatchFilter) -> None:
         self.watch_filter = watch_filter
@@ -135,23 +135,23 @@ class WatchChannel:
         """The number that the next change will get."""
         self.is_dirty = False
         """Whether the channel has new changes and is queued for the hub to wake its watches."""
-        self._frames: deque[MatchedChange] = deque()
+        self._changes: deque[MatchedChange] = deque()
 
     @property
     def first(self) -> int:
-        return self.end - len(self._frames)
+        return self.end - len(self._changes)
 
-    def add(self, frame: MatchedChange) -> None:
-        frame.is_in_ring = True
-        self._frames.append(frame)
+    def add(self, change: MatchedChange) -> None:
+        change.is_in_ring = True
+        self._changes.append(change)
         self.end += 1
 
     def drop_oldest(self) -> MatchedChange:
-        return self._frames.popleft()
+        return self._changes.popleft()
 
     def since(self, number: int) -> Iterator[MatchedChange]:
         """Iterate over the changes from this number on. The number must not be below `first`."""
-        return islice(self._frames, number - self.first, None)
+        return islice(self._changes, number - self.first, None)
 
 
 class ChannelIndex:
@@ -196,9 +196,9 @@ class ChannelIndex:
             found = dict.fromkeys(channel for key in keys for channel in self._matching(key))  # type: ignore[arg-type]
         matched = []
         for channel in found:
-            frame = channel.watch_filter.match(event)
-            if frame is not None:
-                channel.add(frame)
+            change = channel.watch_filter.match(event)
+            if change is not None:
+                channel.add(change)
                 matched.append(channel)
         return matched
 

@@ -22,8 +22,8 @@ from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns
 
 RING_EVENTS_MAX = 16_384
 RING_BYTES_MAX = 16 * limits.MIB
-"""The most bytes of keys and values in the ring."""
-FRAMES_MAX = 131_072
+"""The maximum size of the keys and values in the ring."""
+MATCHES_MAX = 131_072
 """The maximum number of matched changes in all channels. An event counts once for each channel that it matches."""
 SLICE_MS = 5
 """How long to match events before yielding to the event loop. An event is never split."""
@@ -40,22 +40,22 @@ class EventRing:
         self,
         reader: ChangeReader,
         channels: ChannelIndex,
-        on_frames: Callable[[WatchChannel], None],
+        on_changes: Callable[[WatchChannel], None],
         on_dropped: Callable[[MatchedChange], None],
         on_gap: Callable[[], None],
     ) -> None:
-        """`on_frames` is called for a channel with new changes, `on_dropped` for a change that has left the ring, and
+        """`on_changes` is called for a channel with new changes, `on_dropped` for a change that has left the ring, and
         `on_gap` when the ring is reset to a later revision.
         """
         self._changes = reader
         self._channels = channels
-        self._on_frames = on_frames
+        self._on_changes = on_changes
         self._on_dropped = on_dropped
         self._on_gap = on_gap
         self._events: deque[tuple[ChangeEvent, list[WatchChannel], int]] = deque()
         """The events, each with the channels that it matched and its size in bytes."""
         self._ring_bytes = 0
-        self._frames = 0
+        self._matches = 0
         self._reader: asyncio.Task[None] | None = None
         self.position = 0
         """All events up to this revision have been given to their channels."""
@@ -119,19 +119,19 @@ class EventRing:
         size_bytes = sum(len(part) for part in event[EVENT_CHANGES] if part is not None)
         self._events.append((event, channels, size_bytes))
         self._ring_bytes += size_bytes
-        self._frames += len(channels)
+        self._matches += len(channels)
         self.position = event[EVENT_REVISION]
         while len(self._events) > 1 and (
-            len(self._events) > RING_EVENTS_MAX or self._ring_bytes > RING_BYTES_MAX or self._frames > FRAMES_MAX
+            len(self._events) > RING_EVENTS_MAX or self._ring_bytes > RING_BYTES_MAX or self._matches > MATCHES_MAX
         ):
             self._drop_oldest()
         for channel in channels:
-            self._on_frames(channel)
+            self._on_changes(channel)
 
     def _drop_oldest(self) -> None:
         _, channels, size_bytes = self._events.popleft()
         self._ring_bytes -= size_bytes
-        self._frames -= len(channels)
+        self._matches -= len(channels)
         for channel in channels:
             self._on_dropped(channel.drop_oldest())
 

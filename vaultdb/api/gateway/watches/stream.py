@@ -64,6 +64,26 @@ class _WatchAborted(Exception):
     """Ends the watch in the middle of an event. Clients ignore that event, because its end is missing."""
 
 
+class ConflatedChange:
+    """Joins several changes into one, with the latest state of every key."""
+
+    def __init__(self) -> None:
+        self._values: dict[bytes, bytes | None] = {}
+        self.size_bytes = 0
+
+    def add(self, flat: list[bytes | None]) -> None:
+        for key, value in zip(flat[::2], flat[1::2], strict=True):
+            assert key is not None
+            if key in self._values:
+                self.size_bytes -= len(key) + len(self._values.pop(key) or b"")
+            self._values[key] = value
+            self.size_bytes += len(key) + len(value or b"")
+
+    @property
+    def flat(self) -> list[bytes | None]:
+        return [part for pair in self._values.items() for part in pair]
+
+
 class WatchStream:
     """An open watch. It runs in the task of its connection, and the hub calls `wake` when it has work."""
 
@@ -305,34 +325,14 @@ class WatchStream:
 
     def _encode_change(self, change: MatchedChange, from_revision: int | None = None) -> bytes | None:
         """Encode one change, or only the head of a large one. Returns None if a large change has to wait for memory."""
-        texts, revision = self._hub.encoded, change.revision
+        encoded, revision = self._hub.encoded, change.revision
         head = self._encoder.change_head(revision, self.previous, from_revision, change.parts)
         if not change.is_large:
-            head += texts.encode(change)
-        elif texts.borrow(change, self) is None:
+            head += encoded.encode(change)
+        elif encoded.borrow(change, self) is None:
             self._waits_for_memory = True
             return None
         else:
             self._borrowed = change
         self.position = self.previous = revision
         return head
-
-
-class ConflatedChange:
-    """Joins several changes into one, with the latest state of every key."""
-
-    def __init__(self) -> None:
-        self._values: dict[bytes, bytes | None] = {}
-        self.size_bytes = 0
-
-    def add(self, flat: list[bytes | None]) -> None:
-        for key, value in zip(flat[::2], flat[1::2], strict=True):
-            assert key is not None
-            if key in self._values:
-                self.size_bytes -= len(key) + len(self._values.pop(key) or b"")
-            self._values[key] = value
-            self.size_bytes += len(key) + len(value or b"")
-
-    @property
-    def flat(self) -> list[bytes | None]:
-        return [part for pair in self._values.items() for part in pair]

@@ -1,13 +1,9 @@
-"""POST /batch: many independent operations in one request, each with an outcome of its own. Its writes begin in one
-turn.
+"""The endpoint POST /batch: parses its operations and encodes their results. model/batches.py executes them.
 
-    {"operations": [operation, ...]}     operations: api/model/operations.py; each may have "if_revision": n, 0 for no
-    such key
-    {"results": [{"status": 200, ...} | {"status": 412, "code": ..., "detail": ..., "operation": ..., ...}, ...]}
+    request    {"operations": [operation, ...]}
+    response   {"results": [{"status": 200, ...} | {"status": 412, "code": ..., "detail": ..., "operation": ...}, ...]}
 
-A batch is not a transaction: some operations may be done and others not, and each write has a revision of its own.
-Writes take effect in their order. It is not defined which writes of the same batch a get sees. Gets are read together,
-as many as fit into a message of storage, until the answer has no room for more.
+model/operations.py describes an operation. Here each may also have "if_revision": n, where 0 means a missing key.
 """
 
 from __future__ import annotations
@@ -23,7 +19,6 @@ from vaultdb.api.http.protocol import json_body, responses
 from vaultdb.api.http.protocol.json_body import Members, parse_members
 from vaultdb.api.http.protocol.json_rows import quoted, value_fields
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.model import operations as single
 from vaultdb.api.model.batches import (
     BatchItem,
     BatchOutcome,
@@ -33,6 +28,7 @@ from vaultdb.api.model.batches import (
 from vaultdb.api.model.errors import error_fields
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.node import KeyAccess
+from vaultdb.api.model.operations import parse_operation
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import (
     BadRequest,
@@ -93,10 +89,10 @@ def _encoded(texts: Iterable[str], bytes_min: int, bytes_max: int) -> list[bytes
 def _parse_item(members: Any) -> BatchItem:
     fields = json_body.parse_fields(members, _OPERATION_FIELDS)
     if_revision = fields.pop("if_revision", None)
-    return batch_item(single.parse_operation(fields), if_revision)
+    return batch_item(parse_operation(fields), if_revision)
 
 
-_OPERATION_FIELDS: json_body.FieldParsers = {**transactions.FIELDS, "if_revision": json_body.integer}
+_OPERATION_FIELDS: json_body.FieldParsers = {**transactions.OPERATION_FIELDS, "if_revision": json_body.integer}
 _FIELDS: json_body.FieldParsers = {"operations": json_body.array("operations", _parse_item)}
 
 

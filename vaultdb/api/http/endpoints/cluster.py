@@ -161,7 +161,7 @@ def _field(name: str, kind: Any) -> FieldParser:
     """Return a field parser that validates the value with pydantic."""
     adapter: TypeAdapter[Any] = TypeAdapter(kind)
 
-    def taken(value: Any) -> Any:
+    def validate(value: Any) -> Any:
         try:
             return adapter.validate_python(value, strict=True)
         except ValidationError as error:
@@ -169,7 +169,7 @@ def _field(name: str, kind: Any) -> FieldParser:
             message = f'the field "{name}" {reason[0].lower()}{reason[1:]}; it is {_abbreviated(value)}'
             raise BadRequest(message).naming(field=name) from error
 
-    return taken
+    return validate
 
 
 _TYPES = {

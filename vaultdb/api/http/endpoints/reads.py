@@ -30,6 +30,8 @@ from vaultdb.api.model.results import ReadResult
 from vaultdb.errors import NotAcceptable, NotFound
 
 RAW_TYPE = b"application/octet-stream"
+_UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
+"""Headers that forbid caching. A value has the same ETag as JSON and as raw bytes, so a cache could confuse the two."""
 
 
 class HttpReadPlan(NamedTuple):
@@ -74,40 +76,36 @@ def _wants_raw(accept: bytes) -> bool:
     return raw > json
 
 
-_UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
-"""Headers that forbid caching. A value has the same ETag as JSON and as raw bytes, so a cache could confuse the two."""
-
-
 def read_response(plan: HttpReadPlan, result: ReadResult, at: int | None = None) -> HttpResponse:
     """The response to a read: the value, 304 if the client has it already, 404, or 406 if JSON cannot represent it.
     `at` is the revision whose state was read, if that is not the current one.
     """
-    position = [*state_headers(result.revision, result.applied_index, plan.level.name, result.staleness_ms), *_UNCACHED]
+    headers = [*state_headers(result.revision, result.applied_index, plan.level.name, result.staleness_ms), *_UNCACHED]
     if result.value is None:
         message = f"there is no key {_quoted_key(plan.key)}"
         if at is not None:
             message = f"there was no key {_quoted_key(plan.key)} at revision {at}"
-        return problem(NotFound(message), position)
+        return problem(NotFound(message), headers)
     if plan.if_match and result.value_revision not in plan.if_match:
         return problem(precondition_failed(plan.key, result.value_revision))
     etag = b'"%d"' % result.value_revision
-    position.append((b"etag", etag))
+    headers.append((b"etag", etag))
     if result.deadline_ms:
-        position.append((b"vaultdb-expires-at", b"%d" % result.deadline_ms))
+        headers.append((b"vaultdb-expires-at", b"%d" % result.deadline_ms))
     if result.lease:
-        position.append((b"vaultdb-lease", b"%x" % result.lease))
+        headers.append((b"vaultdb-lease", b"%x" % result.lease))
     if plan.if_none_match is not None and _matches(plan.if_none_match, etag):
-        return empty(304, position)
+        return empty(304, headers)
     if plan.raw:
-        return with_body(200, [RAW_CONTENT, *position], result.value)
+        return with_body(200, [RAW_CONTENT, *headers], result.value)
     try:
         text = result.value.decode()
     except UnicodeDecodeError:
         if plan.may_be_raw:
-            return with_body(200, [RAW_CONTENT, *position], result.value)
+            return with_body(200, [RAW_CONTENT, *headers], result.value)
         message = "the value is not UTF-8 text, so JSON cannot hold it; use Accept: application/octet-stream"
-        return problem(NotAcceptable(message), position)
-    return with_body(200, [JSON_CONTENT, *position], f"{{{quoted(plan.key.decode())}: {quoted(text)}}}".encode())
+        return problem(NotAcceptable(message), headers)
+    return with_body(200, [JSON_CONTENT, *headers], f"{{{quoted(plan.key.decode())}: {quoted(text)}}}".encode())
 
 
 def read_template(plan: HttpReadPlan) -> bytes:

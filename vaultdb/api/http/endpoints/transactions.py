@@ -1,9 +1,10 @@
-"""POST /txn: turns JSON into a transaction, and its result into JSON. Pure.
+"""The endpoint POST /txn: converts JSON to a transaction, and its result to JSON. This module does no I/O.
 
-{"compare": [{"key": k, "revision": n | "value": v | "value_base64": b | "number": "1.5" | "exists": true,
-"relation": "="}, ...], "then": [operation, ...], "else": [operation, ...]} operations: api/model/operations.py
+    request    {"compare": [comparison, ...], "then": [operation, ...], "else": [operation, ...]}
+    response   {"revision": R, "succeeded": true, "results": [one for each operation of the executed branch]}
 
-{"revision": R, "succeeded": true, "results": [...]} one result for each operation of the branch taken
+A comparison is {"key": k, "relation": "="} with one of "revision": n, "value": v, "value_base64": b, "number": "1.5"
+and "exists": true. model/operations.py describes an operation.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any
 from vaultdb import limits
 from vaultdb.api.http.protocol import json_body
 from vaultdb.api.http.protocol.json_rows import value_fields
-from vaultdb.api.model import operations as single
+from vaultdb.api.model.operations import parse_operation
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
@@ -30,6 +31,20 @@ def _number(value: Any) -> bytes:
     return json_body.utf8(value)
 
 
+OPERATION_FIELDS: dict[str, json_body.FieldParser] = {
+    "put": json_body.utf8,
+    "delete": json_body.utf8,
+    "get": json_body.utf8,
+    "increment": json_body.utf8,
+    "value": json_body.utf8,
+    "value_base64": json_body.base64,
+    "ttl_ms": json_body.integer,
+    "lease": json_body.string,
+    "by": json_body.integer,
+    "min": json_body.integer,
+    "max": json_body.integer,
+}
+"""The parsers for the JSON fields of any operation. `parse_operation` checks which of them belong together."""
 _COMPARE_FIELDS: dict[str, json_body.FieldParser] = {
     "key": json_body.utf8,
     "revision": json_body.integer,
@@ -98,7 +113,7 @@ def _parse_compare(members: Any) -> commands.Compare:
 
 
 def _parse_operation(members: Any) -> Any:
-    return single.parse_operation(json_body.parse_fields(members, FIELDS))
+    return parse_operation(json_body.parse_fields(members, OPERATION_FIELDS))
 
 
 _SECTIONS = {
@@ -106,18 +121,3 @@ _SECTIONS = {
     "then": json_body.array("then", _parse_operation),
     "else": json_body.array("else", _parse_operation),
 }
-
-FIELDS: dict[str, json_body.FieldParser] = {
-    "put": json_body.utf8,
-    "delete": json_body.utf8,
-    "get": json_body.utf8,
-    "increment": json_body.utf8,
-    "value": json_body.utf8,
-    "value_base64": json_body.base64,
-    "ttl_ms": json_body.integer,
-    "lease": json_body.string,
-    "by": json_body.integer,
-    "min": json_body.integer,
-    "max": json_body.integer,
-}
-"""The parsers for the JSON fields of any operation. `parse_operation` checks which of them belong together."""

@@ -54,7 +54,7 @@ class HttpWritePlan(NamedTuple):
     key: bytes = b""
     """The key that the path names, if there is one."""
     queued: bool = False
-    """Whether to answer before the commit."""
+    """Whether to respond as soon as the write is queued, before it is committed."""
     is_key_independent: bool = True
     """Whether the plan can be reused for another key, which the request cache requires."""
 
@@ -128,7 +128,7 @@ def _key_write_plan(
 ) -> HttpWritePlan:
     """Return the plan of a write to keys. Its response has status 412 if one of `compares` does not hold."""
 
-    def command_of(key: bytes, body: bytes) -> Command:
+    def make_command(key: bytes, body: bytes) -> Command:
         if kind is RequestKind.POST:
             return commands.put(parse_pairs(body), ttl_ms=ttl_ms, lease=lease)
         operation: commands.Op
@@ -139,7 +139,7 @@ def _key_write_plan(
         return conditional(compares, operation, key) if compares else operations.as_command(operation)
 
     answer = partial(responses.written, kind, queued)
-    return HttpWritePlan(kind, body_bytes_max, command_of, answer, idempotency_key, key, queued, not compares)
+    return HttpWritePlan(kind, body_bytes_max, make_command, answer, idempotency_key, key, queued, not compares)
 
 
 plan_put = partial(_plan_write, RequestKind.PUT, limits.VALUE_BYTES_MAX)
@@ -286,13 +286,15 @@ def _plan_create(
     _write_query(query, headers)
     idempotency_key = parse_idempotency(headers)
 
-    def command_of(_key: bytes, body: bytes) -> Command:
+    def make_command(_key: bytes, body: bytes) -> Command:
         fields = json_body.parse(body, {"ttl_ms": json_body.integer})
         if "ttl_ms" not in fields:
             raise BadRequest('the field "ttl_ms" is missing: how long it lives without being kept alive')
         return make(idempotency_key, fields["ttl_ms"])
 
-    return HttpWritePlan(RequestKind.POST, limits.SMALL_BODY_BYTES_MAX, command_of, _created_response, idempotency_key)
+    return HttpWritePlan(
+        RequestKind.POST, limits.SMALL_BODY_BYTES_MAX, make_command, _created_response, idempotency_key
+    )
 
 
 def _plan_by_id(

@@ -35,7 +35,7 @@ _OPERATION_PARTS = 16
 """An upper bound of the number of strings and commas in one operation."""
 
 scan_string: Callable[[str, int], tuple[str, int]] = json.decoder.scanstring  # type: ignore[attr-defined]
-"""Returns the string whose first character is at that position, and the position after its closing quote."""
+"""Parses the JSON string whose content starts at a position. Returns it, and the position after its closing quote."""
 _read = json.JSONDecoder(object_pairs_hook=tuple).decode
 _read_long_numbers = json.JSONDecoder(object_pairs_hook=tuple, parse_int=float).decode
 
@@ -153,8 +153,8 @@ class WrongType(Exception):
 
 
 def parse(body: bytes, parsers: FieldParsers, operations_max: int = 1) -> dict[str, Any]:
-    """The fields of the object in `body`, whose arrays may have `operations_max` items together. Raises BadRequest or
-    TooLarge.
+    """Parse a body that must be a JSON object, and convert its fields. Its arrays may have `operations_max` items in
+    total. Raises BadRequest or TooLarge.
     """
     wanted = f"a JSON object whose fields are {', '.join(parsers)}"
     return parse_body_fields(parse_members(body, wanted, operations_max), parsers, operations_max)
@@ -193,7 +193,7 @@ def array(name: str, parse_item: Callable[[Any], T]) -> FieldParser:
     index.
     """
 
-    def taken(values: Any) -> list[T]:
+    def parse_array(values: Any) -> list[T]:
         if type(values) is not list:
             raise WrongType("an array of objects")
         items: list[T] = []
@@ -208,7 +208,7 @@ def array(name: str, parse_item: Callable[[Any], T]) -> FieldParser:
                 raise with_position(error, f"{name}[{len(items)}]") from error
         return items
 
-    return taken
+    return parse_array
 
 
 def integer(value: Any) -> int:

@@ -15,7 +15,7 @@ from vaultdb.api.model.watches import author_of
 from vaultdb.kv.store import Author
 
 quoted: Callable[[str], str] = json.encoder.encode_basestring
-"""Returns a JSON string in which only the mandatory characters are escaped."""
+"""Quotes text as a JSON string, escaping only the characters that must be escaped."""
 
 
 def member(name: str, content: bytes) -> str:

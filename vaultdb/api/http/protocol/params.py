@@ -21,6 +21,16 @@ from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
 from vaultdb.wire import ipc
 
+T = TypeVar("T")
+LEVEL_PARAMETERS: Mapping[str, tuple[str, ...] | None] = {
+    "consistency": LEVELS,
+    "max_staleness_ms": None,
+    "min_revision": None,
+}
+RANGE_PARAMETERS: dict[str, tuple[str, ...] | None] = {"prefix": None, "start": None, "end": None}
+FLAG: tuple[str, ...] = ("true", "false")
+"""The allowed values of a boolean parameter."""
+
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
 _LEAP_SECOND = re.compile(r"(?<=\d\d:\d\d:)60(\.\d+)?")
@@ -49,14 +59,6 @@ def parse_revision_or_time(given: Mapping[str, str], revision: str, time: str) -
     return ipc.NOW, parse_time(time, given[time])
 
 
-T = TypeVar("T")
-LEVEL_PARAMETERS: Mapping[str, tuple[str, ...] | None] = {
-    "consistency": LEVELS,
-    "max_staleness_ms": None,
-    "min_revision": None,
-}
-
-
 def parse_level(parameters: Mapping[str, str]) -> ConsistencyLevel:
     """Return the consistency level that the query parameters request. Raises BadRequest if a parameter is missing, or
     does not apply to the level.
@@ -80,9 +82,6 @@ def optional_number(parameters: Mapping[str, str], name: str, lowest: int, highe
     return parse_number(name, parameters[name], lowest, highest) if name in parameters else default
 
 
-RANGE_PARAMETERS: dict[str, tuple[str, ...] | None] = {"prefix": None, "start": None, "end": None}
-
-
 def parse_range(given: Mapping[str, str]) -> Range | None:
     """Return the range that the parameters `prefix`, `start` and `end` select, or None if they are all missing. Raises
     BadRequest, naming the parameter, or TooLarge.
@@ -101,9 +100,6 @@ def parse_key(name: str, text: str, *, may_be_empty: bool = False) -> bytes:
     if key or not may_be_empty:
         commands.check_key(key)
     return key
-
-
-FLAG: tuple[str, ...] = ("true", "false")
 
 
 def is_set(given: Mapping[str, str], name: str) -> bool:

@@ -70,7 +70,7 @@ def write_document(
 
 
 def state_headers(revision: int, applied_index: int, level: str, staleness_ms: int | None) -> HeaderList:
-    """The headers that say which state was read."""
+    """Return the headers that identify the state of the store that was read."""
     headers = [
         (b"vaultdb-revision", b"%d" % revision),
         (b"vaultdb-applied-index", b"%d" % applied_index),
@@ -86,7 +86,7 @@ def header_lines(headers: HeaderList) -> bytes:
 
 
 def problem(error: VaultError, headers: HeaderList | None = None) -> HttpResponse:
-    """The error as problem+json (RFC 9457). `outcome` says whether anything may have happened."""
+    """Return the error as problem+json (RFC 9457). Its field `outcome` says whether a write may have happened."""
     extra = list(headers or ())
     if isinstance(error, MethodNotAllowed):
         extra.append((b"allow", error.allowed.encode()))

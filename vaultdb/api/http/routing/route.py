@@ -56,13 +56,13 @@ class Endpoint(NamedTuple):
     summary: str
     """A description for users. It is empty if another route has the same endpoint and documents it."""
     example_response: Any = None
-    """An example of the JSON in the answer. None if the answer is not JSON."""
+    """An example of the JSON response, or None if the response is not JSON."""
     example_body: Any = None
-    """An example of the body, as JSON or bytes. None if the operation takes no body."""
+    """An example of the request body, as JSON or bytes, or None if the endpoint takes no body."""
     query: Parameters = MappingProxyType({})
     status: int = 200
     types: tuple[str, ...] = (JSON,)
-    """The media types of the answer."""
+    """The media types that the response may have."""
     page: str = ""
     """The page in docs/ with more about the route."""
     takes: str = ""

@@ -1,0 +1,6 @@
+"""The schemas for /openapi.json. They only document the API; the server does not validate with them.
+
+bodies.py, status_schema.py  the bodies of requests and responses
+header_schemas.py            the headers
+json_schema.py               building blocks
+"""

@@ -1,0 +1,10 @@
+"""The node's own HTTP server, on asyncio and httptools.
+
+connection.py             parses the requests of one connection, and writes the responses
+connections.py, state.py  all connections of a server, and what they share
+request.py                a request, as the connection passes it to the handler
+handler.py                authenticates, plans and executes a request
+request_cache.py          the fast path for repeated requests
+wsgi.py                   runs Flask for the documentation pages
+slow_log.py               logs slow requests
+"""

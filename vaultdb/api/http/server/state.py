@@ -19,7 +19,7 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 
 class HttpServerState(ConnectionSet[C]):
-    """The state that a connection needs from its server. `HttpConnections` adds what the server needs from them."""
+    """The state that all connections of an HTTP server share. `HttpConnections` extends it to create them."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class HttpServerState(ConnectionSet[C]):
         self.authenticator = authenticator
         self.request_cache = request_cache or RequestCache()
         self.unfinished_bytes = 0
-        """The size of all bodies that have not fully arrived."""
+        """The total size of the request bodies that are still arriving."""
         self.idle_until_ns = 0
         """The deadline for a connection that becomes idle now. Each sweep updates it, which saves reading the clock for
         each request.
