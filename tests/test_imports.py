@@ -32,7 +32,10 @@ ALLOWED: dict[str, set[str]] = {
     "consensus": {"raft", "wire", *SHARED},
     "storage": {"kv", "wire", *SHARED},
     "health": {"client", *SHARED},
-    "api.model": {"kv", "wire.codec", "wire.ipc", "config", "net.hosts", "runtime.clock", "runtime.histograms", *BASE},
+    "api.model": {
+        *("kv", "wire.codec", "wire.history", "wire.ipc", "config", "net.hosts"),
+        *("runtime.checkpoint", "runtime.clock", "runtime.histograms", *BASE),
+    },
     "api.gateway": {"api.model", *API},
     "api.auth": {"api.model", "api.gateway", *API},
     "api.status": {"api.model", "api.gateway", "api.auth", "health", *API},

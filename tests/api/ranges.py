@@ -1,4 +1,8 @@
-"""A real gateway over fake storage and consensus with views and history, and both front ends over that gateway."""
+"""A real gateway over fake storage and consensus with views and changes, and both front ends over that gateway.
+
+The fakes let a test script what real storage does only rarely: short and empty pages, reused view numbers, repeated
+events, and a revision that falls back after a restart. Tests that need none of that can use `vaultdb.testing`.
+"""
 
 from __future__ import annotations
 

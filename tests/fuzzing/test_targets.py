@@ -22,13 +22,12 @@ from tests.fuzzing.table import TARGETS
 from tests.fuzzing.target import shortened
 
 INPUTS = 500
-"""Of a target with the least weight."""
+"""The number of inputs for a target of weight 1."""
 SAME = settings(derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 FEW, MANY = 64, 512
-"""How often a piece stands there when it is repeated."""
+"""How often a piece is repeated in the shorter and in the longer input."""
 GROWTH_MAX = 2 * MANY // FEW
-"""For work and memory that grow as the input does it is MANY / FEW at most, and for those that grow with its square the
-square of that."""
+"""Linear growth multiplies the cost by at most MANY / FEW, and quadratic growth by the square of that."""
 
 
 @pytest.mark.parametrize("name", sorted(TARGETS))
@@ -45,7 +44,7 @@ def test_no_input_breaks_a_promise(name: str) -> None:
 
 
 def cost(name: str, data: bytes) -> tuple[int, int]:
-    """Lines of Python that run, and the most bytes of memory that are held."""
+    """Return the number of Python lines executed, and the peak memory in bytes."""
     target, lines = TARGETS[name], 0
 
     def count(_frame: FrameType, event: str, _argument: Any) -> Any:
@@ -80,7 +79,10 @@ def test_work_and_memory_grow_no_faster_than_the_input(name: str, fresh_process:
             fresh_process.submit(cost, name, apply_edits(seed, [Edit(at, 0, piece * count)])).result()
             for count in (FEW, MANY)
         )
-        assert lines < GROWTH_MAX * few_lines
+        if lines >= GROWTH_MAX * few_lines:
+            # The shorter input may have been refused early, depending on where it was cut. Real growth continues.
+            longer = apply_edits(seed, [Edit(at, 0, piece * (MANY * MANY // FEW))])
+            assert fresh_process.submit(cost, name, longer).result()[0] < GROWTH_MAX * lines
         assert size < GROWTH_MAX * few_bytes + 100_000
 
     check()

@@ -156,9 +156,9 @@ def unchanged_by_marks_alone(table: AppliedTable, keys: list[bytes], since: int,
 @pytest.mark.parametrize(
     ("name", "bug"),
     [
-        ("changed", position_first),
+        ("record_write", position_first),
         ("begin", no_floor),
-        ("held", without_marks),
+        ("lookup_current", without_marks),
         ("are_unchanged", unchanged_by_marks_alone),
     ],
 )

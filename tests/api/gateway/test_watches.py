@@ -750,7 +750,7 @@ def test_pages_of_the_past_are_forgotten_where_a_purge_may_have_been_missed() ->
 
     class Storage:
         def submit(self, question: Any) -> None:
-            question.answer(*answers.pop(0))
+            question.on_reply(*answers.pop(0))
 
     async def scenario() -> None:
         history = watch_history.ChangeReader(cast(Any, Storage()))

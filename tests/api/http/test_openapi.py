@@ -26,6 +26,7 @@ from tests.api.described import DOCUMENT, DescribedNode, check, resolved
 from tests.api.frontends import FlaskFrontend
 from tests.api.server import ApiServer
 from tests.processes import wait_until
+from vaultdb import limits
 from vaultdb.api.auth.token_table import RoleSpec, TokenSpec
 from vaultdb.api.http.endpoints import batches, transactions
 from vaultdb.api.http.endpoints import cluster as cluster_requests
@@ -99,7 +100,7 @@ def test_every_field_that_the_server_parses_is_described() -> None:
 
 def test_every_field_that_an_error_can_have_is_described() -> None:
     """Some errors are hard to provoke, so the source is searched for the calls that add fields."""
-    source = Path(tokens.__file__).parent
+    source = Path(limits.__file__).parent
     added = {
         keyword.arg
         for part in ("api", "kv")
