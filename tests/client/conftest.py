@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from bench.harness.cluster import LocalCluster
-from tests.client.driven import Driven
-from tests.client.transports import AsyncNatively, Natively, carry, know_no_ports, know_ports
+from tests.client.sync_adapter import SyncAdapter
+from tests.client.transports import AsyncNativeOnlyPool, NativeOnlyPool, know_no_ports, know_ports, use_transport
 from vaultdb import AsyncClient, Client
 from vaultdb.testing import MemoryNode
 
@@ -22,14 +22,14 @@ TICK_S = 0.05
 
 @pytest.fixture(scope="package")
 def node() -> Iterator[LocalCluster]:
-    """It keeps few revisions, so that a watch soon asks for what is gone."""
+    """A real node that keeps few revisions, so that tests soon reach compacted ones."""
     with LocalCluster(1, settings={"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
         yield running
 
 
 @pytest.fixture
 def address(node: LocalCluster) -> str:
-    """Of a node without data."""
+    """The address of the real node, after all its keys have been deleted."""
     found = f"127.0.0.1:{node.base_port}"
     with Client(found) as client:
         client.delete_range(everything=True)
@@ -38,7 +38,7 @@ def address(node: LocalCluster) -> str:
 
 @pytest.fixture
 def in_memory_address() -> Iterator[str]:
-    """Of a node in memory whose clock runs, as that of a real one does."""
+    """The address of an in-memory node whose clock advances in real time."""
     stopping = threading.Event()
 
     def run(node: MemoryNode) -> None:
@@ -67,15 +67,15 @@ def client(request: pytest.FixtureRequest) -> Iterator[Any]:
         with Client(address) as blocking:
             know(blocking)
             if way == "native":
-                carry(blocking, Natively())
+                use_transport(blocking, NativeOnlyPool())
             yield blocking
         return
     loop = asyncio.new_event_loop()
     client = AsyncClient(address)
     know(client)
     if way == "native":
-        carry(client, AsyncNatively())
-    driven = Driven(client, loop)
+        use_transport(client, AsyncNativeOnlyPool())
+    driven = SyncAdapter(client, loop)
     yield driven
     driven.close()
     loop.close()
@@ -91,6 +91,6 @@ def any_client(request: pytest.FixtureRequest) -> Iterator[Any]:
         else:
             with (
                 contextlib.closing(asyncio.new_event_loop()) as loop,
-                Driven(AsyncClient(node.address), loop) as driven,
+                SyncAdapter(AsyncClient(node.address), loop) as driven,
             ):
                 yield driven

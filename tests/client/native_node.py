@@ -1,4 +1,4 @@
-"""A native port that answers as a test wants: without a node behind it."""
+"""A fake native port whose replies are scripted by the test."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 
 CLUSTER = "c1"
 Script = Callable[[list[bytes]], bytes]
-"""The reply to one command; it may wait."""
+"""Returns the reply to one command, and may block."""
 
 
 class NativeNode(socketserver.ThreadingTCPServer):
-    """Listens from the beginning. `asked` has every command but the greeting, `accepted` counts connections."""
+    """Starts listening at once. `asked` records every command after the greeting; `accepted` counts connections."""
 
     allow_reuse_address = True
     daemon_threads = True
     request_queue_size = 100
 
     def __init__(self, script: Script, cluster: str = CLUSTER) -> None:
-        super().__init__(("127.0.0.1", 0), _Conversation)
+        super().__init__(("127.0.0.1", 0), _Handler)
         self.script = script
         self.cluster = cluster
         self.asked: list[list[bytes]] = []
@@ -38,28 +38,28 @@ class NativeNode(socketserver.ThreadingTCPServer):
         return int(self.server_address[1])
 
     def node(self, http_port: int = 1) -> NodeEndpoint:
-        """As a client has it once it knows the port."""
+        """Return a client's endpoint for this node, with the native port already discovered."""
         node = NodeEndpoint("127.0.0.1", http_port, 0)
         node.native = self.native(node)
         return node
 
     def native(self, node: NodeEndpoint | None = None) -> NodePort:
-        """This port as a client has it."""
+        """Return a client's NodePort for this server."""
         return NodePort(node or NodeEndpoint("127.0.0.1", 1, 0), self.port, CLUSTER)
 
     def hang_up(self) -> None:
         for connection in self.connections:
             connection.shutdown(socket.SHUT_RDWR)
 
-    def __exit__(self, *told: Any) -> None:
+    def __exit__(self, *result: Any) -> None:
         self.shutdown()
-        super().__exit__(*told)
+        super().__exit__(*result)
 
     def __enter__(self) -> Self:
         return self
 
 
-class _Conversation(socketserver.BaseRequestHandler):
+class _Handler(socketserver.BaseRequestHandler):
     server: NativeNode
     request: socket.socket
 

@@ -1,4 +1,4 @@
-"""A cluster that answers as a test wants, for the core alone: without sockets and threads, in a time of its own."""
+"""A scripted cluster for testing the executor without sockets or threads, on a fake clock."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ Script = Callable[["Cluster", NodeEndpoint, Request, WriteId | None], NodeReply 
 
 
 def led_by(host: str) -> NodeReply:
-    """To who asks for the members."""
+    """Return the reply to ListMembers of a cluster whose only member and leader is `host`."""
     leader = MemberAddress(host, 11000, 13000)
     return NodeReply(MemberList("c1", leader, [leader]), 0)
 
 
 class Stream:
-    """The events of one watch, each a list that comes together. At the end the node is silent, or an error comes."""
+    """A scripted watch. Each element is a list of events that arrive together, or an error. Then it is silent."""
 
     def __init__(self, events: Sequence[Sequence[RawEvent] | VaultError]) -> None:
         self.events = list(events)
@@ -36,7 +36,7 @@ class Stream:
 
 
 class Cluster:
-    """A Transport. `asked` has what was asked, of whom and under which name."""
+    """A Transport that replies by a script. `asked` records each request with its node and WriteId."""
 
     def __init__(self, script: Script | None = None, nodes: int = 3) -> None:
         self.now_ns = 0
@@ -45,25 +45,25 @@ class Cluster:
         self.streams: list[Stream] = []
         self._script = script
         addresses = [(f"node{number}", 11000) for number in range(nodes)]
-        self.core = RequestExecutor(addresses, generator=random.Random(1), now_ns=lambda: self.now_ns)
+        self.executor = RequestExecutor(addresses, generator=random.Random(1), now_ns=lambda: self.now_ns)
 
     def run(self, steps: Steps[Any]) -> Any:
         return run(steps, self)
 
-    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         assert timeout_s > 0
         node = port.node
         if isinstance(request, WatchRequest):
             return NodeReply(self.listen(node, request, timeout_s), 0)
-        self.asked.append((node, request, name))
+        self.asked.append((node, request, write_id))
         assert self._script is not None
-        told = self._script(self, node, request, name)
-        if isinstance(told, VaultError):
-            told.is_answer = told.is_answer or told.retry_after_s is None  # only nodes refuse for good
-            raise told
-        return told
+        result = self._script(self, node, request, write_id)
+        if isinstance(result, VaultError):
+            result.is_answer = result.is_answer or result.retry_after_s is None  # only nodes return permanent errors
+            raise result
+        return result
 
-    def pause(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         self.now_ns += int(seconds * NS_PER_S)
 
     def close(self) -> None:
@@ -72,16 +72,16 @@ class Cluster:
     def listen(self, node: NodeEndpoint, watch: WatchRequest, timeout_s: float) -> Stream:
         self.watched.append((node, watch))
         if not self.streams:
-            self.pause(timeout_s)
+            self.sleep(timeout_s)
             raise Unavailable("no more streams")
         return self.streams.pop(0)
 
-    def take(self, stream: Stream, timeout_s: float) -> Sequence[RawEvent]:
+    def receive(self, stream: Stream, timeout_s: float) -> Sequence[RawEvent]:
         assert not stream.is_closed
         if not stream.events:
-            self.pause(timeout_s)
+            self.sleep(timeout_s)
             return ()
-        told = stream.events.pop(0)
-        if isinstance(told, VaultError):
-            raise told
-        return told
+        result = stream.events.pop(0)
+        if isinstance(result, VaultError):
+            raise result
+        return result

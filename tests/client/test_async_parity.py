@@ -1,4 +1,4 @@
-"""What works with `Client` works with `AsyncClient`, once it is awaited."""
+"""AsyncClient has the same methods and signatures as Client."""
 
 from __future__ import annotations
 

@@ -149,7 +149,7 @@ def test_a_lock_tells_its_loss(client: Any) -> None:
     told: list[bool] = []
     with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: told.append(True)) as lock:
         with beside(client) as other:
-            other._run(other._calls.core.read(RevokeLease(lock.id), PATIENCE_S))
+            other._run(other._calls.executor.read(RevokeLease(lock.id), PATIENCE_S))
         wait_until(lambda: client.get("none") or told, "the holder hears of it")
         assert not lock.is_held
         with pytest.raises(errors.Lost, match="lock/nightly"):

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.test_commands import run, said
+from tests.client.test_commands import output_of, run
 from vaultdb import AsyncClient, Client
 from vaultdb.cli.data import load_generator
 from vaultdb.cli.data.load_generator import OVERLOAD, WORKLOADS, BenchRunner, BenchSettings, CallLatencies
@@ -135,7 +135,7 @@ def test_a_new_key_is_read_once_all_before_it_are_there() -> None:
 def test_the_workloads_of_ycsb(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
     options = [part for name in "ABCDEF" for part in ("--workload", name)]
-    told = json.loads(said("bench", *options, "--seconds", "0.2", "--calls", "8", "--keys", "20", "--json"))
+    told = json.loads(output_of("bench", *options, "--seconds", "0.2", "--calls", "8", "--keys", "20", "--json"))
     names = "A-read A-update B-read B-update C-read D-read D-insert E-scan E-insert F-read F-modify"
     assert [one["workload"] for one in told["workloads"]] == names.split()
     assert {one["failed"] for one in told["workloads"]} == {0}
@@ -152,10 +152,10 @@ def test_a_cluster_is_measured_and_left_as_it_was(address: str, monkeypatch: pyt
     others = {"a": b"1", "vaultdb-bench": b"2", "vaultdb-bench/zz": b"3"}
     with Client(address) as client:
         client.put_many(others)
-        lines = said("bench", "--seconds", "0.1", "--calls", "8", "--keys", "20").splitlines()
+        lines = output_of("bench", "--seconds", "0.1", "--calls", "8", "--keys", "20").splitlines()
         names = [line.split()[0] for line in lines[3:]]
         assert names == [*WORKLOADS[:-1], "mixed-get", "mixed-put"]
-        told = json.loads(said("bench", "put", "--seconds", "0.1", "--rate", "100", "--json"))
+        told = json.loads(output_of("bench", "put", "--seconds", "0.1", "--rate", "100", "--json"))
         (put,) = told["workloads"]
         assert put["failed"] == 0
         assert put["calls_per_s"] > 0

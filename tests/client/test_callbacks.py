@@ -31,7 +31,7 @@ def run(main: Any) -> None:
 
 
 async def revoke(client: AsyncClient, lease: Lease) -> None:
-    await client._run(client._calls.core.read(RevokeLease(lease.id), PATIENCE_S))
+    await client._run(client._calls.executor.read(RevokeLease(lease.id), PATIENCE_S))
 
 
 async def asynchronous(*_: object) -> None: ...

@@ -39,37 +39,37 @@ def run(*arguments: str, **options: Any) -> Result:
     return CliRunner().invoke(cli, arguments, obj=Setting(), **options)
 
 
-def said(*arguments: str, **options: Any) -> str:
+def output_of(*arguments: str, **options: Any) -> str:
     result = run(*arguments, **options)
     assert result.exit_code == 0, result.output
     return result.stdout
 
 
 def test_a_value_goes_in_and_comes_out(client: Client[bytes]) -> None:
-    revision = int(said("put", "price", "187.44"))
+    revision = int(output_of("put", "price", "187.44"))
     assert client.entry("price") == ("price", b"187.44", revision)
-    assert said("get", "price") == "187.44\n"
-    assert said("get", "price", "--raw") == "187.44"
-    assert json.loads(said("get", "price", "--json")) == {"key": "price", "value": "187.44", "revision": revision}
+    assert output_of("get", "price") == "187.44\n"
+    assert output_of("get", "price", "--raw") == "187.44"
+    assert json.loads(output_of("get", "price", "--json")) == {"key": "price", "value": "187.44", "revision": revision}
 
 
 def test_bytes_pass_unchanged(client: Client[bytes]) -> None:
     value = bytes(range(256))
-    said("put", "k", input=value)
+    output_of("put", "k", input=value)
     assert client.get("k") == value
     assert run("get", "k", "--raw").stdout_bytes == value
-    assert json.loads(said("get", "k", "--json"))["value_base64"].startswith("AAEC")
-    assert json.loads(said("scan", "--json"))["value_base64"].startswith("AAEC")
+    assert json.loads(output_of("get", "k", "--json"))["value_base64"].startswith("AAEC")
+    assert json.loads(output_of("scan", "--json"))["value_base64"].startswith("AAEC")
 
 
 def test_values_come_and_go_in_hexadecimal(client: Client[bytes]) -> None:
-    said("put", "k", "0xff00 0a", "--hex")
+    output_of("put", "k", "0xff00 0a", "--hex")
     assert client.get("k") == b"\xff\x00\x0a"
-    said("put", "k", "--hex", input="ff00\n0b\n")
-    assert said("get", "k", "--hex") == "ff000b\n"
-    assert said("scan", "--hex") == "k\tff000b\n"
+    output_of("put", "k", "--hex", input="ff00\n0b\n")
+    assert output_of("get", "k", "--hex") == "ff000b\n"
+    assert output_of("scan", "--hex") == "k\tff000b\n"
     revision = client.entry("k").revision
-    events = said("watch", "--from-revision", str(revision), "--limit", "1", "--hex")
+    events = output_of("watch", "--from-revision", str(revision), "--limit", "1", "--hex")
     assert events == f"{revision}\tput\tk\tff000b\n"
     wrong = run("put", "k", "xy", "--hex")
     assert (wrong.exit_code, "not in hexadecimal" in wrong.stderr) == (2, True)
@@ -88,22 +88,22 @@ def test_a_terminal_is_told_that_nothing_was_found(client: Client[bytes]) -> Non
 
 def test_numbers_below_zero_are_values(client: Client[bytes]) -> None:
     """Planted: what begins with a dash is an option. Then no short position can be set from a shell."""
-    said("put", "position", "-300", "--ttl", "60")
+    output_of("put", "position", "-300", "--ttl", "60")
     assert client.get("position") == b"-300"
-    assert said("incr", "position", "-1", "--min", "-301") == "-301\n"
-    said("put", "spread", "-0,5")
+    assert output_of("incr", "position", "-1", "--min", "-301") == "-301\n"
+    output_of("put", "spread", "-0,5")
     assert client.get("spread") == b"-0,5"
     for value in ("-5e-05", "-1.5E+3", "-inf"):
-        said("put", "pnl", value)
+        output_of("put", "pnl", value)
         assert client.get("pnl") == value.encode()
-        said("txn", f"put pnl/2 {value}", f"put {value} 1")
-        assert (client.get("pnl/2"), said("get", value), said("del", value)) == (value.encode(), "1\n", "1\n")
+        output_of("txn", f"put pnl/2 {value}", f"put {value} 1")
+        assert (client.get("pnl/2"), output_of("get", value), output_of("del", value)) == (value.encode(), "1\n", "1\n")
     for wrong in (["put", "a", "-x"], ["put", "a", "--jsn"], ["incr", "a", "--jsn"], ["scan", "-b"]):
         refused = run(*wrong)
         assert refused.exit_code == 2
         assert "No such option" in refused.stderr
         assert "put -- before it" in refused.stderr
-    said("put", "a", "--", "-x")
+    output_of("put", "a", "--", "-x")
     assert client.get("a") == b"-x"
 
 
@@ -119,8 +119,8 @@ def test_who_must_type_the_value_is_told_so(client: Client[bytes], monkeypatch: 
 def test_a_terminal_is_safe_from_what_is_stored(client: Client[bytes]) -> None:
     """An escape sequence could change the title, or what the next commands seem to say."""
     client.put("k\x1b", b"two\nlines \x1b]0;title\x07\xff")
-    assert said("get", "k\x1b") == "two\nlines \\x1b]0;title\\x07\\xff\n"
-    shown = said("scan")
+    assert output_of("get", "k\x1b") == "two\nlines \\x1b]0;title\\x07\\xff\n"
+    shown = output_of("scan")
     assert "\x1b]" not in shown
     assert "two\\nlines" in shown
 
@@ -129,7 +129,7 @@ def test_a_terminal_is_safe_from_what_is_stored(client: Client[bytes]) -> None:
 def test_exit_statuses_tell_a_no_from_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     missing = run("get", "none")
     assert (missing.exit_code, missing.stdout, missing.stderr) == (EXIT_NO, "", "Error: there is no key 'none'\n")
-    said("put", "k", "1", "--if-revision", "0")
+    output_of("put", "k", "1", "--if-revision", "0")
     assert run("put", "k", "2", "--if-revision", "0").exit_code == EXIT_NO
     assert run("incr", "k", "--max", "1").exit_code == 1
     assert run("get", "").exit_code == 1
@@ -144,17 +144,21 @@ def test_exit_statuses_tell_a_no_from_a_failure(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_counter(client: Client[bytes]) -> None:
-    assert [said("incr", "n"), said("incr", "n", "10"), said("incr", "n", "-5")] == ["1\n", "11\n", "6\n"]
-    assert json.loads(said("incr", "n", "--json")) == {"key": "n", "value": 7}
+    assert [output_of("incr", "n"), output_of("incr", "n", "10"), output_of("incr", "n", "-5")] == [
+        "1\n",
+        "11\n",
+        "6\n",
+    ]
+    assert json.loads(output_of("incr", "n", "--json")) == {"key": "n", "value": 7}
     assert client.get("n") == b"7"
 
 
 def test_a_scan_is_plain_lines_in_a_pipe(client: Client[bytes]) -> None:
     client.put_many({"a/1": b"x", "a/2": b"tab\there", "b": b""})
-    assert said("scan", "a/") == "a/1\tx\na/2\ttab\\there\n"
-    assert said("scan", "--keys", "--reverse", "--limit", "2") == "b\na/2\n"
-    assert said("scan", "--start", "a/2", "--end", "b", "--keys", "--stale") == "a/2\n"
-    assert [json.loads(line)["key"] for line in said("scan", "--json").splitlines()] == ["a/1", "a/2", "b"]
+    assert output_of("scan", "a/") == "a/1\tx\na/2\ttab\\there\n"
+    assert output_of("scan", "--keys", "--reverse", "--limit", "2") == "b\na/2\n"
+    assert output_of("scan", "--start", "a/2", "--end", "b", "--keys", "--stale") == "a/2\n"
+    assert [json.loads(line)["key"] for line in output_of("scan", "--json").splitlines()] == ["a/1", "a/2", "b"]
 
 
 @pytest.mark.usefixtures("terminal")
@@ -165,23 +169,23 @@ def test_a_scan_is_a_table_on_a_terminal(client: Client[bytes]) -> None:
     assert "[red]v" in result.stdout
     assert ("k/099" in result.stdout, "k/100" in result.stdout) == (True, False)
     assert "more than 100 keys" in result.stderr
-    assert "k/100" in said("scan", "k/", "--limit", "101")
+    assert "k/100" in output_of("scan", "k/", "--limit", "101")
 
 
 def test_a_watch_tells_changes(client: Client[bytes]) -> None:
     first = client.put("w/1", b"x")
     client.delete("w/1")
-    assert said("watch", "w/", "--from-revision", str(first), "--limit", "2") == (
+    assert output_of("watch", "w/", "--from-revision", str(first), "--limit", "2") == (
         f"{first}\tput\tw/1\tx\n{first + 1}\tdeleted\tw/1\n"
     )
-    lines = said("watch", "--key", "w/1", "--from-revision", str(first), "--limit", "2", "--json").splitlines()
+    lines = output_of("watch", "--key", "w/1", "--from-revision", str(first), "--limit", "2", "--json").splitlines()
     assert json.loads(lines[0])["changes"] == [{"key": "w/1", "value": "x"}]
     assert json.loads(lines[1])["changes"] == [{"key": "w/1", "deleted": True}]
 
 
 def test_keys_are_deleted(client: Client[bytes]) -> None:
     client.put_many({"a": b"", "b": b""})
-    assert said("del", "a", "b", "c") == "2\n"
+    assert output_of("del", "a", "b", "c") == "2\n"
     assert list(client.scan()) == []
 
 
@@ -192,7 +196,7 @@ def test_a_range_is_deleted_by_who_means_it(client: Client[bytes], monkeypatch: 
     assert "--all" in run("del", "--prefix", "", "--yes").stderr
     assert run("del", "--yes").exit_code == run("del", "k", "--all", "--yes").exit_code == 2
     assert len(list(client.scan())) == 3
-    assert said("del", "--prefix", "a/", "--yes") == "2\n"
+    assert output_of("del", "--prefix", "a/", "--yes") == "2\n"
 
     monkeypatch.setattr("vaultdb.cli.data.keys.is_interactive", lambda: True)
     no = run("del", "--all", input="n\n")
@@ -227,4 +231,4 @@ def test_the_cluster_of_the_configuration_is_found(client: Client[bytes], node: 
     """As by every other command, and whatever VAULTDB_NODES says."""
     client.put("k", b"1")
     environment = {"VAULTDB_NODES": "127.0.0.1:1"}
-    assert said("get", "k", "--config", str(node.config_path), env=environment) == "1\n"
+    assert output_of("get", "k", "--config", str(node.config_path), env=environment) == "1\n"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.test_commands import said
+from tests.client.test_commands import output_of
 from vaultdb import Client
 
 pytestmark = pytest.mark.system
@@ -55,4 +55,4 @@ def test_bash_completes_commands_options_and_keys(address: str, monkeypatch: pyt
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_each_shell_has_its_script(shell: str) -> None:
-    assert f"_VAULTDB_COMPLETE={shell}_complete" in said("completion", shell)
+    assert f"_VAULTDB_COMPLETE={shell}_complete" in output_of("completion", shell)

@@ -1,4 +1,4 @@
-"""Earlier revisions, as both clients and the commands tell them, on a real node that keeps few revisions."""
+"""History reads through both clients and the commands, on a real node that keeps few revisions."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.client.conftest import HISTORY_REVISIONS
-from tests.client.test_commands import run, said
+from tests.client.test_commands import output_of, run
 from vaultdb import Client, errors
 from vaultdb.cli.connection import EXIT_NO
 from vaultdb.client import JSON, Difference, Entry
@@ -126,25 +126,25 @@ def test_the_keys_that_differ(client: Any) -> None:
 
 def test_the_commands_tell_the_past(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
-    first = int(said("put", "shown/a", "1"))
-    said("put", "shown/a", "\x1b[2J")
-    said("del", "shown/a")
-    assert said("get", "shown/a", "--at", str(first)) == "1\n"
+    first = int(output_of("put", "shown/a", "1"))
+    output_of("put", "shown/a", "\x1b[2J")
+    output_of("del", "shown/a")
+    assert output_of("get", "shown/a", "--at", str(first)) == "1\n"
     assert run("get", "shown/a", "--at", str(first + 2)).exit_code == EXIT_NO
-    assert said("scan", "shown/", "--at", str(first)) == "shown/a\t1\n"
+    assert output_of("scan", "shown/", "--at", str(first)) == "shown/a\t1\n"
     assert run("scan", "shown/", "--at", str(first), "--reverse").exit_code == 2
-    assert said("export", "-", "--format", "csv", "--prefix", "shown/", "--at", str(first)).endswith("shown/a,1\n")
-    shown = [line.split("\t") for line in said("history", "shown/a").splitlines()]
+    assert output_of("export", "-", "--format", "csv", "--prefix", "shown/", "--at", str(first)).endswith("shown/a,1\n")
+    shown = [line.split("\t") for line in output_of("history", "shown/a").splitlines()]
     assert [(words[0], *words[2:]) for words in shown] == [
         (str(first + 2), "deleted"),
         (str(first + 1), "put", "\\x1b[2J"),
         (str(first), "put", "1"),
     ]
-    assert said("get", "shown/a", "--at", shown[2][1]) == "1\n", "the time that is shown is one to ask for"
+    assert output_of("get", "shown/a", "--at", shown[2][1]) == "1\n", "the time that is shown is one to ask for"
     assert run("get", "shown/a", "--at", "tomorrow").exit_code == 2
-    assert json.loads(said("history", "shown/a", "--limit", "1", "--json"))["deleted"]
-    assert said("diff", "shown/", "--from", str(first)) == "-\tshown/a\t1\n"
-    (line,) = said("diff", "shown/", "--from", str(first), "--json").splitlines()
+    assert json.loads(output_of("history", "shown/a", "--limit", "1", "--json"))["deleted"]
+    assert output_of("diff", "shown/", "--from", str(first)) == "-\tshown/a\t1\n"
+    (line,) = output_of("diff", "shown/", "--from", str(first), "--json").splitlines()
     assert json.loads(line) == {"key": "shown/a", "before": {"value": "1", "revision": first}, "after": None}
 
 
@@ -157,7 +157,7 @@ def test_a_revert_is_one_step_and_shows_what_it_does(address: str, monkeypatch: 
         client.delete("r/b")
         assert run("revert", "r/", "--to", str(begun)).exit_code == 2, "nobody was asked"
         assert client.get("r/a") == b"2"
-        shown = said("revert", "r/", "--to", str(begun), "--yes")
+        shown = output_of("revert", "r/", "--to", str(begun), "--yes")
         assert shown == f"-\tr/a\t2\n+\tr/a\t1\n+\tr/b\t1\n{begun + 3}\n"
         assert client.snapshot("r/") == (begun + 3, {"r/a": b"1", "r/b": b"1"})
         assert "Nothing to do" in run("revert", "r/", "--to", str(begun), "--yes").stderr
@@ -183,6 +183,6 @@ def test_a_revert_makes_no_key_permanent_and_guesses_nothing(address: str, monke
         kept = client.put("other", b"1")
         client.put("r/a", b"3")
         assert "no longer kept" in run("revert", "r/", "--to", str(kept), "--yes").stderr
-        assert said("diff", "r/", "--from", str(kept)) == "?\tr/a\n+\tr/a\t3\n"
+        assert output_of("diff", "r/", "--from", str(kept)) == "?\tr/a\n+\tr/a\t3\n"
         assert client.get("r/a") == b"3"
         assert run("revert", "", "--to", "1", "--yes").exit_code == 2

@@ -1,4 +1,4 @@
-"""`from vaultdb import Client` in a Python that was not made for it."""
+"""Importing the client in a Python that lacks its dependencies."""
 
 from __future__ import annotations
 

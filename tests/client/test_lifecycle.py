@@ -177,7 +177,7 @@ def test_a_client_that_was_idle_for_long_goes_on(address: str, node: LocalCluste
     with Client(address) as client:
 
         def end_session() -> None:
-            (session,) = client._calls.core._process_state().sessions._sessions
+            (session,) = client._calls.executor._process_state().sessions._sessions
             assert node.request(0, "DELETE", f"/session/{session.id}").status == 200
 
         client.increment("n")

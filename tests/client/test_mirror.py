@@ -1,4 +1,4 @@
-"""A range in memory that is always a state that the store had."""
+"""A mirror always shows a state that the store has had."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_nothing_is_lost_between_loading_and_watching() -> None:
     cluster.streams = [
         Stream([[RawEvent(6, 5, [("b", b"2")]), RawEvent(7, 6, [("a", None)])], errors.Forbidden("enough")])
     ]
-    copy = MirrorState(ClientCalls(cluster.core, TEXT), KeyRange("c/"), None)
+    copy = MirrorState(ClientCalls(cluster.executor, TEXT), KeyRange("c/"), None)
     cluster.run(copy.load())
     cluster.run(copy.follow())
     assert cluster.watched[0][1].from_revision == 6

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.harness.cluster import LocalCluster
-from tests.client.test_commands import run, said
+from tests.client.test_commands import output_of, run
 from vaultdb import Client
 from vaultdb.cli.connection import EXIT_NO
 from vaultdb.cli.data import txn_json, txn_text
@@ -40,7 +40,7 @@ def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[byt
 
 
 def test_a_fill_is_booked_once(client: Client[bytes]) -> None:
-    done = said("txn", input=BOOKING)
+    done = output_of("txn", input=BOOKING)
     revision = client.entry("fills/8812").revision
     assert done == f"fills/8812\t{revision}\npositions/AAPL\t100\n"
     again = run("txn", input=BOOKING)
@@ -51,7 +51,9 @@ def test_a_fill_is_booked_once(client: Client[bytes]) -> None:
 def test_lines_are_arguments_too(client: Client[bytes]) -> None:
     revision = client.put("limit", b"400")
     held = ("if exists limit", f"if revision limit = {revision}", "if value limit > 300", "if revision limit != 0")
-    assert said("txn", *held, "then put limit ff00 --hex --ttl 60", "del none") == f"limit\t{revision + 1}\nnone\t0\n"
+    assert (
+        output_of("txn", *held, "then put limit ff00 --hex --ttl 60", "del none") == f"limit\t{revision + 1}\nnone\t0\n"
+    )
     assert client.get("limit") == b"\xff\x00"
     assert run("txn", f"if revision limit < {revision}", "del limit").exit_code == EXIT_NO
     assert client.get("limit") is not None

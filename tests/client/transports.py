@@ -1,4 +1,4 @@
-"""Transports for the clients of tests, such as native ports alone."""
+"""Helpers that force a client onto one protocol or transport."""
 
 from __future__ import annotations
 
@@ -15,41 +15,41 @@ from vaultdb.client._transport.async_connections import AsyncConnection, AsyncCo
 from vaultdb.client._transport.blocking_connections import BlockingConnection, BlockingConnectionPool
 
 
-class Natively(BlockingConnectionPool):
-    """Nothing goes another way than over native ports: a call waits for a connection where none is free."""
+class NativeOnlyPool(BlockingConnectionPool):
+    """Never falls back to HTTP: a call opens a native connection if none is free."""
 
-    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         assert port.cluster or must_be_http(request)
-        return super().send(port, request, name, timeout_s)
+        return super().send(port, request, write_id, timeout_s)
 
     def _acquire(self, port: NodePort) -> BlockingConnection | None:
         return super()._acquire(port) or self._connect(port, PATIENCE_S)
 
 
-class AsyncNatively(AsyncConnectionPool):
-    """The same in an event loop."""
+class AsyncNativeOnlyPool(AsyncConnectionPool):
+    """The asyncio version of NativeOnlyPool."""
 
-    async def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    async def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         assert port.cluster or must_be_http(request)
         try:
-            return await super().send(port, request, name, timeout_s)
+            return await super().send(port, request, write_id, timeout_s)
         except NotConnected:
             await self.line(port, request)
-        return await super().send(port, request, name, timeout_s)
+        return await super().send(port, request, write_id, timeout_s)
 
     async def line(self, port: NodePort, request: Request) -> AsyncConnection:
-        """A new one for calls of this kind."""
-        mine = self._loops.get()
-        line = await self._connect(port, mine.loop.time() + PATIENCE_S)
-        mine.native.setdefault((port, pool_of(request)), []).append(line)
+        """Open a connection, and add it to the pool for this kind of request."""
+        state = self._loops.get()
+        line = await self._connect(port, state.loop.time() + PATIENCE_S)
+        state.native.setdefault((port, pool_of(request)), []).append(line)
         return line
 
 
 def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
-    """From the first call on, and as if connections to them stood."""
-    nodes = client._calls.core.nodes
-    asking = BlockingConnectionPool(login=client._calls.core.ports._login)
-    members = asking.send(nodes.all[0].http, ListMembers(), None, PATIENCE_S).result
+    """Discover the native ports now, and mark them as open, so that the first call uses them."""
+    nodes = client._calls.executor.nodes
+    pool = BlockingConnectionPool(login=client._calls.executor.ports._login)
+    members = pool.send(nodes.all[0].http, ListMembers(), None, PATIENCE_S).result
     assert isinstance(members, MemberList)
     nodes.update(members)
     for node in nodes.all:
@@ -58,19 +58,19 @@ def know_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
 
 
 def know_no_ports(client: Client[bytes] | AsyncClient[bytes]) -> None:
-    """So everything goes over HTTP."""
-    client._calls.core._next_discovery_ns = 1 << 62
+    """Disable discovery, so that every call uses HTTP."""
+    client._calls.executor._next_discovery_ns = 1 << 62
 
 
-def carry(client: Client[bytes] | AsyncClient[bytes], transport: Any, *, joint_puts: bool = False) -> Any:
-    """Let the client's requests go over this transport. Returns the gathering of its calls."""
+def use_transport(client: Client[bytes] | AsyncClient[bytes], transport: Any, *, joint_puts: bool = False) -> Any:
+    """Replace the client's transport, and return its new batcher."""
     kind: Any = AsyncBatcher if isinstance(client, AsyncClient) else BlockingBatcher
     client._transport = transport
-    client._batcher = kind(client._calls.core, transport, joint_puts=joint_puts)
+    client._batcher = kind(client._calls.executor, transport, joint_puts=joint_puts)
     return client._batcher
 
 
 def beside(client: Any) -> Client[bytes]:
-    """Another client of the same node."""
-    (node,) = client._calls.core.nodes.all
+    """Return a second client for the same node."""
+    (node,) = client._calls.executor.nodes.all
     return Client(node.name)

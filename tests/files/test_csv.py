@@ -255,15 +255,15 @@ def test_a_title_above_the_table_is_named(path: Path) -> None:
         ("key,value\na,ä\n".encode("utf-16") + b"x", 3, "1 column"),
     ],
 )
-def test_a_bad_line_is_named_with_the_reason(path: Path, text: str | bytes, place: int, reason: str) -> None:
+def test_a_bad_line_is_named_with_the_reason(path: Path, text: str | bytes, location: int, reason: str) -> None:
     (fault,) = [one for one in read(path, text) if isinstance(one, RecordError)]
-    assert fault.place == place
+    assert fault.location == location
     assert reason in fault.reason
 
 
 def test_a_quotation_mark_that_nothing_closes_costs_one_row(path: Path) -> None:
     found = read(path, 'key,value\na,"1\nb,2\nc,3\n')
-    assert [one.place for one in found] == [2, 3, 4]
+    assert [one.location for one in found] == [2, 3, 4]
     assert isinstance(found[0], RecordError)
     assert pairs(found[1:]) == {"b": "2", "c": "3"}
 

@@ -115,7 +115,7 @@ def test_a_row_of_sums_at_the_end_is_told(tmp_path: Path, key: str) -> None:
 
 def test_of_many_faults_the_first_are_named_and_all_counted(tmp_path: Path) -> None:
     checked = importer.check(source(tmp_path / "rows.csv", "key,value\na,1\n" + "x\n" * 100))
-    assert [fault.place for fault in checked.faults] == list(range(3, 3 + importer.FAULTS_SHOWN))
+    assert [fault.location for fault in checked.faults] == list(range(3, 3 + importer.FAULTS_SHOWN))
     assert checked.faults_all == 100
 
 

@@ -69,7 +69,7 @@ def test_a_bad_line_is_named_with_the_reason(path: Path, line: str, reason: str)
     assert isinstance(first, ImportRecord)
     assert isinstance(last, ImportRecord)
     assert isinstance(fault, RecordError)
-    assert fault.place == 2
+    assert fault.location == 2
     assert reason in fault.reason
 
 

@@ -48,7 +48,7 @@ def nodes() -> Iterator[list[Node]]:
 
 
 def test_a_count_that_takes_too_long_is_left_out_and_no_other_node_is_asked(nodes: list[Node]) -> None:
-    store = TransferStore([("127.0.0.1", node.server_port) for node in nodes], timeout_s=10, patience_s=0)
+    store = TransferStore([("127.0.0.1", node.server_port) for node in nodes], timeout_s=10, retry_timeout_s=0)
     assert store.count("p/") is None
     revision, rows = store.scan("p/")
     assert (revision, list(rows)) == (7, [("a", b"1")])

@@ -31,37 +31,37 @@ def data_command(command: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a command: add the connection options, and pass it a `client`."""
 
     @functools.wraps(command)
-    def with_client(*args: Any, reach: ClientArgs, timeout_s: float, **others: Any) -> Any:
+    def with_client(*args: Any, client_args: ClientArgs, timeout_s: float, **others: Any) -> Any:
         from vaultdb.client.blocking import Client
 
-        with Client(**reach, timeout_s=timeout_s) as client:
+        with Client(**client_args, timeout_s=timeout_s) as client:
             return command(*args, client=client, **others)
 
     return connection_options(with_client)
 
 
 def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorate a command: add the connection options, and pass it `reach` (the ClientArgs) and `timeout_s`."""
+    """Decorate a command: add the connection options, and pass it `client_args` (the ClientArgs) and `timeout_s`."""
 
     @functools.wraps(command)
-    def with_reach(
+    def with_client_args(
         *args: Any, options: ClusterOptions, nodes: str | None, cacert: str | None, timeout: float, **others: Any
     ) -> Any:
         try:
-            return command(*args, reach=_client_args(options, nodes, cacert), timeout_s=timeout, **others)
+            return command(*args, client_args=_client_args(options, nodes, cacert), timeout_s=timeout, **others)
         except PreconditionFailed as error:
             exit_with_error(str(error), EXIT_NO)
         except Undecided as error:
             exit_with_error(str(error), EXIT_UNDECIDED)
 
-    with_reach = click.option(
+    with_client_args = click.option(
         "--timeout",
         type=Duration(),
         default=10.0,
         metavar="SECONDS",
         help="Time limit of each call; default: 10.",
-    )(with_reach)
-    return cluster_options(node_options(with_reach))
+    )(with_client_args)
+    return cluster_options(node_options(with_client_args))
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -90,8 +90,8 @@ def explicit_client_args(options: ClusterOptions, nodes: str | None, cacert: str
 
 def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClientArgs:
     """Return the client arguments for the nodes that are given explicitly, or else for the configured cluster."""
-    if (reach := explicit_client_args(options, nodes, cacert)) is not None:
-        return reach
+    if (client_args := explicit_client_args(options, nodes, cacert)) is not None:
+        return client_args
     if (endpoints := endpoint_cache.load(options, cacert)) is None:
         endpoints = _discover(options, cacert)
     return {

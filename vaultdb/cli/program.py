@@ -128,9 +128,9 @@ class LazyGroup(ErrorReportingGroup):
                 formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in commands.items()])
 
 
-def _show_version(context: click.Context, _: click.Parameter, is_asked: bool) -> None:
+def _show_version(context: click.Context, _: click.Parameter, is_requested: bool) -> None:
     """Print the version, the commit, and whether the modules are compiled (packaging/compiled.py), and exit."""
-    if not is_asked or context.resilient_parsing:
+    if not is_requested or context.resilient_parsing:
         return
     from vaultdb.cli.commit import commit
 

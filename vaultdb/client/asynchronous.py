@@ -349,7 +349,7 @@ class AsyncScanIterator(BaseScanIterator[V]):
 
     async def __anext__(self) -> Entry[V]:
         while (entry := self._next()) is None:
-            if self._pages.is_over:
+            if self._pages.is_exhausted:
                 raise StopAsyncIteration
             self._rows = iter((await self._client._run(self._pages.next())).rows)
         return entry

@@ -74,24 +74,24 @@ class BaseClient(Generic[V]):
     def __setstate__(self, state: tuple[Any, Any]) -> None:
         self._connection_args, options = state
         addresses, trust, login, joint_puts = self._connection_args
-        core = RequestExecutor(addresses, login=login)
-        self._calls: ClientCalls[V] = ClientCalls(core, *options)
+        executor = RequestExecutor(addresses, login=login)
+        self._calls: ClientCalls[V] = ClientCalls(executor, *options)
         self._transport = self._Pool(trust, login)
-        self._batcher = self._Batcher(core, self._transport, joint_puts=joint_puts)
+        self._batcher = self._Batcher(executor, self._transport, joint_puts=joint_puts)
 
     def _with_options(self, codec: Codec[Any] | None, read: Read | None, timeout_s: float | None) -> Self:
         """Return a client with different options that shares this client's connections."""
         other, calls = object.__new__(type(self)), self._calls
         other.__dict__ |= self.__dict__
         timeout_s = calls.timeout_s if timeout_s is None else timeout_s
-        other._calls = ClientCalls(calls.core, codec or calls.codec, read or calls.read_level, timeout_s)
+        other._calls = ClientCalls(calls.executor, codec or calls.codec, read or calls.read_level, timeout_s)
         return other
 
     def _submit(self, request: SingleRequest) -> Any:
         """Send a request, possibly batched with others, and return its result. For AsyncClient, that is an
         awaitable.
         """
-        return self._batcher.join(request, self._calls.timeout_s)
+        return self._batcher.submit(request, self._calls.timeout_s)
 
 
 class BaseScanIterator(Generic[V]):

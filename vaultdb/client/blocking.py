@@ -362,7 +362,7 @@ class ScanIterator(BaseScanIterator[V]):
 
     def __next__(self) -> Entry[V]:
         while (entry := self._next()) is None:
-            if self._pages.is_over:
+            if self._pages.is_exhausted:
                 raise StopIteration
             self._rows = iter(self._client._run(self._pages.next()).rows)
         return entry

@@ -44,14 +44,14 @@ class Lease:
     """
 
     def __init__(
-        self, core: RequestExecutor, lease_id: str, started_ns: int, ttl_s: float, on_lost: OnLost | None
+        self, executor: RequestExecutor, lease_id: str, started_ns: int, ttl_s: float, on_lost: OnLost | None
     ) -> None:
         self.id = lease_id
         self.ttl_s = ttl_s
-        self._core = core
+        self._executor = executor
         self._generation = forks.generation
         self._on_lost = on_lost
-        self._is_over = False
+        self._is_ended = False
         self._is_lost = False
         """Whether `keep_alive` has given up and called `on_lost`."""
         self._expires_ns = started_ns + int(ttl_s * NS_PER_S)
@@ -61,7 +61,7 @@ class Lease:
         """Whether this process holds the lease, according to its own clock. The lease may still expire before the
         program acts on the answer.
         """
-        return not self._is_over and self.left_s > 0 and self._generation == forks.generation
+        return not self._is_ended and self.left_s > 0 and self._generation == forks.generation
 
     def check(self) -> None:
         """Raises Lost if the lease is no longer held."""
@@ -75,20 +75,20 @@ class Lease:
 
     @property
     def left_s(self) -> float:
-        return max(self._expires_ns - self._core.now_ns(), 0) / NS_PER_S
+        return max(self._expires_ns - self._executor.now_ns(), 0) / NS_PER_S
 
     def end(self) -> None:
-        self._is_over = True
+        self._is_ended = True
 
     def keep_alive(self) -> Steps[None]:
         """Renew the lease three times per `ttl_s`, and call `on_lost` if it expires or is revoked."""
         while True:
             yield SleepStep(min(self.ttl_s / 3, self.left_s))
-            started_ns = self._core.now_ns()
+            started_ns = self._executor.now_ns()
             if started_ns >= self._expires_ns:
                 break
             try:
-                yield from self._core.read(KeepLease(self.id), self.left_s)
+                yield from self._executor.read(KeepLease(self.id), self.left_s)
             except LeaseNotFound:
                 break
             except VaultError:
@@ -105,7 +105,7 @@ class Lease:
         if self.is_held:  # false in a forked child: the parent still holds it
             self.end()
             with contextlib.suppress(VaultError):
-                yield from self._core.read(RevokeLease(self.id), self.left_s)
+                yield from self._executor.read(RevokeLease(self.id), self.left_s)
 
 
 class Lock(Lease):
@@ -130,9 +130,9 @@ class Lock(Lease):
 
 def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: OnLost | None) -> Steps[L]:
     ttl_s = seconds_of("ttl_s", ttl_s)
-    started_ns = calls.core.now_ns()
+    started_ns = calls.executor.now_ns()
     answer = yield from calls.write(GrantLease(max(round(1000 * ttl_s), 1)))
-    return kind(calls.core, str(answer.result), started_ns, ttl_s, on_lost)
+    return kind(calls.executor, str(answer.result), started_ns, ttl_s, on_lost)
 
 
 def acquire_lock(
@@ -142,17 +142,17 @@ def acquire_lock(
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
         raise BadRequest(f"who holds {key} is a str, not {owner!r}")
-    core, deadline_ns = calls.core, None
+    executor, deadline_ns = calls.executor, None
     if wait_s is not None:
-        deadline_ns = core.now_ns() + int(seconds_of("wait_s", wait_s, least="from 0 on") * NS_PER_S)
+        deadline_ns = executor.now_ns() + int(seconds_of("wait_s", wait_s, least="from 0 on") * NS_PER_S)
     while True:
         answer = yield from calls.read(Get(key))
         assert isinstance(answer.result, KeyState)
         if answer.result.value is not None:
-            if deadline_ns is not None and core.now_ns() >= deadline_ns:
+            if deadline_ns is not None and executor.now_ns() >= deadline_ns:
                 holder = answer.result.value.decode(errors="replace")
                 raise Taken(f"{key} is held by {holder}").naming(key=key, holder=holder)
-            yield from _wait_until_free(core, key, answer.revision, deadline_ns, calls.timeout_s)
+            yield from _wait_until_free(executor, key, answer.revision, deadline_ns, calls.timeout_s)
             continue
         lock = yield from grant_lease(Lock, calls, ttl_s, on_lost)
         try:
@@ -167,16 +167,16 @@ def acquire_lock(
 
 
 def _wait_until_free(
-    core: RequestExecutor, key: str, revision: int, deadline_ns: int | None, timeout_s: float
+    executor: RequestExecutor, key: str, revision: int, deadline_ns: int | None, timeout_s: float
 ) -> Steps[None]:
     """Wait until the key is deleted. The watch starts right after `revision`, at which the key existed, so no release
     is missed.
     """
-    watcher = ResumingWatcher(core, WatchRequest(KeyRange.of_key(key), revision + 1), timeout_s)
+    watcher = ResumingWatcher(executor, WatchRequest(KeyRange.of_key(key), revision + 1), timeout_s)
     try:
-        while deadline_ns is None or core.now_ns() < deadline_ns:
+        while deadline_ns is None or executor.now_ns() < deadline_ns:
             if deadline_ns is not None:
-                watcher.take_s = min(watcher.take_s, (deadline_ns - core.now_ns()) / NS_PER_S)
+                watcher.take_s = min(watcher.take_s, (deadline_ns - executor.now_ns()) / NS_PER_S)
             events = yield from watcher.next()
             if any(value is None for event in events for _, value in event.changes):
                 return

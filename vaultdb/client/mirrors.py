@@ -34,7 +34,7 @@ class MirrorState(Generic[V]):
 
     def __init__(self, calls: ClientCalls[V], span: KeyRange, on_change: Callable[[Event[V]], object] | None) -> None:
         self._calls = calls
-        self._core = calls.core
+        self._executor = calls.executor
         self._range = span
         self._on_change = on_change
         self._fresh_ns = 0
@@ -48,21 +48,21 @@ class MirrorState(Generic[V]):
 
     @property
     def staleness_s(self) -> float:
-        return (self._core.now_ns() - self._fresh_ns) / NS_PER_S
+        return (self._executor.now_ns() - self._fresh_ns) / NS_PER_S
 
     def load(self) -> Steps[Event[V] | None]:
         """Load the range, and return its differences from the previous contents as an event, or None if there are
         none.
         """
-        begun_ns = self._core.now_ns()
-        revision, rows = yield from read_range(self._core, self._range, self._calls.timeout_s)
+        started_ns = self._executor.now_ns()
+        revision, rows = yield from read_range(self._executor, self._range, self._calls.timeout_s)
         decoder = ValueDecoder(self._calls.codec)
         values = {key: decoder.decode(key, value) for key, value, _ in rows}
         deleted = frozenset(self.values.keys() - values.keys())
         changes: dict[str, V | None] = dict.fromkeys(deleted)
         changes |= {key: value for key, value in values.items() if self._is_new(key, value)}
         with self.lock:
-            self.values, self.revision, self._fresh_ns = values, revision, begun_ns
+            self.values, self.revision, self._fresh_ns = values, revision, started_ns
         _warn(decoder.errors)
         return separate_unreadable(Event(revision, changes, deleted)) if changes else None
 
@@ -101,7 +101,7 @@ class MirrorState(Generic[V]):
 
     def _follow(self) -> Steps[None]:
         watch = WatchRequest(self._range, self.revision + 1)
-        watcher = ResumingWatcher(self._core, watch, self._calls.timeout_s, FRESHNESS_CHECK_S)
+        watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s, FRESHNESS_CHECK_S)
         try:
             while True:
                 for raw in (yield from watcher.next()):

@@ -25,9 +25,11 @@ def read(
     """
     is_header = layout.has_header
     header: list[str] = []
-    for place, row in _rows_of_sheet(layout, layout.sheet, advance) if layout.sheet else _rows(path, layout, advance):
+    for location, row in (
+        _rows_of_sheet(layout, layout.sheet, advance) if layout.sheet else _rows(path, layout, advance)
+    ):
         if isinstance(row, csv.Error):
-            yield RecordError(place, _reason(row))
+            yield RecordError(location, _reason(row))
             is_header = False  # if the header was still expected, this row was it
         elif dialect.is_empty(row):
             continue
@@ -37,11 +39,11 @@ def read(
         elif dialect.is_repeated_header(row, header):
             if dialect.column_names(row) != header:
                 raise UnreadableFile(
-                    f"line {place} is another header, with the columns in another order; split the file"
+                    f"line {location} is another header, with the columns in another order; split the file"
                 )
-            yield RecordError(place, "the header is repeated, as in files that were joined")
+            yield RecordError(location, "the header is repeated, as in files that were joined")
         else:
-            yield _record(place, row, layout, prefix)
+            yield _record(location, row, layout, prefix)
 
 
 def _rows_of_sheet(
@@ -51,9 +53,9 @@ def _rows_of_sheet(
     only the first of those has a value.
     """
     width = len(layout.columns)
-    for place, row in sheet.rows(advance):
-        if place > layout.skip:
-            yield place, row + [""] * (width - len(row))
+    for location, row in sheet.rows(advance):
+        if location > layout.skip:
+            yield location, row + [""] * (width - len(row))
     used = (*layout.keys, *layout.values)
     for name, (left, _, right, bottom) in sheet.merged:
         if bottom > layout.skip and any(left <= number + 1 <= right for number in used):
@@ -70,7 +72,7 @@ def _rows(
     unclosed quote loses only one row.
     """
     lines = islice(encoding.lines(path, layout.coding.name, advance), layout.skip, None)
-    place = layout.skip + 1
+    location = layout.skip + 1
     taken: list[str] = []
     again: deque[str] = deque()
 
@@ -84,13 +86,13 @@ def _rows(
         rows = csv.reader(feed(), delimiter=layout.delimiter, skipinitialspace=layout.has_spaces, strict=True)
         try:
             for row in rows:
-                yield place, row
-                place += len(taken)
+                yield location, row
+                location += len(taken)
                 taken.clear()
             return
         except csv.Error as error:
-            yield place, error
-            place += 1
+            yield location, error
+            location += 1
             again.extendleft(reversed(taken[1:]))
             taken.clear()
 
@@ -101,25 +103,25 @@ def _reason(error: csv.Error) -> str:
     return f"{error} (write a quotation mark within a cell twice)"
 
 
-def _record(place: int, row: list[str], layout: TableLayout, prefix: str) -> ImportRecord | RecordError:
+def _record(location: int, row: list[str], layout: TableLayout, prefix: str) -> ImportRecord | RecordError:
     width = len(layout.columns)
     if len(row) != width:
         row = dialect.trimmed(row, width)
         if len(row) != width:
-            return RecordError(place, f"{pluralize(len(row), 'column')} instead of {width}")
+            return RecordError(location, f"{pluralize(len(row), 'column')} instead of {width}")
     if flaw := next(
         (row[number] for number in (*layout.keys, *layout.values) if isinstance(row[number], InvalidCell)), None
     ):
-        return RecordError(place, str(flaw))
+        return RecordError(location, str(flaw))
     if message := encoding.decoding_error("".join(row), layout.coding.name):
-        return RecordError(place, message)
+        return RecordError(location, message)
     if layout.is_escaped:
         row = [formulas.unescape(cell) for cell in row]
     try:
         key = join_key([row[number] for number in layout.keys], layout.separator)
-        return make_record(place, prefix, key, _value(row, layout))
+        return make_record(location, prefix, key, _value(row, layout))
     except ValueError as error:
-        return RecordError(place, str(error))
+        return RecordError(location, str(error))
 
 
 def _value(row: Sequence[str], layout: TableLayout) -> str | bytes:

@@ -136,13 +136,13 @@ def sample_rows(lines: Sequence[str], delimiter: str, *, has_spaces: bool) -> li
     """Parse the first non-empty rows, and return each with its line number."""
     rows = csv.reader(lines, delimiter=delimiter, skipinitialspace=has_spaces)
     found = []
-    place = 1
+    line_number = 1
     for row in rows:
         if not is_empty(row):
-            found.append((place, row))
+            found.append((line_number, row))
         if len(found) > _SAMPLE_ROWS:
             break
-        place = rows.line_num + 1
+        line_number = rows.line_num + 1
     return found
 
 

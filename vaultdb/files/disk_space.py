@@ -14,8 +14,8 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 @contextlib.contextmanager
-def report_if_full(place: Path | None = None) -> Iterator[None]:
-    """Turn a full disk or exceeded quota in the block into an UnreadableFile that names `place`, by default the
+def report_if_full(directory: Path | None = None) -> Iterator[None]:
+    """Turn a full disk or exceeded quota in the block into an UnreadableFile that names `directory`, by default the
     temporary directory.
     """
     try:
@@ -23,5 +23,5 @@ def report_if_full(place: Path | None = None) -> Iterator[None]:
     except OSError as error:
         if error.errno not in _FULL:
             raise
-        advice = "" if place else "; set TMPDIR to a directory on another disk"
-        raise UnreadableFile(f"there is no space left in {place or tempfile.gettempdir()}{advice}") from error
+        advice = "" if directory else "; set TMPDIR to a directory on another disk"
+        raise UnreadableFile(f"there is no space left in {directory or tempfile.gettempdir()}{advice}") from error

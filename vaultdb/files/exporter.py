@@ -133,15 +133,20 @@ def write_json_lines(rows: Rows, stream: BinaryIO, advance: Callable[[int], None
 
 
 def write_csv(
-    rows: Rows, stream: BinaryIO, writer: CsvWriter, encoding: str, place: Path | None, advance: Callable[[int], None]
+    rows: Rows,
+    stream: BinaryIO,
+    writer: CsvWriter,
+    encoding: str,
+    buffer_dir: Path | None,
+    advance: Callable[[int], None],
 ) -> int:
     """Write the rows as CSV, and return their number. The header depends on the rows, so they are first buffered in a
-    temporary file in the directory `place`.
+    temporary file in the directory `buffer_dir`.
     """
     encode = codecs.getincrementalencoder(encoding)().encode
     mark = encode("")
     count = 0
-    with disk_space.report_if_full(place), tempfile.TemporaryFile(dir=place) as body:
+    with disk_space.report_if_full(buffer_dir), tempfile.TemporaryFile(dir=buffer_dir) as body:
         for key, value in rows:
             line = writer.line(key, value)
             try:

@@ -78,7 +78,7 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
         if not last_wins:
             repeated.add(found.key)
     if last is not None and _SUMS.search(last.key):
-        odd["last"] = f"{format_location(last.place)}, the last one, looks like a row of sums: {shown(last.key)}"
+        odd["last"] = f"{format_location(last.location)}, the last one, looks like a row of sums: {shown(last.key)}"
     pairs = repeated.pairs()
     faults += _repetitions(source, pairs[: FAULTS_SHOWN - len(faults)])
     return CheckResult(
@@ -93,15 +93,15 @@ def _repetitions(source: RecordSource, pairs: list[tuple[int, int]]) -> Iterator
     if not pairs:
         return
     wanted = {ordinal for pair in pairs for ordinal in pair}
-    places: dict[int, tuple[Location, str]] = {}
+    locations: dict[int, tuple[Location, str]] = {}
     for ordinal, found in enumerate(_valid_records(source)):
         if ordinal in wanted:
-            places[ordinal] = found.place, found.key
-            if len(places) == len(wanted):
+            locations[ordinal] = found.location, found.key
+            if len(locations) == len(wanted):
                 break
     for later, earlier in pairs:
-        place, key = places[later]
-        yield RecordError(place, f"the key {shown(key)} is already in {format_location(places[earlier][0])}")
+        location, key = locations[later]
+        yield RecordError(location, f"the key {shown(key)} is already in {format_location(locations[earlier][0])}")
 
 
 def _valid_records(source: RecordSource) -> Iterator[ImportRecord]:

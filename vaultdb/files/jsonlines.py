@@ -51,7 +51,7 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
     """Split a JSON document into objects, and yield each as one line of text with its first line number. Stray text
     between objects is yielded too. Raises UnreadableFile if the document is truncated.
     """
-    arrays = depth = place = size = 0
+    arrays = depth = location = size = 0
     parts: list[str] = []
     number = 0
     for number, line in enumerate(lines, 1):
@@ -64,11 +64,11 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
             if not depth:
                 if between := line[begin : found.start()].strip("[], \t\r\n\ufeff"):
                     yield number, between
-                begin, place, size = found.start(), number, 0
+                begin, location, size = found.start(), number, 0
             depth += 1 if sign in "[{" else -1
             if not depth:
                 parts.append(line[begin : found.end()].strip())
-                yield place, "".join(parts)
+                yield location, "".join(parts)
                 parts.clear()
                 begin = found.end()
         rest = line[begin:].strip()
@@ -76,7 +76,7 @@ def _objects(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
             size += len(rest)
             if size > encoding.LINE_CHARACTERS_MAX:
                 raise UnreadableFile(
-                    f"the object in line {place} has more than {encoding.LINE_CHARACTERS_MAX:,} characters"
+                    f"the object in line {location} has more than {encoding.LINE_CHARACTERS_MAX:,} characters"
                 )
             parts.append(f"{rest} " if rest.endswith(",") else rest)
         elif between := rest.strip("[], \t"):
@@ -100,11 +100,11 @@ def read(
     is `value`, or all fields except the key.
     """
     lines = encoding.lines(path, coding, advance)
-    for place, line in _objects(lines) if is_document else enumerate(lines, 1):
+    for location, line in _objects(lines) if is_document else enumerate(lines, 1):
         if not line.strip():
             continue
         if message := encoding.decoding_error(line, coding):
-            yield RecordError(place, message)
+            yield RecordError(location, message)
             continue
         try:
             # concatenated files may each start with a byte order mark
@@ -114,12 +114,12 @@ def read(
             names = tuple(_name_in(fields, name) for name in keys) or ("key",)
             key = join_key([_text(fields, name) for name in names], separator)
             yield make_record(
-                place, prefix, key, _value(fields, names, tuple(_name_in(fields, name) for name in values))
+                location, prefix, key, _value(fields, names, tuple(_name_in(fields, name) for name in values))
             )
         except json.JSONDecodeError as error:
-            yield RecordError(place, f"not a JSON object: {error.msg} at column {error.pos + 1}")
+            yield RecordError(location, f"not a JSON object: {error.msg} at column {error.pos + 1}")
         except (ValueError, RecursionError) as error:
-            yield RecordError(place, str(error))
+            yield RecordError(location, str(error))
 
 
 def fields_of(line: str) -> dict[str, str]:

@@ -15,27 +15,27 @@ Location = int | str
 
 
 class ImportRecord(NamedTuple):
-    place: Location
+    location: Location
     key: str
     value: bytes
 
 
 class RecordError(NamedTuple):
-    """The reason why the input at `place` is not a valid record. Reading continues after it."""
+    """The reason why the input at `location` is not a valid record. Reading continues after it."""
 
-    place: Location
+    location: Location
     reason: str
 
     def __str__(self) -> str:
-        return f"{format_location(self.place)}: {self.reason}"
+        return f"{format_location(self.location)}: {self.reason}"
 
 
 class UnreadableFile(Rejected):
     """An import or export cannot proceed with this file. If an option would help, the message names it."""
 
 
-def format_location(place: Location) -> str:
-    return f"line {place}" if isinstance(place, int) else place
+def format_location(location: Location) -> str:
+    return f"line {location}" if isinstance(location, int) else location
 
 
 def pluralize(number: int, thing: str) -> str:
@@ -49,22 +49,22 @@ def join_key(parts: Sequence[str], separator: str) -> str:
     return separator.join(parts)
 
 
-def make_record(place: Location, prefix: str, key: str, value: str | bytes) -> ImportRecord | RecordError:
+def make_record(location: Location, prefix: str, key: str, value: str | bytes) -> ImportRecord | RecordError:
     """Return a record with `prefix` before its key, or an error if the cluster would reject the key or value."""
     if not key:
-        return RecordError(place, "the key is empty")
+        return RecordError(location, "the key is empty")
     try:
         key_bytes = len((prefix + key).encode())
         content = value.encode() if isinstance(value, str) else value
     except UnicodeEncodeError as error:
-        return RecordError(place, f"{shown(key)} has an incomplete character at position {error.start}")
+        return RecordError(location, f"{shown(key)} has an incomplete character at position {error.start}")
     if key_bytes > limits.KEY_BYTES_MAX:
         return RecordError(
-            place, f"the key {shown(key)} has {key_bytes:,} bytes; the maximum is {limits.KEY_BYTES_MAX:,}"
+            location, f"the key {shown(key)} has {key_bytes:,} bytes; the maximum is {limits.KEY_BYTES_MAX:,}"
         )
     if len(content) > limits.VALUE_BYTES_MAX:
-        return RecordError(place, f"the value has {len(content):,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
-    return ImportRecord(place, prefix + key, content)
+        return RecordError(location, f"the value has {len(content):,} bytes; the maximum is {limits.VALUE_BYTES_MAX:,}")
+    return ImportRecord(location, prefix + key, content)
 
 
 class Fingerprint:

@@ -32,12 +32,12 @@ def primaries(client: RedisClient) -> list[RedisAddress]:
     return sorted(set(_addresses(client.address, slots)))
 
 
-def _addresses(asked: RedisAddress, slots: list[list[object]]) -> Iterator[RedisAddress]:
+def _addresses(queried: RedisAddress, slots: list[list[object]]) -> Iterator[RedisAddress]:
     """Yield the primary of each slot range. If a node reports no host, that of the queried node is used."""
     for _, _, primary, *_ in slots:
         assert isinstance(primary, list)
         host = (primary[0] or b"").decode()
-        yield asked._replace(host=asked.host if host in ("", "?") else host, port=primary[1])
+        yield queried._replace(host=queried.host if host in ("", "?") else host, port=primary[1])
 
 
 def _mode(greeting: list[object]) -> object:

@@ -109,8 +109,8 @@ def open_source(file: str, stdin: BinaryIO, kind: FileFormat | None, options: Im
     if file != "-" and (path.is_file() or path.is_dir() or not path.exists()):
         yield inspect(path, kind, options)
         return
-    with tempfile.TemporaryDirectory(prefix="vaultdb-import-") as place:
-        copy = Path(place) / "standard input"
+    with tempfile.TemporaryDirectory(prefix="vaultdb-import-") as temporary:
+        copy = Path(temporary) / "standard input"
         with (
             stdin if file == "-" else path.open("rb") as stream,
             disk_space.report_if_full(),

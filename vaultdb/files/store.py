@@ -31,18 +31,18 @@ class TransferStore:
         addresses: Sequence[tuple[str, int]],
         *,
         timeout_s: float,
-        patience_s: float,
+        retry_timeout_s: float,
         trust: Trust | None = None,
         token: str = "",
     ) -> None:
-        """`timeout_s` applies to one response, and `patience_s` to all retries of a write. `trust` is None if the nodes
-        do not use TLS.
+        """`timeout_s` applies to one response, and `retry_timeout_s` to all retries of a write. `trust` is None if the
+        nodes do not use TLS.
         """
         self._nodes = deque(
             NodeHttpClient(host, port, timeout_s=timeout_s, trust=trust, token=token) for host, port in addresses
         )
         """The node in use comes first."""
-        self._patience_s = patience_s
+        self._retry_timeout_s = retry_timeout_s
         self._retry_log = RetryLog()
 
     def close(self) -> None:
@@ -55,8 +55,8 @@ class TransferStore:
         """
         path, body = _request_of(group)
         headers = [("Idempotency-Key", name), ("Content-Type", "application/json")]
-        begun_ns = clock.monotonic_ns()
-        deadline_ns = clock.deadline_after_ms(self._patience_s * 1000)
+        started_ns = clock.monotonic_ns()
+        deadline_ns = clock.deadline_after_ms(self._retry_timeout_s * 1000)
         was_unknown = False
         while True:
             try:
@@ -67,7 +67,7 @@ class TransferStore:
                 was_unknown |= isinstance(error, Unknown)
                 if clock.ms_until(deadline_ns) <= 0:
                     raise Unknown(str(error)) if was_unknown else error from error
-                self._retry_log.report(error, begun_ns, clock.monotonic_ns(), deadline_ns)
+                self._retry_log.report(error, started_ns, clock.monotonic_ns(), deadline_ns)
             self._next_node()
             clock.sleep_ms(_PAUSE_MS)
 

@@ -1,4 +1,4 @@
-"""Calls that travel together: each has its own outcome, and the node cannot tell them from lone ones."""
+"""Batched calls of tasks: each has its own result, and the node treats them like single calls."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.transports import carry, know_no_ports
+from tests.client.transports import know_no_ports, use_transport
 from vaultdb import AsyncClient, Client, errors
 from vaultdb.client._batching.batch_queue import QUEUES_MAX
 from vaultdb.client._core.nodes import NodeEndpoint, NodePort
@@ -33,16 +33,16 @@ from vaultdb.client._transport.async_connections import AsyncConnectionPool
 pytestmark = pytest.mark.system
 
 
-class Counting(AsyncConnectionPool):
+class RecordingPool(AsyncConnectionPool):
     """`sent` has every request that leaves."""
 
     def __init__(self) -> None:
         super().__init__()
         self.sent: list[Request] = []
 
-    async def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    async def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         self.sent.append(request)
-        return await super().send(port, request, name, timeout_s)
+        return await super().send(port, request, write_id, timeout_s)
 
 
 def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]]) -> tuple[list[Any], int]:
@@ -51,8 +51,8 @@ def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[
     async def main() -> tuple[list[Any], int]:
         async with AsyncClient(address) as client:
             know_no_ports(client)
-            counting = Counting()
-            carry(client, counting)
+            counting = RecordingPool()
+            use_transport(client, counting)
             return await asyncio.gather(*calls(client), return_exceptions=True), len(counting.sent)
 
     return asyncio.run(main())
@@ -107,7 +107,7 @@ def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
     with Client(address) as client:
         client.put("gone", b"")
         client.increment("n")
-        (session,) = client._calls.core._process_state().sessions._sessions
+        (session,) = client._calls.executor._process_state().sessions._sessions
 
     async def main() -> None:
         transport = AsyncConnectionPool()
@@ -129,7 +129,7 @@ def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
     asyncio.run(main())
 
 
-class Slow(AsyncConnectionPool):
+class AsyncGatedPool(AsyncConnectionPool):
     """Answers when it is told to."""
 
     def __init__(self) -> None:
@@ -137,7 +137,7 @@ class Slow(AsyncConnectionPool):
         self.asked: list[Request] = []
         self.go = asyncio.Event()
 
-    async def send(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
+    async def send(self, _port: NodePort, request: Request, _write_id: WriteId | None, _timeout_s: float) -> NodeReply:
         if isinstance(request, OpenSession):
             return NodeReply("s", 0)
         self.asked.append(request)
@@ -152,8 +152,8 @@ async def sent(
 ) -> list[Request]:
     """The requests that leave. The first answers come when there are so many requests."""
     async with AsyncClient("127.0.0.1") as client:
-        slow = Slow()
-        carry(client, slow, joint_puts=joint_puts)
+        slow = AsyncGatedPool()
+        use_transport(client, slow, joint_puts=joint_puts)
         calling = asyncio.gather(*calls(client))
         while len(slow.asked) < held:
             await asyncio.sleep(0)
@@ -220,7 +220,9 @@ def test_stale_reads_share_requests_only_where_a_request_takes_many(is_open: boo
             super().__init__()
             self.asked = 0
 
-        async def send(self, _port: NodePort, request: Request, _name: WriteId | None, _timeout_s: float) -> NodeReply:
+        async def send(
+            self, _port: NodePort, request: Request, _write_id: WriteId | None, _timeout_s: float
+        ) -> NodeReply:
             assert isinstance(request, GetMany)
             assert request.level == STALE
             self.asked += 1
@@ -229,12 +231,12 @@ def test_stale_reads_share_requests_only_where_a_request_takes_many(is_open: boo
 
     async def main() -> int:
         async with AsyncClient("127.0.0.1", read="stale") as client:
-            (node,) = client._calls.core.nodes.all
+            (node,) = client._calls.executor.nodes.all
             node.native = NodePort(node, 1, "c1")
             node.native.is_open = is_open
             echo = Echo()
             know_no_ports(client)
-            carry(client, echo)
+            use_transport(client, echo)
             assert await asyncio.gather(*(client.get(f"k{n}") for n in range(50))) == [b"k%d" % n for n in range(50)]
             assert await client.get_many(["a", "b"]) == {"a": b"a", "b": b"b"}
             return echo.asked

@@ -1,4 +1,4 @@
-"""Requests of many calls, and what becomes of each call: without threads and tasks."""
+"""BatchQueue: how calls are combined and their results split, without threads or tasks."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_key_that_is_forbidden_to_one_call_harms_no_other(call: Any, told: Any
     """Planted: the refusal of one for all that travel with it."""
     keys = [f"k{number}" for number in range(100)]
     cluster = Cluster(guarded)
-    results = cluster.run(execute_batch(cluster.core, [*map(call, keys)], 30.0, joint_puts=True))
+    results = cluster.run(execute_batch(cluster.executor, [*map(call, keys)], 30.0, joint_puts=True))
     assert isinstance(results[13], Forbidden)
     results[13] = told(SECRET)
     assert results == [*map(told, keys)]

@@ -1,4 +1,4 @@
-"""Calls of threads that travel together: each has its own outcome, whatever becomes of the thread that sent it."""
+"""Batched calls of threads: each has its own result, even if the sending thread is interrupted."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.transports import carry
+from tests.client.transports import use_transport
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.client._batching.batch_queue import QUEUES_MAX, WRITES
@@ -22,7 +22,7 @@ from vaultdb.runtime.clock import sleep_ms
 CALLS = 20
 
 
-class Slow(BlockingConnectionPool):
+class GatedPool(BlockingConnectionPool):
     """Holds increments until `go`, and answers each with the number of its key then."""
 
     def __init__(self, client: Client[bytes], then: Callable[[Request], object] = lambda _: None) -> None:
@@ -31,14 +31,14 @@ class Slow(BlockingConnectionPool):
         self.go = threading.Event()
         self._then = then
         self._timeout_s = client._calls.timeout_s
-        self.gathering = carry(client, self)
+        self.gathering = use_transport(client, self)
 
-    def send(self, _port: NodePort, request: Request, name: WriteId | None, _timeout_s: float) -> NodeReply:
+    def send(self, _port: NodePort, request: Request, write_id: WriteId | None, _timeout_s: float) -> NodeReply:
         if isinstance(request, OpenSession):
             return NodeReply("s", 0)
-        if name is None:
+        if write_id is None:
             raise Unknown("who leads?")
-        self.asked.append((request, name))
+        self.asked.append((request, write_id))
         self.go.wait(PATIENCE_S)
         self._then(request)
         if isinstance(request, Batch):
@@ -53,7 +53,7 @@ class Slow(BlockingConnectionPool):
         return len(self.gathering._state.queues(WRITES, self._timeout_s).waiting)
 
 
-def begun(client: Client[bytes], slow: Slow, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
+def begun(client: Client[bytes], slow: GatedPool, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
     """So many increments: two are under way, and the others wait for them."""
     calls: list[Future[int]] = []
     for number in range(CALLS):
@@ -71,7 +71,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Client[bytes]:
 
 
 def test_threads_share_requests(client: Client[bytes]) -> None:
-    slow = Slow(client)
+    slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = begun(client, slow, pool)
         slow.go.set()
@@ -89,7 +89,7 @@ def test_an_error_that_concerns_all_is_everybodys(client: Client[bytes]) -> None
         if isinstance(request, Batch):
             raise OutOfRange("too much")
 
-    slow = Slow(client, refuse)
+    slow = GatedPool(client, refuse)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = begun(client, slow, pool)
         slow.go.set()
@@ -107,7 +107,7 @@ def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client
             interrupted.append(request)
             raise KeyboardInterrupt
 
-    slow = Slow(client, interrupt)
+    slow = GatedPool(client, interrupt)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = begun(client, slow, pool)
         slow.go.set()
@@ -120,7 +120,7 @@ def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client
 def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
     """Planted: calls wait until what is under way has ended, which may take all the time that they have."""
     client = Client("127.0.0.1")
-    slow = Slow(client)
+    slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = [pool.submit(client.increment, str(number)) for number in range(12)]
         wait_until(lambda: not slow.waiting and len(slow.asked) > 2, "all are sent")
@@ -132,8 +132,8 @@ def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.M
     """Catches: Undecided for calls that another thread had not sent yet."""
     monkeypatch.setattr("vaultdb.client._batching.blocking_batcher._GRACE_S", 1_000.0)
     client = Client("127.0.0.1", timeout_s=0.01)
-    client._calls.core.now_ns = lambda: 1  # no call runs out of time before it is sent, however busy the machine is
-    slow = Slow(client)
+    client._calls.executor.now_ns = lambda: 1  # no call runs out of time before it is sent, however busy the machine is
+    slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = [pool.submit(client.increment, str(number)) for number in range(12)]
         wait_until(lambda: not slow.waiting and len(slow.asked) > 2, "all are sent")
@@ -151,7 +151,7 @@ def test_who_interrupts_its_own_thread_goes_alone(client: Client[bytes]) -> None
         if len(told) < 5:
             client.increment("7")
 
-    slow = Slow(client, handle)
+    slow = GatedPool(client, handle)
     slow.go.set()
     assert client.increment("5") == 5
     assert told == [0, 1, 2, 3, 4]

@@ -51,7 +51,7 @@ class World:
                 left[writer] -= 1
                 if self._random.random() < 0.02:
                     self._pass(self._random.uniform(0, 1_000_000))
-                write = self._cluster.core.write(Increment("n"), 5)
+                write = self._cluster.executor.write(Increment("n"), 5)
                 steps[writer] = write, next(write)
         while self._late:
             self._arrive()
@@ -86,8 +86,8 @@ class World:
             raise Unavailable("refused")
         if fate < 0.6:
             self._pass(1_000 * step.timeout_s)
-            if step.name is not None:
-                self._late.append(step.name)
+            if step.write_id is not None:
+                self._late.append(step.write_id)
             raise Unknown("under way")
         if isinstance(step.request, ListMembers):
             return led_by("node1")
@@ -96,7 +96,7 @@ class World:
             self._do(commands.session_open(session, step.request.ttl_ms), by_key(session))
             answer = NodeReply(session.hex(), 0)
         else:
-            answer = self._increment(step.name)
+            answer = self._increment(step.write_id)
         if fate < 1:
             raise Unknown("the answer is lost")
         return answer

@@ -1,4 +1,4 @@
-"""Which node is asked, how often and under which name: the core without I/O."""
+"""The routing and retries of RequestExecutor, without I/O."""
 
 from __future__ import annotations
 
@@ -72,43 +72,43 @@ def names(cluster: Cluster) -> list[WriteId]:
 def test_a_write_is_sent_again_under_its_name_until_a_node_tells_how_it_ended() -> None:
     """Planted: a name for each try. Then a lost answer makes two increments."""
     cluster = Cluster(answering(Unknown("lost"), Unavailable("no leader"), Unknown("lost"), NodeReply(1, 7)))
-    assert cluster.run(cluster.core.write(WRITE, 30)).result == 1
+    assert cluster.run(cluster.executor.write(WRITE, 30)).result == 1
     assert names(cluster) == [WriteId("s1", 1, 1)] * 4
     asked = [node for node, request, _ in cluster.asked if request is WRITE]
     assert len(set(asked[:3])) == 3, "each node is tried before one is tried again"
-    assert cluster.core.revision == 7
+    assert cluster.executor.revision == 7
 
 
 def test_a_refusal_is_final() -> None:
     cluster = Cluster(answering(Unknown("lost"), OutOfRange("too much")))
     with pytest.raises(OutOfRange):
-        cluster.run(cluster.core.write(WRITE, 30))
+        cluster.run(cluster.executor.write(WRITE, 30))
     assert len(names(cluster)) == 2
 
 
 def test_undecided_only_where_it_may_have_happened() -> None:
     cluster = Cluster(answering(Unavailable("no leader")))
     with pytest.raises(Unavailable, match="no leader"):
-        cluster.run(cluster.core.write(WRITE, 30))
+        cluster.run(cluster.executor.write(WRITE, 30))
     assert cluster.now_ns <= 30_000 * NS_PER_MS
     cluster = Cluster(answering(Unavailable("no leader"), Unknown("node1 is silent"), Busy("later")))
     with pytest.raises(Undecided, match="node1 is silent"):
-        cluster.run(cluster.core.write(WRITE, 30))
+        cluster.run(cluster.executor.write(WRITE, 30))
     cluster = Cluster(answering(Unknown("lost")))
     with pytest.raises(Unavailable):
-        cluster.run(cluster.core.read(Get("k"), 30))
+        cluster.run(cluster.executor.read(Get("k"), 30))
 
 
 def test_a_write_that_was_never_sent_is_not_undecided() -> None:
     """Planted: it is sent when its time is over, and nobody waits for the answer."""
 
     def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
-        cluster.pause(1)
+        cluster.sleep(1)
         return NodeReply("s1", 0)
 
     cluster = Cluster(script)
     with pytest.raises(Unavailable, match="before the request was sent"):
-        cluster.run(cluster.core.write(WRITE, 0.5))
+        cluster.run(cluster.executor.write(WRITE, 0.5))
     assert [type(request) for _, request, _ in cluster.asked] == [OpenSession]
 
 
@@ -122,24 +122,24 @@ def test_what_a_node_says_is_told_rather_than_the_silence_of_others() -> None:
     """Planted: the last error. Then who has lost a quorum hears that some node does not answer, and nothing of why."""
     cluster = Cluster(answering(answered(Unavailable("no quorum")), Unknown("node1 does not answer")))
     with pytest.raises(Unavailable, match=r"^no quorum$"):
-        cluster.run(cluster.core.read(Get("k"), 30))
+        cluster.run(cluster.executor.read(Get("k"), 30))
     cluster = Cluster(answering(answered(Unavailable("no quorum")), Unknown("node1 does not answer")))
     with pytest.raises(Undecided, match="node1 does not answer; no quorum"):
-        cluster.run(cluster.core.write(WRITE, 30))
+        cluster.run(cluster.executor.write(WRITE, 30))
     cluster = Cluster(answering(answered(InsufficientStorage("the disk is full")), Unavailable("node1: refused")))
     with pytest.raises(InsufficientStorage):
-        cluster.run(cluster.core.write(WRITE, 30))
+        cluster.run(cluster.executor.write(WRITE, 30))
 
 
 def test_who_waits_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
     """Planted: silence. Then a program whose cluster is not started seems to hang for half a minute."""
     cluster = Cluster(answering(Unavailable("node1 cannot be reached")))
     with pytest.raises(Unavailable):
-        cluster.run(cluster.core.read(Get("k"), 1.5))
+        cluster.run(cluster.executor.read(Get("k"), 1.5))
     assert caplog.messages == [], "a new leader takes as long"
     for _ in range(3):
         with pytest.raises(Unavailable):
-            cluster.run(cluster.core.read(Get("k"), 5))
+            cluster.run(cluster.executor.read(Get("k"), 5))
     assert len(caplog.messages) == 2, "and not for each try"
     assert caplog.messages[0].startswith("node1 cannot be reached; trying again for up to ")
 
@@ -147,22 +147,22 @@ def test_who_waits_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
 def test_who_waits_for_a_watch_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
     cluster = Cluster()
     with pytest.raises(Unavailable):
-        cluster.run(ResumingWatcher(cluster.core, WatchRequest(KeyRange("")), 30).open())
+        cluster.run(ResumingWatcher(cluster.executor, WatchRequest(KeyRange("")), 30).open())
     assert caplog.messages[0].startswith("no more streams; trying again for up to ")
 
 
 def test_without_a_name_it_is_not_sent_again_where_it_may_have_happened() -> None:
     cluster = Cluster(answering(Unavailable("no leader"), Unknown("lost"), NodeReply(1, 1)))
     with pytest.raises(Undecided):
-        cluster.run(cluster.core.write(WRITE, 30, once=False))
+        cluster.run(cluster.executor.write(WRITE, 30, once=False))
     assert [name for _, _, name in cluster.asked] == [None, None]
 
 
 def test_a_session_that_has_ended_is_replaced() -> None:
     """It lives for its ttl after the last write, so nothing of this one was done, whatever was lost before."""
     cluster = Cluster(answering(NodeReply(1, 1), Unknown("lost"), SessionNotFound("ended"), NodeReply(2, 2)))
-    cluster.run(cluster.core.write(WRITE, 30))
-    assert cluster.run(cluster.core.write(WRITE, 30)).result == 2
+    cluster.run(cluster.executor.write(WRITE, 30))
+    assert cluster.run(cluster.executor.write(WRITE, 30)).result == 2
     assert names(cluster)[1:] == [WriteId("s1", 2, 2), WriteId("s1", 2, 2), WriteId("s2", 1, 1)]
 
 
@@ -181,13 +181,13 @@ def test_a_machine_that_was_suspended_does_not_know() -> None:
 
     cluster = Cluster(script)
     with pytest.raises(Undecided):
-        cluster.run(cluster.core.write(WRITE, 3600))
+        cluster.run(cluster.executor.write(WRITE, 3600))
 
 
 def test_a_batch_is_sent_again_while_something_in_it_may_end_otherwise() -> None:
     cluster = Cluster(answering(NodeReply([1, Busy("later")], 1), NodeReply([1, 2], 2), NodeReply(1, 1)), nodes=1)
-    assert cluster.run(cluster.core.write(Batch([WRITE, WRITE]), 30)).result == [1, 2]
-    cluster.run(cluster.core.write(WRITE, 30))
+    assert cluster.run(cluster.executor.write(Batch([WRITE, WRITE]), 30)).result == [1, 2]
+    cluster.run(cluster.executor.write(WRITE, 30))
     assert names(cluster) == [WriteId("s1", 1, 1), WriteId("s1", 1, 1), WriteId("s1", 3, 3)]
 
 
@@ -201,27 +201,27 @@ def test_an_interrupted_write_gives_its_name_back() -> None:
 
     cluster = Cluster(script)
     with pytest.raises(KeyboardInterrupt):
-        cluster.run(cluster.core.write(WRITE, 30))
-    cluster.run(cluster.core.write(WRITE, 30))
+        cluster.run(cluster.executor.write(WRITE, 30))
+    cluster.run(cluster.executor.write(WRITE, 30))
     assert names(cluster)[-1] == WriteId("s1", 2, 2), "so a try that is still on its way is refused from now on"
-    assert not any(node.in_flight for node in cluster.core.nodes.all)
+    assert not any(node.in_flight for node in cluster.executor.nodes.all)
 
 
 def test_calls_at_the_same_time_spread() -> None:
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
-    reads = [cluster.core.read(Get("k"), 30) for _ in range(6)]
+    reads = [cluster.executor.read(Get("k"), 30) for _ in range(6)]
     nodes = [next(read).port.node for read in reads]  # type: ignore[union-attr]
-    assert sorted(nodes.count(node) for node in cluster.core.nodes.all) == [2, 2, 2]
+    assert sorted(nodes.count(node) for node in cluster.executor.nodes.all) == [2, 2, 2]
     for read in reads:
         read.close()
-    assert len({next(cluster.core.read(Get("k"), 30)).port.node for _ in range(6)}) == 1  # type: ignore[union-attr]
+    assert len({next(cluster.executor.read(Get("k"), 30)).port.node for _ in range(6)}) == 1  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize(("level", "nodes"), [(LINEARIZABLE, 1), (STALE, 2)])
 def test_stale_reads_do_not_all_wait_for_one_node(level: ReadLevel, nodes: int) -> None:
     """Promise: a node that hangs, leader or not, does not hold them up: a client has two under way."""
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
-    reads = [cluster.core.read(Get("k", level), 30) for _ in range(2)]
+    reads = [cluster.executor.read(Get("k", level), 30) for _ in range(2)]
     assert len({next(read).port.node for read in reads}) == nodes  # type: ignore[union-attr]
     for read in reads:
         read.close()
@@ -230,7 +230,7 @@ def test_stale_reads_do_not_all_wait_for_one_node(level: ReadLevel, nodes: int) 
 def test_calls_one_after_the_other_go_to_the_leader() -> None:
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
     for _ in range(30):
-        cluster.run(cluster.core.read(Get("k"), 30))
+        cluster.run(cluster.executor.read(Get("k"), 30))
     assert [node.name for node, _, _ in cluster.asked[-15:]] == ["node2:11000"] * 15
     assert sum(isinstance(request, ListMembers) for _, request, _ in cluster.asked) == 1
 
@@ -241,16 +241,16 @@ def test_a_silent_node_costs_a_call_now_and_then_only() -> None:
 
     def script(cluster: Cluster, node: NodeEndpoint, request: Request, _name: WriteId | None) -> NodeReply | VaultError:
         nonlocal waited
-        cluster.pause(0.001)
+        cluster.sleep(0.001)
         if node.name != "node0:11000":
             return led_by("none") if isinstance(request, ListMembers) else NodeReply(KeyState(b"", 1), 1)
         waited += 1
-        cluster.pause(1)
+        cluster.sleep(1)
         return Unknown("silent")
 
     cluster = Cluster(script)
     while cluster.now_ns < 20_000 * NS_PER_MS:
-        cluster.run(cluster.core.read(Get("k"), 30))
+        cluster.run(cluster.executor.read(Get("k"), 30))
     assert 1 <= waited <= 4
 
 
@@ -258,15 +258,15 @@ def test_the_question_for_the_leader_leaves_a_call_time() -> None:
     """Planted: it takes as long for a call with less time. Then this one fails, although other nodes would answer."""
 
     class Hanging(Cluster):
-        def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+        def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
             if isinstance(request, ListMembers):
-                self.pause(timeout_s)
+                self.sleep(timeout_s)
                 raise Unknown("silent")
-            return super().send(port, request, name, timeout_s)
+            return super().send(port, request, write_id, timeout_s)
 
     cluster = Hanging(answering(NodeReply(KeyState(b"", 1), 1)))
     for _ in range(20):
-        assert cluster.run(cluster.core.read(Get("k"), 0.2)).result == KeyState(b"", 1)
+        assert cluster.run(cluster.executor.read(Get("k"), 0.2)).result == KeyState(b"", 1)
     assert cluster.now_ns > 0, "it was asked"
 
 
@@ -279,7 +279,7 @@ def page(*keys: str, cursor: str = "") -> NodeReply:
 
 def test_a_snapshot_begins_anew_when_its_node_is_gone() -> None:
     cluster = Cluster(answering(page("a", cursor="c"), CursorExpired("gone"), page("a", cursor="d"), page("b")))
-    revision, rows = cluster.run(read_range(cluster.core, KeyRange(""), 30))
+    revision, rows = cluster.run(read_range(cluster.executor, KeyRange(""), 30))
     assert (revision, [row[0] for row in rows]) == (5, ["a", "b"])
     assert cluster.asked[0][0] is cluster.asked[1][0], "pages of a state come from one node"
     assert [request.cursor for _, request, _ in cluster.asked if isinstance(request, ScanPage)] == ["", "c", "", "d"]
@@ -289,7 +289,7 @@ def test_a_snapshot_ends_if_each_page_goes_to_another_node() -> None:
     """Planted bug: it begins again for ever, without a word."""
     cluster = Cluster(lambda *_: page("a", cursor="c") if len(cluster.asked) % 2 else CursorExpired("of another node"))
     with pytest.raises(CursorExpired, match="proxy"):
-        cluster.run(read_range(cluster.core, KeyRange(""), 30))
+        cluster.run(read_range(cluster.executor, KeyRange(""), 30))
 
 
 def change(revision: int, previous: int) -> RawEvent:
@@ -302,7 +302,7 @@ def mark(revision: int, previous: int) -> RawEvent:
 
 def followed(cluster: Cluster, count: int, watch: WatchRequest | None = None) -> list[int]:
     """The revisions of so many changes."""
-    follower = ResumingWatcher(cluster.core, watch or WatchRequest(KeyRange("")), 30)
+    follower = ResumingWatcher(cluster.executor, watch or WatchRequest(KeyRange("")), 30)
     revisions: list[int] = []
     while len(revisions) < count:
         revisions += [told.revision for told in cluster.run(follower.next()) if told.changes]
@@ -332,15 +332,15 @@ def test_an_interrupted_watch_loses_nothing() -> None:
     interrupts = [KeyboardInterrupt(), KeyboardInterrupt()]
 
     def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
-        cluster.pause(10)
+        cluster.sleep(10)
         if interrupts:
             raise interrupts.pop()
         return NodeReply(KeyState(None, 0), 0)
 
     cluster = Cluster(script)
-    cluster.pause(10)
+    cluster.sleep(10)
     cluster.streams = [Stream([[change(5, 4), change(6, 5)], [change(7, 6)]])]
-    follower = ResumingWatcher(cluster.core, WatchRequest(KeyRange(""), 5), 30)
+    follower = ResumingWatcher(cluster.executor, WatchRequest(KeyRange(""), 5), 30)
     revisions: list[int] = []
     while len(revisions) < 3:
         try:
@@ -359,7 +359,7 @@ def test_a_watch_that_is_ended_looks_for_no_other_node() -> None:
             return super().listen(*told)
 
     cluster = Ending()
-    follower = ResumingWatcher(cluster.core, WatchRequest(KeyRange(""), 5), 1_000_000)
+    follower = ResumingWatcher(cluster.executor, WatchRequest(KeyRange(""), 5), 1_000_000)
     assert cluster.run(follower.changes()) == ()
     assert len(cluster.watched) == 1
     with pytest.raises(Unavailable, match="closed"):

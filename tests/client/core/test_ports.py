@@ -41,26 +41,30 @@ from vaultdb.runtime.clock import NS_PER_S
 OVER_HTTP = b"over HTTP"
 
 
-class Blocking(BlockingConnectionPool):
+class FakeHttpPool(BlockingConnectionPool):
     """Needs no node to answer over HTTP."""
 
-    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
-        return super().send(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
-
-
-class Asynchronous(AsyncConnectionPool):
-    async def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         return (
-            await super().send(port, request, name, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
+            super().send(port, request, write_id, timeout_s) if port.cluster else NodeReply(KeyState(OVER_HTTP, 1), 1)
         )
 
 
-class Way:
+class AsyncFakeHttpPool(AsyncConnectionPool):
+    async def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
+        return (
+            await super().send(port, request, write_id, timeout_s)
+            if port.cluster
+            else NodeReply(KeyState(OVER_HTTP, 1), 1)
+        )
+
+
+class PortHarness:
     """Asks a node with either client's transport."""
 
     def __init__(self, kind: str) -> None:
         self._loop = asyncio.new_event_loop() if kind == "asynchronous" else None
-        self.transport: Any = Asynchronous() if self._loop else Blocking()
+        self.transport: Any = AsyncFakeHttpPool() if self._loop else FakeHttpPool()
         self._ports = PortSelector(clock.boot_ns)
 
     def get(self, node: NodeEndpoint) -> bytes:
@@ -83,25 +87,25 @@ class Way:
 
 
 @pytest.fixture(params=["blocking", "asynchronous"])
-def way(request: pytest.FixtureRequest) -> Any:
-    found = Way(request.param)
+def harness(request: pytest.FixtureRequest) -> Any:
+    found = PortHarness(request.param)
     yield found
     found.close()
 
 
-def test_a_silent_port_keeps_no_call_waiting(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_port_keeps_no_call_waiting(harness: PortHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """As behind a firewall. Planted: the first call opens the connection by itself, and waits for ever."""
     for module in (async_connections, blocking_connections):
         monkeypatch.setattr(module, "CONNECT_TIMEOUT_S", 1_000_000.0)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         node = NodeEndpoint("127.0.0.1", 1, 0)
         node.native = NodePort(node, listener.getsockname()[1], "c1")
-        assert [way.get(node) for _ in range(10)] == [OVER_HTTP] * 10
+        assert [harness.get(node) for _ in range(10)] == [OVER_HTTP] * 10
 
 
 def test_each_event_loop_has_connections_of_its_own() -> None:
     """Planted: a call in one loop forgets what the other one is opening. Then each call opens another connection."""
-    ports, transport = PortSelector(clock.boot_ns), Asynchronous()
+    ports, transport = PortSelector(clock.boot_ns), AsyncFakeHttpPool()
     loops = [asyncio.new_event_loop() for _ in range(2)]
     with socket.create_server(("127.0.0.1", 0)) as listener:
         node = NodeEndpoint("127.0.0.1", 1, 0)
@@ -117,28 +121,30 @@ def test_each_event_loop_has_connections_of_its_own() -> None:
             loop.close()
 
 
-def test_the_native_port_takes_over_and_gives_back(way: Way) -> None:
+def test_the_native_port_takes_over_and_gives_back(harness: PortHarness) -> None:
     with NativeNode(echo) as server:
         node = server.node()
-        assert way.get(node) == OVER_HTTP
-        wait_until(lambda: way.get(node) == b"k", "the native port answers")
+        assert harness.get(node) == OVER_HTTP
+        wait_until(lambda: harness.get(node) == b"k", "the native port answers")
         accepted = server.accepted
-        assert {way.get(node) for _ in range(20)} == {b"k"}
+        assert {harness.get(node) for _ in range(20)} == {b"k"}
         assert server.accepted == accepted, "a connection is kept"
     server.hang_up()
     with contextlib.suppress(Unknown):  # of a call that was on its way
-        way.get(node)
-    wait_until(lambda: way.get(node) == OVER_HTTP, "HTTP answers again")
+        harness.get(node)
+    wait_until(lambda: harness.get(node) == OVER_HTTP, "HTTP answers again")
 
 
 @pytest.mark.parametrize(
     ("script", "cluster"), [(echo, "c2"), (lambda _: b"-ERR unknown command 'VAULT.GET'\r\n", "c1")]
 )
-def test_another_cluster_and_an_older_release_are_asked_over_http(way: Way, script: Any, cluster: str) -> None:
+def test_another_cluster_and_an_older_release_are_asked_over_http(
+    harness: PortHarness, script: Any, cluster: str
+) -> None:
     with NativeNode(script, cluster) as server:
         node = server.node()
         for _ in range(10):
-            assert way.get(node) == OVER_HTTP
+            assert harness.get(node) == OVER_HTTP
             wait_until(lambda: server.accepted > 0, "the native port was tried")
         assert len(server.asked) <= 1, "it is not asked again for a while"
 
@@ -208,13 +214,13 @@ def test_native_ports_are_those_that_the_cluster_tells() -> None:
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
 def test_good_connections_are_used_while_no_other_can_be_opened(kind: str) -> None:
     """Catches: a node that refused one more connection got all calls over HTTP."""
-    way = Way(kind)
+    harness = PortHarness(kind)
     with NativeNode(echo) as server:
         node = server.node()
-        wait_until(lambda: way.get(node) == b"k", "a native connection")
+        wait_until(lambda: harness.get(node) == b"k", "a native connection")
         assert node.native is not None
         node.native.failed(clock.boot_ns())
-        assert way.get(node) == b"k"
+        assert harness.get(node) == b"k"
 
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
@@ -229,14 +235,14 @@ def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: py
     async def refuse_later(*_: object) -> None:
         refuse()
 
-    way = Way(kind)
-    monkeypatch.setattr(way.transport, "_connect", refuse if kind == "blocking" else refuse_later)
+    harness = PortHarness(kind)
+    monkeypatch.setattr(harness.transport, "_connect", refuse if kind == "blocking" else refuse_later)
     with NativeNode(echo) as server:
         node = server.node()
         native = node.native
         assert native is not None
-        wait_until(lambda: way.get(node) == OVER_HTTP and native.is_backing_off(clock.boot_ns), "the port rests")
-        assert way.get(node) == OVER_HTTP
+        wait_until(lambda: harness.get(node) == OVER_HTTP and native.is_backing_off(clock.boot_ns), "the port rests")
+        assert harness.get(node) == OVER_HTTP
     assert len(tried) == 1
 
 

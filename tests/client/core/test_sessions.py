@@ -1,4 +1,4 @@
-"""Sessions and numbers: what makes a write happen once."""
+"""SessionPool, which assigns the ids that make a write happen only once."""
 
 from __future__ import annotations
 

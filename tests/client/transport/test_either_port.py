@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.transports import Natively, know_ports
+from tests.client.transports import NativeOnlyPool, know_ports
 from tests.processes import PATIENCE_S
 from vaultdb import Client
 from vaultdb.client._core.requests import (
@@ -71,8 +71,8 @@ def test_both_ports_give_the_first_answer(address: str, name: str, is_http_first
     """Promise: exactly once. A port that makes another command of the request answers IdempotencyMismatch."""
     with Client(address) as client:
         know_ports(client)
-        (node,) = client._calls.core.nodes.all
-        ways: list[Any] = [(BlockingConnectionPool(), node.http), (Natively(), node.native)]
+        (node,) = client._calls.executor.nodes.all
+        ways: list[Any] = [(BlockingConnectionPool(), node.http), (NativeOnlyPool(), node.native)]
 
         def ask(way: int, request: WriteRequest, once: WriteId | None = None) -> Any:
             transport, port = ways[way]

@@ -1,4 +1,4 @@
-"""Answers as the bytes of HTTP: cut anywhere, and of nodes that are none."""
+"""Parsing of HTTP responses that are split at any byte, or come from a server that is not a node."""
 
 from __future__ import annotations
 

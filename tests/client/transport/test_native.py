@@ -1,4 +1,4 @@
-"""The native port as a client has it: many calls on one connection, and what comes when nobody waits any more."""
+"""Native connections: pipelined calls, and replies that arrive after a call was abandoned."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.client.native_node import NativeNode
-from tests.client.transports import AsyncNatively, Natively
+from tests.client.transports import AsyncNativeOnlyPool, NativeOnlyPool
 from tests.processes import PATIENCE_S
 from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import Batch, Get, GetMany, Increment, KeyRange, Put, ScanPage, WatchRequest, WriteId
@@ -35,7 +35,7 @@ def test_a_reply_of_another_form_is_not_understood(reply: Any) -> None:
         decode_reply(ScanPage(KeyRange(prefix="a")), reply)
 
 
-class Held:
+class GatedScript:
     """Answers nothing before `go`."""
 
     def __init__(self) -> None:
@@ -75,7 +75,7 @@ def test_one_connection_carries_many_calls() -> None:
 @pytest.mark.parametrize("end", ["timeout", "cancellation"])
 def test_a_call_that_ends_early_leaves_the_others_their_replies(end: str) -> None:
     """Planted: its place among those that wait is freed. Then each later call gets the reply of the one before."""
-    held = Held()
+    held = GatedScript()
 
     async def main(server: NativeNode) -> None:
         line = await connected(server.native())
@@ -120,7 +120,7 @@ def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
 
 def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
     async def main(server: NativeNode) -> None:
-        answer: Any = await AsyncNatively().send(server.native(), WatchRequest(KeyRange("")), None, 30)
+        answer: Any = await AsyncNativeOnlyPool().send(server.native(), WatchRequest(KeyRange("")), None, 30)
         line = answer.result._connection
         del answer
         while line.is_usable:
@@ -132,10 +132,10 @@ def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
 
 def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
     """Each kind has a connection of its own, since a node answers one after the other."""
-    held = Held()
+    held = GatedScript()
 
     async def main(server: NativeNode) -> None:
-        native, port = AsyncNatively(), server.native()
+        native, port = AsyncNativeOnlyPool(), server.native()
         write = asyncio.create_task(native.send(port, Increment("n"), None, 30))
         assert value(await native.send(port, Get("k"), None, 30)) == b"k"
         assert not write.done()
@@ -151,10 +151,10 @@ def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
 
 
 def test_a_connection_that_breaks_leaves_doubt_for_each_call_on_it() -> None:
-    held = Held()
+    held = GatedScript()
 
     async def main(server: NativeNode) -> None:
-        native, port = AsyncNatively(), server.native()
+        native, port = AsyncNativeOnlyPool(), server.native()
         line = await native.line(port, Get("k"))
         calls = [asyncio.create_task(native.send(port, Get(f"k{number}"), None, 30)) for number in range(5)]
         while not server.asked:
@@ -172,9 +172,9 @@ def test_a_connection_that_breaks_leaves_doubt_for_each_call_on_it() -> None:
 
 
 def test_a_thread_that_gives_up_leaves_no_reply_to_the_next_call() -> None:
-    held = Held()
+    held = GatedScript()
     with NativeNode(held) as server:
-        native, port = Natively(), server.native()
+        native, port = NativeOnlyPool(), server.native()
         with pytest.raises(Unknown):
             native.send(port, Get("early"), None, 0.05)
         held.go.set()
@@ -187,15 +187,15 @@ def test_another_cluster_is_told_nothing() -> None:
     """It may listen there behind a tunnel. Planted: the greeting is not compared."""
     with NativeNode(echo, "c2") as server:
         with pytest.raises(NotNative, match="belongs to another cluster"):
-            Natively().send(server.native(), Increment("n"), None, 30)
+            NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
         with pytest.raises(NotNative, match="belongs to another cluster"):
-            asyncio.run(AsyncNatively().send(server.native(), Increment("n"), None, 30))
+            asyncio.run(AsyncNativeOnlyPool().send(server.native(), Increment("n"), None, 30))
         assert server.asked == []
 
 
 def test_what_speaks_another_protocol_is_no_node() -> None:
     with NativeNode(echo, "x\r\nSSH-2.0") as server, pytest.raises(Unavailable):
-        Natively().send(server.native(), Increment("n"), None, 30)
+        NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
 
 
 # The format.

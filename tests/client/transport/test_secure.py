@@ -58,7 +58,7 @@ def test_threads_come_to_the_native_port(secure: tuple[str, str]) -> None:
     """Planted: the greeting shows no token. Then everything stays with HTTP."""
     address, cacert = secure
     with Client(address, cacert=cacert, token=TOKEN) as client:
-        node = client._calls.core.nodes.all[0]
+        node = client._calls.executor.nodes.all[0]
         wait_until(lambda: client.increment("n") and node.is_open, "a native connection stands")
         total = client.increment("n")
         assert client.get("n") == b"%d" % total
@@ -69,7 +69,7 @@ def test_tasks_come_to_the_native_port(secure: tuple[str, str]) -> None:
 
     async def main() -> None:
         async with AsyncClient(address, cacert=cacert, token=TOKEN) as client:
-            node = client._calls.core.nodes.all[0]
+            node = client._calls.executor.nodes.all[0]
             async with asyncio.timeout(PATIENCE_S):
                 while not node.is_open:
                     await client.increment("m")
@@ -116,7 +116,7 @@ def test_threads_take_another_token_from_its_file(secure: tuple[str, str], rotat
     with Client(address, cacert=cacert) as client:
         assert client.increment("threads") == 1
         rotation.next()
-        node = client._calls.core.nodes.all[0]
+        node = client._calls.executor.nodes.all[0]
         wait_until(lambda: client.increment("threads") and node.is_open, "a native connection")
         rotation.next()
         total = client.increment("threads")
@@ -135,7 +135,7 @@ def test_tasks_take_another_token_from_its_file(secure: tuple[str, str], rotatio
         async with AsyncClient(address, cacert=cacert) as client:
             assert await client.increment("tasks") == 1
             rotation.next()
-            node = client._calls.core.nodes.all[0]
+            node = client._calls.executor.nodes.all[0]
             async with asyncio.timeout(PATIENCE_S):
                 while not node.is_open:
                     await client.increment("tasks")

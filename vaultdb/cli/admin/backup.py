@@ -80,14 +80,14 @@ def _back_up_one_node(configuration: Config, directory: Path, name: str | None, 
             _back_up_running_node(configuration, directory, node)
             return
         source = node.data_dir
-    begun_ns, existed = clock.monotonic_ns(), directory.exists()
+    started_ns, existed = clock.monotonic_ns(), directory.exists()
     captured = backup.copy(source, directory, configuration.storage)
     try:
         keys = verify.verify_and_describe(directory, captured.manifest, configuration.backup.target_dir)
     except CorruptData as error:
         backup.discard(directory, captured.manifest, keep_directory=existed)
         raise CorruptData(f"{source} is damaged, so the backup was deleted: {error}") from error
-    click.echo(backup.summary(directory, captured.manifest, keys, begun_ns))
+    click.echo(backup.summary(directory, captured.manifest, keys, started_ns))
     click.echo(
         f"This is everything that {source} has, up to term {captured.term}, index {captured.manifest.index}."
         f" {stopped_node.unconfirmed_text(captured.unconfirmed)} {_ELSEWHERE}"
@@ -111,7 +111,7 @@ def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
 
 def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPResponse]) -> int:
     """Download a backup into `directory`, verify it, and return its log index. A damaged backup is deleted."""
-    begun_ns, existed = clock.monotonic_ns(), directory.exists()
+    started_ns, existed = clock.monotonic_ns(), directory.exists()
     with contextlib.closing(begin()) as stream:
         size_bytes = stream.length or 0
         with progress.display("backup", size_bytes) as advance:
@@ -128,7 +128,7 @@ def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPRes
             f"the data on the disk of {source_name} is damaged, so the backup was deleted: {error}. Rebuild"
             f" {source_name}, and back up another node (--node)"
         ) from error
-    click.echo(backup.summary(directory, manifest, keys, begun_ns))
+    click.echo(backup.summary(directory, manifest, keys, started_ns))
     return manifest.index
 
 
@@ -173,9 +173,9 @@ def restore_backup(options: ClusterOptions, directory: Path, bump: int, names: t
     verify.read_all(directory, manifest)
     with progress.display("restore", manifest.total_bytes) as advance:
         restored = restore.restore(configuration, directory, manifest, bump, advance, only=nodes)
-    made = ", ".join(node.name for node in nodes)
+    names_text = ", ".join(node.name for node in nodes)
     click.echo(
-        f"Restored {made} in {configuration.data_path} from {directory} (revision {manifest.revision}). The next"
+        f"Restored {names_text} in {configuration.data_path} from {directory} (revision {manifest.revision}). The next"
         f" revision is {restored.revision + 1}. You can start the new cluster now."
     )
 

@@ -72,7 +72,7 @@ def _load(options: ClusterOptions, nodes_max: int | None = None) -> tuple[Config
 
 
 def runner_of(
-    configuration: Config, source: config_reload.ConfigSource, parts: EntryPoints, say: Callable[[str], None]
+    configuration: Config, source: config_reload.ConfigSource, parts: EntryPoints, echo: Callable[[str], None]
 ) -> ClusterRunner:
     cluster = ClusterAdmin(
         http_addresses(configuration),
@@ -80,7 +80,7 @@ def runner_of(
         trust=trust_of(configuration.security),
         token=tokens.find(configuration.security.token_file),
     )
-    return ClusterRunner(configuration, source, parts, say, cluster)
+    return ClusterRunner(configuration, source, parts, echo, cluster)
 
 
 def start_detached(configuration: Config, source: config_reload.ConfigSource, parts: EntryPoints) -> bool:

@@ -56,8 +56,8 @@ def recover_cluster(
     interrupted, run it again.
     """
     listed, configuration = options.load()[0], options.local_cluster().config
-    made = recover.finish(configuration)
-    if made is None:
+    done = recover.finish(configuration)
+    if done is None:
         end = stopped_node.read_log_end(source)
         click.echo(f"{source}: the last entry has term {end.term} and index {end.index}.")
         node = recover.target_of(configuration, source, end, name)
@@ -65,16 +65,16 @@ def recover_cluster(
             _compare(configuration, source, end, others)
         _confirm(end, yes=yes)
         is_listed = any(address.id == node.id for address in listed.nodes)
-        made = recover.recover(configuration, node, source, bump, is_listed=is_listed)
+        done = recover.recover(configuration, node, source, bump, is_listed=is_listed)
     click.echo(
-        f"{made.node} in {configuration.data_path} has everything up to index {made.index}; the next revision is"
-        f" {made.revision + 1}. {stopped_node.unconfirmed_text(made.unconfirmed)}"
+        f"{done.node} in {configuration.data_path} has everything up to index {done.index}; the next revision is"
+        f" {done.revision + 1}. {stopped_node.unconfirmed_text(done.unconfirmed)}"
     )
-    if made.moved:
-        asides = ", ".join(str(configuration.data_path / aside) for aside in made.moved.values())
+    if done.moved:
+        asides = ", ".join(str(configuration.data_path / aside) for aside in done.moved.values())
         click.echo(f"The old data was moved to {asides}. Delete it once you are sure that the new cluster works.")
     click.echo(
-        f"You can start {made.node} now, as a new cluster of one node. Other nodes can join it without their old data."
+        f"You can start {done.node} now, as a new cluster of one node. Other nodes can join it without their old data."
     )
 
 

@@ -27,25 +27,25 @@ WAIT_S = 60
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 @click.option(
     "--wait",
-    "patience_s",
+    "wait_s",
     is_flag=False,
     flag_value=WAIT_S,
     type=Duration(minimum_s=0),
     metavar="[SECONDS]",
     help=f"Wait until all members are healthy, for at most SECONDS (default {WAIT_S}); exit status 1 if they are not.",
 )
-def status(options: ClusterOptions, as_json: bool, patience_s: float | None) -> None:
+def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None:
     """Show nodes and processes.
 
     Exit status 0 only if a leader and a quorum serve, or, with --wait, if all members are healthy.
     """
     cluster = options.local_cluster()
     runs_here = bool(processes.of_cluster(cluster))
-    is_asked = runs_here or discovery.may_run_elsewhere(cluster.config)
+    may_be_running = runs_here or discovery.may_run_elsewhere(cluster.config)
     observer = options.observer(cluster.config)
-    if patience_s is not None:
+    if wait_s is not None:
         found = health.wait_until_healthy(
-            cluster.config, observer, round(1000 * patience_s), lambda summary: click.echo(summary, err=True)
+            cluster.config, observer, round(1000 * wait_s), lambda summary: click.echo(summary, err=True)
         )
     else:
         found = health.report_of(discovery.discover(cluster.config), observer)
@@ -57,7 +57,7 @@ def status(options: ClusterOptions, as_json: bool, patience_s: float | None) -> 
         findings = [finding.to_json(found.now_ms) for finding in found.findings]
         fields = {**summary, "troubles": found.format(found.findings), "findings": findings}
         click.echo(json.dumps(fields, indent=2))
-    elif not is_asked:
+    elif not may_be_running:
         for name, reason in [(node.node.name, node.failure) for node in seen.nodes if node.failure]:
             click.echo(f"{name} failed: {reason}")
         click.echo(f"Nothing is running on {cluster.config.data_path} on this machine.")
@@ -78,7 +78,7 @@ def status(options: ClusterOptions, as_json: bool, patience_s: float | None) -> 
             click.echo(cluster.config.exposure)
         if seen.serves or not any(node.observation.rejects_token for node in seen.nodes):
             click.echo(f"A leader ({leader}) and a quorum serve." if seen.serves else "The cluster does not serve.")
-    sys.exit(0 if seen.serves and (patience_s is None or not found.faults) else 1)
+    sys.exit(0 if seen.serves and (wait_s is None or not found.faults) else 1)
 
 
 @click.command("health")

@@ -52,7 +52,8 @@ _HEADINGS = ("", "calls/s", *(f"p{percent}" for percent in _PERCENTILES), "longe
 )
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def bench(
-    reach: ClientArgs, timeout_s: float, workloads: tuple[str, ...], ycsb: tuple[str, ...], distribution: str | None,
+    client_args: ClientArgs, timeout_s: float, workloads: tuple[str, ...], ycsb: tuple[str, ...],
+    distribution: str | None,
     seconds: float, calls: int, rate: float | None, keys: int, size: int, reads: int, as_json: bool,
 ) -> None:  # fmt: skip
     """Measure the latency of the running cluster.
@@ -88,7 +89,7 @@ def bench(
     plan = BenchSettings(seconds, calls, rate, keys, size, reads / 100, distribution)
     prefix = f"vaultdb-bench/{uuid.uuid4().hex}/"
     rows = []
-    run = BenchRunner(AsyncClient(**reach, timeout_s=timeout_s), prefix, plan)
+    run = BenchRunner(AsyncClient(**client_args, timeout_s=timeout_s), prefix, plan)
     try:
         with exit_on_termination(), run:
             if not as_json:

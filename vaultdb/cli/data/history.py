@@ -39,8 +39,8 @@ def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as
     stays.
 
     Each line has the revision, the local time, the kind of change and the value, separated by tabs. The time is - if it
-    was not recorded. The kind names the token that the write came with, if there was one, and tells why a key went that
-    nobody deleted. If earlier values were purged, the last lines say when and by whom.
+    was not recorded. The kind names the token that the write came with, if there was one, and the cause of an automatic
+    deletion. If earlier values were purged, the last lines say when and by whom.
     """
     output.check_output_options(as_json=as_json, as_hex=as_hex)
     *subcommand, key = words
@@ -62,11 +62,11 @@ def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as
                 output.document(key, value, revision=revision, **fields, **({"deleted": True} if deleted else {}))
             )
             continue
-        made = (f" by {by}" if by else "") + (f" ({cause.replace('_', ' ')})" if cause else "")
+        origin = (f" by {by}" if by else "") + (f" ({cause.replace('_', ' ')})" if cause else "")
         if value is None:
-            click.echo(f"{revision}\t{shown}\tdeleted{made}")
+            click.echo(f"{revision}\t{shown}\tdeleted{origin}")
         else:
-            click.echo(f"{revision}\t{shown}\tput{made}\t{value.hex() if as_hex else output.printable(value)}")
+            click.echo(f"{revision}\t{shown}\tput{origin}\t{value.hex() if as_hex else output.printable(value)}")
     if len(changes) != limit:
         for purge in changes.purges:
             _show_purge(key, purge, as_json=as_json)

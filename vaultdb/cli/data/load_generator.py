@@ -189,16 +189,16 @@ class BenchRunner:
     async def _run(self, workload: str, seconds: float) -> BenchResult:
         self._main = asyncio.current_task()
         names, mix = self._mix(workload)
-        begun_ns, used_s = monotonic_ns(), _cpu_time_s()
-        ends_ns = begun_ns + int(seconds * NS_PER_S)
+        started_ns, used_s = monotonic_ns(), _cpu_time_s()
+        deadline_ns = started_ns + int(seconds * NS_PER_S)
         if self._plan.rate is None:
             for _ in range(self._plan.calls):
-                self._spawn(self._caller(mix, ends_ns))
+                self._spawn(self._caller(mix, deadline_ns))
         else:
-            await self._open_loop(mix, begun_ns, ends_ns, self._plan.rate)
+            await self._open_loop(mix, started_ns, deadline_ns, self._plan.rate)
         if self._in_flight:
             await asyncio.gather(*self._in_flight)
-        took_s = (monotonic_ns() - begun_ns) / NS_PER_S
+        took_s = (monotonic_ns() - started_ns) / NS_PER_S
         kinds = {names[kind]: durations for kind, durations in mix.durations.items()}
         return BenchResult(kinds, took_s, (_cpu_time_s() - used_s) / took_s)
 
@@ -225,20 +225,20 @@ class BenchRunner:
         self._in_flight.add(task)
         task.add_done_callback(self._in_flight.discard)
 
-    async def _caller(self, mix: OperationMix, ends_ns: int) -> None:
-        while (now_ns := monotonic_ns()) < ends_ns:
+    async def _caller(self, mix: OperationMix, deadline_ns: int) -> None:
+        while (now_ns := monotonic_ns()) < deadline_ns:
             await self._call(mix, now_ns)
 
-    async def _open_loop(self, mix: OperationMix, begun_ns: int, ends_ns: int, rate: float) -> None:
-        calls = math.ceil((ends_ns - begun_ns) * rate / NS_PER_S)
+    async def _open_loop(self, mix: OperationMix, started_ns: int, deadline_ns: int, rate: float) -> None:
+        calls = math.ceil((deadline_ns - started_ns) * rate / NS_PER_S)
         for number in range(calls):
-            due_ns = begun_ns + int(number * NS_PER_S / rate)
+            due_ns = started_ns + int(number * NS_PER_S / rate)
             while (early_ns := due_ns - monotonic_ns()) > 0:
                 await asyncio.sleep(early_ns / NS_PER_S)
-            gives_up_ns = ends_ns + _LATE_NS_MAX
+            gives_up_ns = deadline_ns + _LATE_NS_MAX
             if len(self._in_flight) >= IN_FLIGHT_MAX:
                 await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
-                gives_up_ns = ends_ns
+                gives_up_ns = deadline_ns
             elif number % _STARTS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # let the loop handle replies during a burst
             if monotonic_ns() > gives_up_ns:

@@ -89,7 +89,11 @@ def open_store(options: ClusterOptions, nodes: str | None, cacert: str | None) -
     found = find_cluster(options, nodes, cacert)
     cluster_id = found.admin.members(stale=True)["cluster_id"]
     store = TransferStore(
-        found.addresses, timeout_s=found.timeout_s, patience_s=RETRY_TIMEOUT_S, trust=found.trust, token=found.token
+        found.addresses,
+        timeout_s=found.timeout_s,
+        retry_timeout_s=RETRY_TIMEOUT_S,
+        trust=found.trust,
+        token=found.token,
     )
     with contextlib.closing(store):
         yield store, str(cluster_id)

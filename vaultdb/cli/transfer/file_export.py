@@ -23,11 +23,11 @@ from vaultdb.files.records import pluralize
 from vaultdb.files.sources import FileFormat
 
 
-def target_format(file: str, report: str | None) -> FileFormat:
+def target_format(file: str, requested: str | None) -> FileFormat:
     """Return the export format: the one that was requested, or else the one that the file name implies. Raises
     UsageError.
     """
-    kind = report or sources.format_of_target(file) or ("jsonl" if file == "-" else None)
+    kind = requested or sources.format_of_target(file) or ("jsonl" if file == "-" else None)
     if kind is None:
         raise click.UsageError(f"Cannot tell the format from the name {file}: use --format csv, jsonl or directory.")
     return cast(FileFormat, kind)
@@ -57,13 +57,13 @@ def run(
             )
             rows = exporter.without_prefix(found, prefix) if strip_prefix else found
             if kind == "directory":
-                with exporter.atomic_directory(target) as place:
-                    count = exporter.write_directory(rows, place, advance)
+                with exporter.atomic_directory(target) as partial:
+                    count = exporter.write_directory(rows, partial, advance)
             else:
                 with _open_output(file, None if is_stream else target) as stream:
                     if kind == "csv":
-                        beside = None if is_stream else target.parent
-                        count = exporter.write_csv(rows, stream, writer, coding, beside, advance)
+                        buffer_dir = None if is_stream else target.parent
+                        count = exporter.write_csv(rows, stream, writer, coding, buffer_dir, advance)
                     else:
                         count = exporter.write_json_lines(rows, stream, advance)
     for name in writer.missing if count else ():
@@ -79,7 +79,7 @@ def _open_output(file: str, target: Path | None) -> Iterator[BinaryIO]:
     that `file` names.
     """
     if target is not None:
-        with exporter.atomic_file(target) as place, place.open("wb") as stream:
+        with exporter.atomic_file(target) as partial, partial.open("wb") as stream:
             yield stream
     else:
         # Buffer in a file: the node aborts a scan that is not read for ten seconds, as happens with a pager.

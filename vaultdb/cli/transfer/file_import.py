@@ -78,8 +78,8 @@ def _write(
     """Write the records, starting or resuming a journal. `report` gets the number of written records, even after an
     interruption.
     """
-    place = journal.default_directory()
-    before = None if restart else ImportJournal.find(place, cluster_id, checked.fingerprint)
+    journal_dir = journal.default_directory()
+    before = None if restart else ImportJournal.find(journal_dir, cluster_id, checked.fingerprint)
     if before is not None and not before.is_done and (before.is_expired or not resume):
         interrupted = f"an import of these rows was interrupted after {before.written:,} of {checked.records:,}"
         if before.is_expired:
@@ -92,7 +92,9 @@ def _write(
         raise UnreadableFile(
             "there is no earlier import of these rows into this cluster; leave out --resume to start one"
         )
-    current = before if before is not None and resume else ImportJournal.begin(place, cluster_id, checked.fingerprint)
+    current = (
+        before if before is not None and resume else ImportJournal.begin(journal_dir, cluster_id, checked.fingerprint)
+    )
     try:
         with common.progress_bar(
             "import", checked.records - current.written, "rows", common.PROGRESS_ROWS_MIN
@@ -133,4 +135,4 @@ def _print_faults(file: str, checked: CheckResult) -> None:
 
 
 def _fault_fields(fault: RecordError) -> dict[str, Any]:
-    return {"line" if isinstance(fault.place, int) else "path": fault.place, "reason": fault.reason}
+    return {"line" if isinstance(fault.location, int) else "path": fault.location, "reason": fault.reason}

@@ -22,14 +22,14 @@ from vaultdb.net.tls import Trust
 @contextlib.contextmanager
 def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> Iterator[ImportTarget]:
     """Connect to the cluster through its Redis protocol ports. Raises Unavailable."""
-    reach = common.find_cluster(options, nodes, cacert)
-    if reach.configuration is not None:
-        found = [(node.host, node.native_port) for node in reach.configuration.nodes]
+    access = common.find_cluster(options, nodes, cacert)
+    if access.configuration is not None:
+        found = [(node.host, node.native_port) for node in access.configuration.nodes]
     else:
-        members = reach.admin.members(stale=True)["members"]
-        found = [(host, _native_port(host, port, members)) for host, port in reach.addresses]
-    addresses = [RedisAddress(host, port, password=reach.token or None) for host, port in found]
-    with contextlib.closing(ImportTarget(addresses, reach.trust)) as cluster:
+        members = access.admin.members(stale=True)["members"]
+        found = [(host, _native_port(host, port, members)) for host, port in access.addresses]
+    addresses = [RedisAddress(host, port, password=access.token or None) for host, port in found]
+    with contextlib.closing(ImportTarget(addresses, access.trust)) as cluster:
         yield cluster
 
 
@@ -51,7 +51,7 @@ def run(
     with RedisClient(address, trust=trust) as source:
         addresses = redis_cluster.primaries(source)
     rest, cursor = _remaining(addresses, begin)
-    copied, left_out, place = 0, Counter[str](), begin
+    copied, skipped, resume_cursor = 0, Counter[str](), begin
     try:
         with progress.display("import", _count(rest, trust), "keys") as advance:
             for one in rest:
@@ -67,22 +67,22 @@ def run(
                     ):
                         for key, reason in step.skipped:
                             click.echo(f"left out: {output.printable(key)} ({reason})", err=True)
-                            left_out[reason] += 1
+                            skipped[reason] += 1
                         copied += step.copied
-                        place = f"{one}/{step.cursor}" if len(addresses) > 1 else str(step.cursor)
+                        resume_cursor = f"{one}/{step.cursor}" if len(addresses) > 1 else str(step.cursor)
                         advance(step.copied + len(step.skipped))
                 cursor = 0
     except BaseException:
-        click.echo(f"copied: {copied}; to continue, add --cursor {place}", err=True)
+        click.echo(f"copied: {copied}; to continue, add --cursor {resume_cursor}", err=True)
         raise
     click.echo(f"copied: {copied}")
-    for reason, count in left_out.most_common():
+    for reason, count in skipped.most_common():
         click.echo(f"left out, {reason}: {count}")
-    if redis_import.EXISTS in left_out:
+    if redis_import.EXISTS in skipped:
         click.echo("To replace such keys, use --overwrite; to keep both, use --prefix.", err=True)
-    if redis_import.EXPIRING_FIELDS in left_out:
+    if redis_import.EXPIRING_FIELDS in skipped:
         click.echo("VaultDB expires only whole keys. To copy such fields as permanent, use --persist-fields.", err=True)
-    return not left_out
+    return not skipped
 
 
 def _remaining(addresses: list[RedisAddress], begin: str) -> tuple[list[RedisAddress], int]:

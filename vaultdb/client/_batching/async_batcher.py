@@ -21,7 +21,7 @@ class _AsyncCall(NamedTuple):
     future: asyncio.Future[Any]
 
     @property
-    def is_over(self) -> bool:
+    def is_abandoned(self) -> bool:
         return self.future.done()
 
 
@@ -39,16 +39,16 @@ class _AsyncQueue(BatchQueue[_AsyncCall]):
 class AsyncBatcher:
     """Executes the calls of an AsyncClient, batching those that are concurrent."""
 
-    def __init__(self, core: RequestExecutor, transport: Any, *, joint_puts: bool = False) -> None:
+    def __init__(self, executor: RequestExecutor, transport: Any, *, joint_puts: bool = False) -> None:
         """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
-        self._core = core
+        self._executor = executor
         self._transport = transport
-        self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, core, joint_puts=joint_puts)))
+        self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, executor, joint_puts=joint_puts)))
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def join(self, request: SingleRequest, timeout_s: float) -> Awaitable[Any]:
+    def submit(self, request: SingleRequest, timeout_s: float) -> Awaitable[Any]:
         """Execute a request, possibly batched with others, and return an awaitable of its result."""
-        kind = kind_of(request, self._core.nodes)
+        kind = kind_of(request, self._executor.nodes)
         if kind is None:
             return self._execute_one(request, timeout_s)
         queue = self._queues.get()(kind, timeout_s)
@@ -66,7 +66,7 @@ class AsyncBatcher:
         return future
 
     async def _execute_one(self, request: SingleRequest, timeout_s: float) -> Any:
-        return (await run_async(execute_one(self._core, request, timeout_s), self._transport)).result
+        return (await run_async(execute_one(self._executor, request, timeout_s), self._transport)).result
 
     async def _execute_unbatched(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
         """Send a call directly from the caller's task. This is the fast path under low load."""

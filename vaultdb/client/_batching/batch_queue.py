@@ -49,7 +49,7 @@ class QueuedCall(Protocol):
     def request(self) -> Any: ...
 
     @property
-    def is_over(self) -> bool:
+    def is_abandoned(self) -> bool:
         """Whether the caller has stopped waiting for the result."""
 
 
@@ -59,12 +59,12 @@ C = TypeVar("C", bound=QueuedCall)
 class BatchQueue(Generic[C]):
     """A queue of calls that have the same kind and timeout, and so can be sent in one request."""
 
-    def __init__(self, core: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
+    def __init__(self, executor: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
         """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
         self.timeout_s = timeout_s
         self.delay_s_max = min(DELAY_S_MAX, timeout_s / _DELAY_DIVISOR)
         self.waiting: deque[C] = deque()
-        self._core = core
+        self._executor = executor
         self._joint_puts = joint_puts and kind == PUTS
 
     def next_batch(self) -> tuple[Sequence[C], Steps[Sequence[Any]]]:
@@ -75,7 +75,7 @@ class BatchQueue(Generic[C]):
         if self._joint_puts:
             calls = self._first_of_each_key(calls)
         requests = [call.request for call in calls]
-        return calls, execute_batch(self._core, requests, self.timeout_s, joint_puts=self._joint_puts)
+        return calls, execute_batch(self._executor, requests, self.timeout_s, joint_puts=self._joint_puts)
 
     def _take(self) -> list[C]:
         """Take as many of the waiting calls as fit into one request."""
@@ -83,7 +83,7 @@ class BatchQueue(Generic[C]):
         room_bytes = _BYTES_MAX
         while self.waiting and len(calls) < _BATCH_CALLS_MAX and room_bytes > 0:
             call = self.waiting.popleft()
-            if not call.is_over:
+            if not call.is_abandoned:
                 calls.append(call)
                 request = call.request
                 if type(request) is Put:
@@ -119,52 +119,52 @@ def kind_of(request: SingleRequest, nodes: NodeSelector) -> str | None:
     return WRITES
 
 
-def execute_one(core: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
+def execute_one(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
     """Execute one request without batching."""
     if not isinstance(request, GetMany):
-        return core.write(request, timeout_s)
-    return _read_many(core, request, timeout_s) if len(request.keys) > 1 else core.read(request, timeout_s)
+        return executor.write(request, timeout_s)
+    return _read_many(executor, request, timeout_s) if len(request.keys) > 1 else executor.read(request, timeout_s)
 
 
 def execute_batch(
-    core: RequestExecutor, requests: Sequence[Any], timeout_s: float, *, joint_puts: bool = False
+    executor: RequestExecutor, requests: Sequence[Any], timeout_s: float, *, joint_puts: bool = False
 ) -> Steps[Sequence[Any]]:
     """Execute requests of one kind together, and return the result or error of each. An error that affects all of them
     is raised.
     """
     if len(requests) == 1:
-        return [(yield from execute_one(core, requests[0], timeout_s)).result]
+        return [(yield from execute_one(executor, requests[0], timeout_s)).result]
     if isinstance(requests[0], GetMany):
-        return (yield from _read_batch(core, requests, timeout_s))
+        return (yield from _read_batch(executor, requests, timeout_s))
     if joint_puts and len(keys := {request.key: request.value for request in requests}) == len(requests):
         with contextlib.suppress(Forbidden):  # perhaps only one key is forbidden, so fall back to a Batch
-            return [(yield from core.write(PutMany([*keys], [*keys.values()]), timeout_s)).revision] * len(keys)
-    return (yield from core.write(Batch(requests), timeout_s)).result  # type: ignore[return-value]
+            return [(yield from executor.write(PutMany([*keys], [*keys.values()]), timeout_s)).revision] * len(keys)
+    return (yield from executor.write(Batch(requests), timeout_s)).result  # type: ignore[return-value]
 
 
-def _read_batch(core: RequestExecutor, requests: Sequence[GetMany], timeout_s: float) -> Steps[Sequence[Any]]:
+def _read_batch(executor: RequestExecutor, requests: Sequence[GetMany], timeout_s: float) -> Steps[Sequence[Any]]:
     """Execute reads in one request. A node refuses it entirely if the token may not read one key, so on Forbidden each
     half is retried separately.
     """
     keys = [key for request in requests for key in request.keys]
     try:
-        answer = yield from _read_many(core, requests[0]._replace(keys=keys), timeout_s)
+        answer = yield from _read_many(executor, requests[0]._replace(keys=keys), timeout_s)
     except Forbidden as error:
         if len(requests) == 1:
             return [error]
         half = len(requests) // 2
-        first = yield from _read_batch(core, requests[:half], timeout_s)
-        return [*first, *(yield from _read_batch(core, requests[half:], timeout_s))]
+        first = yield from _read_batch(executor, requests[:half], timeout_s)
+        return [*first, *(yield from _read_batch(executor, requests[half:], timeout_s))]
     found = iter(answer.result)  # type: ignore[call-overload]
     return [[*islice(found, len(request.keys))] for request in requests]
 
 
-def _read_many(core: RequestExecutor, request: GetMany, timeout_s: float) -> Steps[NodeReply]:
+def _read_many(executor: RequestExecutor, request: GetMany, timeout_s: float) -> Steps[NodeReply]:
     """Read many keys, in several requests if they do not fit into one reply."""
     found: list[Any] = []
     while True:
         part = request.keys[len(found) : len(found) + limits.BATCH_OPERATIONS_MAX]
-        answer = yield from core.read(request._replace(keys=part), timeout_s)
+        answer = yield from executor.read(request._replace(keys=part), timeout_s)
         found += answer.result  # type: ignore[arg-type]
         if len(found) == len(request.keys):
             return answer._replace(result=found)

@@ -34,12 +34,12 @@ class _BlockingCall:
     batch.
     """
 
-    __slots__ = ("is_over", "request", "result", "wakeup")
+    __slots__ = ("is_abandoned", "request", "result", "wakeup")
 
     def __init__(self, request: SingleRequest) -> None:
         self.request = request
         self.result: Any = None
-        self.is_over = False
+        self.is_abandoned = False
         """True once the caller has stopped waiting for the result."""
         self.wakeup = threading.Lock()
         self.wakeup.acquire()
@@ -82,8 +82,8 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
     the queue.
     """
 
-    def __init__(self, core: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
-        super().__init__(core, kind, timeout_s, joint_puts=joint_puts)
+    def __init__(self, executor: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
+        super().__init__(executor, kind, timeout_s, joint_puts=joint_puts)
         self.in_flight: dict[int, _RunningBatch | None] = {}
         """The batch that each sending thread has in flight, by thread id. The value is None for an unbatched call."""
         self._interrupted: list[_RunningBatch] = []
@@ -122,13 +122,13 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
         with self._lock:
             batch = self.in_flight.pop(thread, None)
             if batch is not None:
-                if any(call.result is None and not call.is_over for call in batch.calls):
+                if any(call.result is None and not call.is_abandoned for call in batch.calls):
                     self._interrupted.append(batch)
                 else:
                     batch.steps.close()
             if self.waiting or self._interrupted:  # rare: most calls are not batched
                 for call in chain(*(batch.calls for batch in self._interrupted), self.waiting):
-                    if not call.is_over:
+                    if not call.is_abandoned:
                         call.wake()
                         return
 
@@ -146,20 +146,20 @@ class _BatcherState:
 class BlockingBatcher:
     """Executes the calls of a Client, batching those that are concurrent."""
 
-    def __init__(self, core: RequestExecutor, transport: Transport, *, joint_puts: bool = False) -> None:
+    def __init__(self, executor: RequestExecutor, transport: Transport, *, joint_puts: bool = False) -> None:
         """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
-        self._core = core
+        self._executor = executor
         self._transport = transport
-        self._new_queue = partial(_BlockingQueue, core, joint_puts=joint_puts)
+        self._new_queue = partial(_BlockingQueue, executor, joint_puts=joint_puts)
         self._state = _BatcherState(self._new_queue)
 
-    def join(self, request: SingleRequest, timeout_s: float) -> Any:
+    def submit(self, request: SingleRequest, timeout_s: float) -> Any:
         """Execute a request, possibly batched with others, and return its result."""
         state = self._state
         if state.generation != forks.generation:
             state = self._state = _BatcherState(self._new_queue)
         thread = threading.get_ident()
-        kind = kind_of(request, self._core.nodes)
+        kind = kind_of(request, self._executor.nodes)
         if kind is None or thread in state.calling_threads:
             return self._execute_one(request, timeout_s)
         queue = state.queues(kind, timeout_s)
@@ -170,13 +170,13 @@ class BlockingBatcher:
             return self._execute_one(request, timeout_s) if call is None else self._wait(queue, call, thread)
         finally:
             if call is not None:
-                call.is_over = True
+                call.is_abandoned = True
             if thread in queue.in_flight or (call is not None and call.result is None):
                 queue.finish(thread)
             state.calling_threads.discard(thread)
 
     def _execute_one(self, request: SingleRequest, timeout_s: float) -> Any:
-        return run(execute_one(self._core, request, timeout_s), self._transport).result
+        return run(execute_one(self._executor, request, timeout_s), self._transport).result
 
     def _wait(self, queue: _BlockingQueue, call: _BlockingCall, thread: int) -> Any:
         deadline_ns = clock.deadline_after_ms(1000 * (2 * queue.timeout_s + _GRACE_S))

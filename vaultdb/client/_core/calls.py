@@ -55,14 +55,14 @@ class ClientCalls(Generic[V]):
     """Builds requests and decodes results with one set of options: codec, read level and timeout."""
 
     def __init__(
-        self, core: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: float = 30.0
+        self, executor: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: float = 30.0
     ) -> None:
         """Raises BadRequest if an option is invalid."""
         if not isinstance(codec, Codec):
             raise BadRequest(f"a codec is BYTES, TEXT, JSON, MSGPACK or a Codec of your own, not {codec!r}")
         if codec is MSGPACK:
             msgpack()
-        self.core = core
+        self.executor = executor
         self.codec: Codec[V] = codec
         self.read_level = read_of(read)
         self.timeout_s = seconds_of("timeout_s", timeout_s)
@@ -142,16 +142,16 @@ class ClientCalls(Generic[V]):
     # Calls that are never batched.
 
     def read(self, request: ReadRequest) -> Steps[NodeReply]:
-        return self.core.read(request, self.timeout_s)
+        return self.executor.read(request, self.timeout_s)
 
     def write(self, request: WriteRequest) -> Steps[NodeReply]:
-        return self.core.write(request, self.timeout_s)
+        return self.executor.write(request, self.timeout_s)
 
     def put_many(self, values: Mapping[str, V], ttl_s: float | None, lease: Any) -> Steps[int]:
         if not isinstance(values, Mapping):
             raise BadRequest(f"put_many takes a dictionary of keys and values, not {type(values).__name__}")
         request = PutMany(keys_of(values), self._encode_all(values.values()), ttl_ms_of(ttl_s), lease_of(lease))
-        return (yield from self.write(request)).revision if request.keys else self.core.revision
+        return (yield from self.write(request)).revision if request.keys else self.executor.revision
 
     def delete_range(self, span: KeyRange, everything: bool) -> Steps[int]:
         if span == ALL_KEYS and not everything:
@@ -176,7 +176,7 @@ class ClientCalls(Generic[V]):
             self._operations(then),
             self._operations(otherwise),
         )
-        answer = yield from self.core.write(request, self.timeout_s, once=once)
+        answer = yield from self.executor.write(request, self.timeout_s, once=once)
         assert isinstance(answer.result, TxnReply)
         done = request.then if answer.result.succeeded else request.otherwise
         decoder = ValueDecoder(self.codec)
@@ -214,13 +214,13 @@ class ClientCalls(Generic[V]):
         if limit is not None:
             limit = integer_of("limit is a number of entries above 0", limit, least=1)
         page = ScanPage(span, self._level(read), limit, reverse, keys_only, at=at)
-        return Paginator(self.core, page, self.timeout_s)
+        return Paginator(self.executor, page, self.timeout_s)
 
     def row(self, pages: Paginator, key: str, value: bytes, revision: int) -> Entry[V]:
         return Entry(key, None if pages.keys_only else self.decode(key, value), revision)
 
     def snapshot(self, span: KeyRange) -> Steps[Snapshot[V]]:
-        revision, rows = yield from read_range(self.core, span, self.timeout_s)
+        revision, rows = yield from read_range(self.executor, span, self.timeout_s)
         decoder = ValueDecoder(self.codec)
         return decoder.checked(Snapshot(revision, {key: decoder.decode(key, value) for key, value, _ in rows}))
 
@@ -229,7 +229,7 @@ class ClientCalls(Generic[V]):
         span = span if key is None else KeyRange.of_key(key_of(key))
         if from_revision is not None:
             from_revision = integer_of("from_revision is the revision to begin with", from_revision)
-        return ResumingWatcher(self.core, WatchRequest(span, from_revision, conflate), self.timeout_s)
+        return ResumingWatcher(self.executor, WatchRequest(span, from_revision, conflate), self.timeout_s)
 
     def event(self, result: RawEvent) -> Event[V]:
         """Decode a watch event. Keys whose values cannot be decoded go into its `unreadable`."""
@@ -243,7 +243,7 @@ class ClientCalls(Generic[V]):
 
     def _level(self, read: Read | None) -> ReadLevel:
         """Return the level for a read; None selects the client's default. Raises BadRequest."""
-        return self.core.level(self.read_level if read is None else read_of(read))
+        return self.executor.level(self.read_level if read is None else read_of(read))
 
 
 def _entry(decode: Callable[[str, bytes], V], key: str, found: Any) -> Entry[V]:

@@ -266,14 +266,14 @@ def _undecided_message(message: str, unknown: Unknown, node_error: VaultError | 
 class RetryBudget:
     """Tracks the deadline of one call, and the growing timeouts and backoffs of its attempts."""
 
-    __slots__ = ("_attempt_s", "_backoff_s", "_begun_ns", "_core", "deadline_ns", "node")
+    __slots__ = ("_attempt_s", "_backoff_s", "_executor", "_started_ns", "deadline_ns", "node")
 
-    def __init__(self, core: RequestExecutor, timeout_s: float) -> None:
+    def __init__(self, executor: RequestExecutor, timeout_s: float) -> None:
         self.node: NodeEndpoint | None = None
         """The node of the latest attempt."""
-        self._core = core
-        self._begun_ns = core.now_ns()
-        self.deadline_ns = self._begun_ns + int(timeout_s * clock.NS_PER_S)
+        self._executor = executor
+        self._started_ns = executor.now_ns()
+        self.deadline_ns = self._started_ns + int(timeout_s * clock.NS_PER_S)
         self._attempt_s = ATTEMPT_TIMEOUT_S_MIN
         self._backoff_s = BACKOFF_S_MIN
 
@@ -287,12 +287,12 @@ class RetryBudget:
         """Return the delay before the next attempt, or None if no time is left. It has jitter, so that clients that
         failed together do not retry together.
         """
-        pause_s = self._backoff_s * self._core.generator.uniform(0.5, 1.5)
+        pause_s = self._backoff_s * self._executor.generator.uniform(0.5, 1.5)
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
-        if self._core.now_ns() + int(pause_s * clock.NS_PER_S) >= self.deadline_ns:
+        if self._executor.now_ns() + int(pause_s * clock.NS_PER_S) >= self.deadline_ns:
             return None
         return pause_s
 
     def log_retry(self, reason: VaultError) -> None:
         """Report the reason for a retry to the RetryLog."""
-        self._core.retry_log.report(reason, self._begun_ns, self._core.now_ns(), self.deadline_ns)
+        self._executor.retry_log.report(reason, self._started_ns, self._executor.now_ns(), self.deadline_ns)

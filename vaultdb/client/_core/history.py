@@ -30,7 +30,7 @@ class HistoryCalls(Generic[V]):
     def __init__(self, calls: ClientCalls[V], read: Read | None = None) -> None:
         self._calls = calls
         self._decoder = ValueDecoder(calls.codec)
-        self._level = calls.core.level(calls.read_level if read is None else read)
+        self._level = calls.executor.level(calls.read_level if read is None else read)
 
     def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
         """Return the changes of a key up to `moment`, newest first."""

@@ -136,9 +136,9 @@ class NodeSelector:
             key=lambda node: (node is avoid, max(node.retry_at_ns - now_ns, 0), len(node.in_flight) // spill_at),
         )
 
-    def failed(self, node: NodeEndpoint, now_ns: int, begun_ns: int | None = None) -> None:
-        """Record a failure, and avoid the node for a while. `begun_ns` is the start time of the failed call."""
-        waited_ms = 0 if begun_ns is None else (now_ns - begun_ns) // NS_PER_MS
+    def failed(self, node: NodeEndpoint, now_ns: int, started_ns: int | None = None) -> None:
+        """Record a failure, and avoid the node for a while. `started_ns` is the start time of the failed call."""
+        waited_ms = 0 if started_ns is None else (now_ns - started_ns) // NS_PER_MS
         node.backoff_ms = min(max(2 * node.backoff_ms, _BACKOFF_FACTOR * waited_ms, _BACKOFF_MS_MIN), _BACKOFF_MS_MAX)
         node.retry_at_ns = now_ns + node.backoff_ms * NS_PER_MS
 

@@ -33,23 +33,23 @@ class Paginator:
     All pages come from the node that served the first one, except in a historical scan, which any node can continue.
     """
 
-    def __init__(self, core: RequestExecutor, first: ScanPage, timeout_s: float) -> None:
-        self._core = core
+    def __init__(self, executor: RequestExecutor, first: ScanPage, timeout_s: float) -> None:
+        self._executor = executor
         self._remaining = first.limit
         self._page = first._replace(limit=self._limit())
         self._timeout_s = timeout_s
         self._node: NodeEndpoint | None = None
         self.keys_only = first.keys_only
         self.revision = 0
-        self.is_over = False
+        self.is_exhausted = False
 
     def next(self) -> Steps[PageRows]:
         """Fetch the next page. Raises CursorExpired if the node or its view of the store is gone, which leaves the scan
         incomplete.
         """
         if self._node is None or self._page.at:
-            answer, self._node = yield from self._core.read_with_node(
-                self._page, RetryBudget(self._core, self._timeout_s)
+            answer, self._node = yield from self._executor.read_with_node(
+                self._page, RetryBudget(self._executor, self._timeout_s)
             )
             self.revision = answer.revision
         else:
@@ -59,7 +59,7 @@ class Paginator:
         if self._remaining is not None:
             self._remaining -= len(rows.rows)
         self._page = self._page._replace(cursor=rows.cursor, limit=self._limit())
-        self.is_over = not rows.cursor or self._remaining == 0
+        self.is_exhausted = not rows.cursor or self._remaining == 0
         return rows
 
     def _limit(self) -> int | None:
@@ -68,7 +68,7 @@ class Paginator:
     def _continue_on(self, node: NodeEndpoint) -> Steps[NodeReply]:
         for _ in range(_PAGE_ATTEMPTS):
             try:
-                answer = yield from self._core.ports.send(node, self._page, None, _PAGE_TIMEOUT_S)
+                answer = yield from self._executor.ports.send(node, self._page, None, _PAGE_TIMEOUT_S)
             except VaultError as error:
                 if error.retry_after_s is None:
                     raise
@@ -84,15 +84,15 @@ class ResumingWatcher:
     necessary.
     """
 
-    def __init__(self, core: RequestExecutor, watch: WatchRequest, timeout_s: float, check_s: float = 5.0) -> None:
+    def __init__(self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float, check_s: float = 5.0) -> None:
         """`timeout_s` is how long to keep trying while no node serves. `check_s` is the interval between checks that
         the watched node keeps up with the cluster.
         """
-        self._core = core
+        self._executor = executor
         self._generation = forks.generation
         self._watch = watch
         self._timeout_s = timeout_s
-        self._budget = RetryBudget(core, timeout_s)
+        self._budget = RetryBudget(executor, timeout_s)
         self._check_ns = int(check_s * NS_PER_S)
         self.take_s = min(check_s, _IDLE_TIMEOUT_S)
         self._backoff_s = BACKOFF_S_MIN
@@ -112,13 +112,13 @@ class ResumingWatcher:
 
     def open(self) -> Steps[None]:
         """Start the watch on some node. Raises Unavailable if none accepts it in time, or a node's permanent error."""
-        self._budget = RetryBudget(self._core, self._timeout_s)
+        self._budget = RetryBudget(self._executor, self._timeout_s)
         self._check_ended()  # after creating the budget, because `end` cancels the retries by expiring it
         from_revision = self._watch.from_revision
         while True:
-            answer, self._node = yield from self._core.read_with_node(self._watch, self._budget)
+            answer, self._node = yield from self._executor.read_with_node(self._watch, self._budget)
             self.stream = answer.result  # type: ignore[assignment]
-            self._last_event_ns = self._core.now_ns()
+            self._last_event_ns = self._executor.now_ns()
             self._previous = None if from_revision is None else from_revision - 1
             if (
                 from_revision is None
@@ -155,7 +155,7 @@ class ResumingWatcher:
             return
         if events:
             self._buffered = self._until_gap(events)
-        elif self._core.now_ns() - self._last_event_ns > _IDLE_TIMEOUT_S * NS_PER_S:
+        elif self._executor.now_ns() - self._last_event_ns > _IDLE_TIMEOUT_S * NS_PER_S:
             self._abandon_node()
 
     def changes(self) -> Steps[Sequence[RawEvent]]:
@@ -200,12 +200,12 @@ class ResumingWatcher:
         """Close the stream and mark its node as failed, so that the watch resumes on another one."""
         if self.stream is not None and self._node is not None:
             self.close()
-            self._core.nodes.failed(self._node, self._core.now_ns())
+            self._executor.nodes.failed(self._node, self._executor.now_ns())
             self._probed_revision = None
 
     def _until_gap(self, events: Sequence[RawEvent]) -> Sequence[RawEvent]:
         """Return the events before the first gap. If there is a gap, the watch is reopened from there."""
-        self._last_event_ns = self._core.now_ns()
+        self._last_event_ns = self._executor.now_ns()
         self._backoff_s = BACKOFF_S_MIN
         for count, one in enumerate(events):
             if self._previous is not None and one.previous != self._previous:
@@ -221,14 +221,14 @@ class ResumingWatcher:
         """Periodically read the cluster's revision, and abandon the node if it lags. A node that is cut off would keep
         reporting that nothing changes.
         """
-        now_ns = self._core.now_ns()
+        now_ns = self._executor.now_ns()
         if self._probed_revision is not None:
             if now_ns - self._probed_ns > _LAG_S_MAX * NS_PER_S:
                 self._abandon_node()
         elif now_ns - self._probed_ns > self._check_ns:
             self._probed_ns = now_ns
             try:
-                answer = yield from self._core.read(_REVISION_PROBE, _PROBE_TIMEOUT_S)
+                answer = yield from self._executor.read(_REVISION_PROBE, _PROBE_TIMEOUT_S)
             except VaultError:
                 return  # try again at the next check
             self._probed_revision = answer.revision
@@ -237,7 +237,7 @@ class ResumingWatcher:
 
 
 def read_range(
-    core: RequestExecutor, span: KeyRange, timeout_s: float
+    executor: RequestExecutor, span: KeyRange, timeout_s: float
 ) -> Steps[tuple[int, list[tuple[str, bytes, int]]]]:
     """Read a whole range, and return the revision and the rows. Starts over if the node fails between pages.
 
@@ -245,10 +245,10 @@ def read_range(
     """
     restarts = 0
     while True:
-        pages = Paginator(core, ScanPage(span), timeout_s)
+        pages = Paginator(executor, ScanPage(span), timeout_s)
         rows: list[tuple[str, bytes, int]] = []
         try:
-            while not pages.is_over:
+            while not pages.is_exhausted:
                 rows += (yield from pages.next()).rows
         except CursorExpired as error:
             restarts += 1

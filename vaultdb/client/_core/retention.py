@@ -37,11 +37,11 @@ def remove_rule(calls: ClientCalls[Any], prefix: str) -> Steps[None]:
     """
     removal, budget = (
         HistoryRequest(_ROUTE, {"prefix": _prefix_of(prefix)}, method="DELETE"),
-        RetryBudget(calls.core, calls.timeout_s),
+        RetryBudget(calls.executor, calls.timeout_s),
     )
-    before: Any = (yield from calls.core.read_with_node(HistoryRequest(_ROUTE, {}), budget))[0].result
+    before: Any = (yield from calls.executor.read_with_node(HistoryRequest(_ROUTE, {}), budget))[0].result
     try:
-        yield from calls.core.read_with_node(removal, budget)
+        yield from calls.executor.read_with_node(removal, budget)
     except NotFound:
         if all(rule["prefix"] != prefix for rule in before["rules"]):
             raise

@@ -33,14 +33,14 @@ class Transport(Protocol):
     the request was not executed, and Unknown that it may have been.
     """
 
-    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         """Send a request and return the reply. Raises VaultError, or NotConnected if a native port has no free
         connection.
         """
 
-    def pause(self, seconds: float) -> None: ...
+    def sleep(self, seconds: float) -> None: ...
 
-    def take(self, stream: Any, timeout_s: float) -> Sequence[RawEvent]:
+    def receive(self, stream: Any, timeout_s: float) -> Sequence[RawEvent]:
         """Return the events that have arrived, or none after the timeout. Raises Compacted if the next events are no
         longer kept, and Unavailable if the stream has ended.
         """
@@ -52,7 +52,7 @@ class Transport(Protocol):
 class SendStep(NamedTuple):
     port: NodePort
     request: Request
-    name: WriteId | None
+    write_id: WriteId | None
     timeout_s: float
 
     def execute(self, transport: Any) -> Any:
@@ -63,7 +63,7 @@ class SleepStep(NamedTuple):
     seconds: float
 
     def execute(self, transport: Any) -> Any:
-        return transport.pause(*self)
+        return transport.sleep(*self)
 
 
 class ReceiveStep(NamedTuple):
@@ -71,7 +71,7 @@ class ReceiveStep(NamedTuple):
     timeout_s: float
 
     def execute(self, transport: Any) -> Any:
-        return transport.take(*self)
+        return transport.receive(*self)
 
 
 class AwaitStep(NamedTuple):

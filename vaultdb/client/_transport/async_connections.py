@@ -210,7 +210,7 @@ class WatchStream:
         self._connection = connection
         self._loop = asyncio.get_running_loop()
 
-    async def take(self, timeout_s: float) -> Sequence[RawEvent]:
+    async def receive(self, timeout_s: float) -> Sequence[RawEvent]:
         connection = self._connection
         try:
             async with asyncio.timeout(timeout_s):
@@ -271,13 +271,13 @@ class AsyncConnectionPool:
         self._loops = LoopLocal(_LoopState)
 
     def send(
-        self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float
+        self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float
     ) -> Coroutine[Any, Any, NodeReply]:
         if type(request) is WatchRequest:
             return self._watch(port, request, timeout_s)
         if type(request) is OpenSession:
             return self._open_session(port, request, timeout_s)
-        return self._send(port, request, name, timeout_s)
+        return self._send(port, request, write_id, timeout_s)
 
     async def _open_session(self, port: NodePort, request: OpenSession, timeout_s: float) -> NodeReply:
         """Open a session. Concurrent calls for the same session share one request."""
@@ -290,22 +290,22 @@ class AsyncConnectionPool:
             state.opening = {request.key: opening}
         return await asyncio.shield(opening)
 
-    async def _send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    async def _send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         state = self._loops.get()
         deadline = state.loop.time() + timeout_s
         if not port.cluster:
-            return await self._send_over_http(state, port, request, name, deadline)
-        line = self._least_busy(state, port, request)
-        if line is None:
+            return await self._send_over_http(state, port, request, write_id, deadline)
+        connection = self._least_busy(state, port, request)
+        if connection is None:
             if not must_be_native(request):
                 raise NotConnected(f"no connection to {port.node.name} is free")
-            line = await self._connect(port, deadline)
-            state.native[port, pool_of(request)].append(line)
-        wire = line.wire
+            connection = await self._connect(port, deadline)
+            state.native[port, pool_of(request)].append(connection)
+        wire = connection.wire
         try:
-            return wire.answer_of(request, await line.request(wire.encoded(request, name), deadline))
+            return wire.answer_of(request, await connection.request(wire.encoded(request, write_id), deadline))
         except (NotNative, Unauthorized):
-            line.drain()
+            connection.drain()
             raise
 
     async def _connect(self, port: NodePort, deadline: float) -> AsyncConnection:
@@ -320,9 +320,9 @@ class AsyncConnectionPool:
         """
         connections = state.native.setdefault((port, pool_of(request)), [])
         best: AsyncConnection | None = None
-        for line in connections:
-            if line.is_usable and (best is None or line.in_flight < best.in_flight):
-                best = line
+        for connection in connections:
+            if connection.is_usable and (best is None or connection.in_flight < best.in_flight):
+                best = connection
         if best is None or best.in_flight:
             self._connect_in_background(state, port, connections)
         return best
@@ -331,7 +331,7 @@ class AsyncConnectionPool:
         """Open another connection in a background task, unless the pool is full, the port is backing off, or one is
         being opened already.
         """
-        connections[:] = [line for line in connections if line.is_usable]
+        connections[:] = [connection for connection in connections if connection.is_usable]
         if (
             len(connections) < NATIVE_CONNECTIONS_MAX
             and port not in state.connecting
@@ -350,7 +350,7 @@ class AsyncConnectionPool:
     # HTTP.
 
     async def _send_over_http(
-        self, state: _LoopState, port: NodePort, request: Request, name: WriteId | None, deadline: float
+        self, state: _LoopState, port: NodePort, request: Request, write_id: WriteId | None, deadline: float
     ) -> NodeReply:
         try:
             async with asyncio.timeout_at(deadline):
@@ -365,7 +365,7 @@ class AsyncConnectionPool:
             if connection is None or not connection.is_usable:
                 connection = await self._connect(port, deadline)
             wire = connection.wire
-            reply = await connection.request(wire.encoded(request, name), deadline)
+            reply = await connection.request(wire.encoded(request, write_id), deadline)
             if wire.keeps_alive:
                 idle.append(connection)
                 connection = None
@@ -378,7 +378,7 @@ class AsyncConnectionPool:
 
     # The other methods of the transport.
 
-    async def pause(self, seconds: float) -> None:
+    async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     async def _watch(self, port: NodePort, watch: WatchRequest, timeout_s: float) -> NodeReply:
@@ -387,8 +387,8 @@ class AsyncConnectionPool:
         await connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, deadline)
         return NodeReply(WatchStream(connection), 0)
 
-    async def take(self, stream: WatchStream, timeout_s: float) -> Sequence[RawEvent]:
-        return await stream.take(timeout_s)
+    async def receive(self, stream: WatchStream, timeout_s: float) -> Sequence[RawEvent]:
+        return await stream.receive(timeout_s)
 
     async def close(self) -> None:
         if (state := self._loops.pop()) is not None:

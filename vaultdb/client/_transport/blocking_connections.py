@@ -178,7 +178,7 @@ class BlockingConnectionPool:
         self._connecting: set[NodePort] = set()
         self._close_count = 0
 
-    def send(self, port: NodePort, request: Request, name: WriteId | None, timeout_s: float) -> NodeReply:
+    def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         if type(request) is WatchRequest:
             return NodeReply(self._watch(port, request, timeout_s), 0)
         connection = self._acquire(port)
@@ -189,7 +189,7 @@ class BlockingConnectionPool:
             connection = self._connect(port, timeout_s)
         wire = connection.wire
         try:
-            reply = connection.request(wire.encoded(request, name), timeout_s)
+            reply = connection.request(wire.encoded(request, write_id), timeout_s)
         # also on an interrupt: a late reply must not be taken for that of the next request
         except BaseException as error:
             connection.close()
@@ -216,8 +216,8 @@ class BlockingConnectionPool:
         """
         if port not in self._connecting and not port.is_backing_off(clock.boot_ns):
             self._connecting.add(port)
-            name = f"vaultdb connects to {port.node}"
-            thread = threading.Thread(target=self._add_connection, args=(port,), name=name, daemon=True)
+            title = f"vaultdb connects to {port.node}"
+            thread = threading.Thread(target=self._add_connection, args=(port,), name=title, daemon=True)
             try:
                 thread.start()
             except RuntimeError:  # no more threads are available, or the program is ending
@@ -239,7 +239,7 @@ class BlockingConnectionPool:
         finally:
             self._connecting.discard(port)
 
-    def pause(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         clock.sleep_ms(1000 * seconds)
 
     def _watch(self, port: NodePort, watch: WatchRequest, timeout_s: float) -> BlockingConnection:
@@ -247,7 +247,7 @@ class BlockingConnectionPool:
         connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, timeout_s)
         return connection
 
-    def take(self, stream: BlockingConnection, timeout_s: float) -> Sequence[RawEvent]:
+    def receive(self, stream: BlockingConnection, timeout_s: float) -> Sequence[RawEvent]:
         deadline_ns = clock.deadline_after_ms(1000 * timeout_s)
         try:
             while not (events := stream.wire.events()):

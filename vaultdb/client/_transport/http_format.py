@@ -71,14 +71,14 @@ class _RequestParts(NamedTuple):
 # Requests.
 
 
-def encode_request(request: Request, name: WriteId | None, host: str, token: str = "") -> bytes:
+def encode_request(request: Request, write_id: WriteId | None, host: str, token: str = "") -> bytes:
     """Return the bytes of the HTTP request for `host`."""
     sent = _wire_form(request)
     method, target, headers, body = _ENCODERS[type(sent)](sent)
     if token:
         headers += f"Authorization: Bearer {token}\r\n"
-    if name is not None:
-        headers += f"Vaultdb-Session: {name.session}; seq={name.sequence}; lowest={name.lowest}\r\n"
+    if write_id is not None:
+        headers += f"Vaultdb-Session: {write_id.session}; seq={write_id.sequence}; lowest={write_id.lowest}\r\n"
     if method != "GET":
         headers += f"Content-Length: {len(body)}\r\n"
     return f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n".encode("ascii") + body
@@ -111,8 +111,8 @@ so change the key.
 
 def _target(path: str, /, **query: Any) -> str:
     """Return the path with a query string of those parameters that are not None or False."""
-    result = {name: "true" if value is True else value for name, value in _present(query).items()}
-    return f"{path}?{urlencode(result)}" if result else path
+    parameters = {name: "true" if value is True else value for name, value in _present(query).items()}
+    return f"{path}?{urlencode(parameters)}" if parameters else path
 
 
 def _present(fields: Document) -> Document:

@@ -113,8 +113,8 @@ def _operation(one: Operation) -> Words:
     return "GET", one.key
 
 
-def _options(**result: Any) -> Iterator[Any]:
-    return chain.from_iterable((write_id, value) for write_id, value in result.items() if value is not None)
+def _options(**options: Any) -> Iterator[Any]:
+    return chain.from_iterable((name, value) for name, value in options.items() if value is not None)
 
 
 def _single_command(one: Operation) -> Words:
@@ -263,11 +263,11 @@ _DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
 def parse_error_reply(text: str) -> VaultError:
     """Parse an error reply, which consists of a message, a tab, and JSON details."""
     message, _, rest = text.partition("\t")
-    word, _, result = message.partition(" ")
+    word, _, detail = message.partition(" ")
     if not rest:
         return NotNative(f"the node's native port refuses what this client says: {message}")
     try:
-        return decode_error(result or word, document := json.loads(rest), document.get("retry_after_s"))
+        return decode_error(detail or word, document := json.loads(rest), document.get("retry_after_s"))
     except (LookupError, ValueError, AttributeError):
         return Unknown(f"the node's error is not understood: {text[:200]!r}")
 
@@ -296,15 +296,15 @@ class PushParser:
         """
         if self._end is not None:
             raise self._end
-        result: list[RawEvent] = []
+        events: list[RawEvent] = []
         for push in pushes:
             try:
-                result += _events_of(push)
+                events += _events_of(push)
             except VaultError as end:
-                if not result:
+                if not events:
                     raise
                 self._end = end
-        return result
+        return events
 
 
 def _events_of(push: Sequence[Any]) -> Iterator[RawEvent]:

@@ -43,9 +43,9 @@ class HttpWire:
         """Return whether the greeting has been answered. HTTP has none, so this is always true."""
         return True
 
-    def encoded(self, request: Request, name: WriteId | None) -> bytes:
+    def encoded(self, request: Request, write_id: WriteId | None) -> bytes:
         self.begin()
-        return http_format.encode_request(request, name, self._host, self._login.token)
+        return http_format.encode_request(request, write_id, self._host, self._login.token)
 
     def begin(self) -> None:
         """Reset the parser for the response to a new request."""
