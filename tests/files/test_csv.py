@@ -242,7 +242,7 @@ def test_a_title_above_the_table_is_named(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "place", "reason"),
+    ("text", "location", "reason"),
     [
         ("key,value\na,1\nb\n", 3, "1 column instead of 2"),
         ("key,value\na,1,2\n", 2, "3 columns instead of 2"),
