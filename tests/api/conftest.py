@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from werkzeug.routing import Rule
 
 from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend
 from tests.api.server import ApiServer
@@ -20,6 +21,18 @@ class ServerFrontend:
         assert server.siblings is not None
         self.store = server.siblings.store
         self.request = server.request
+
+
+@pytest.fixture(autouse=True)
+def _no_url_builders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skip Werkzeug's compilation of the functions behind `url_for`, which the api never calls. It takes ten times as
+    long as most tests, each of which creates its own app.
+    """
+
+    def build(*_arguments: object, **_values: object) -> None:
+        raise NotImplementedError("url_for is disabled in these tests")
+
+    monkeypatch.setattr(Rule, "_compile_builder", lambda *_: build)
 
 
 @pytest.fixture(scope="session")

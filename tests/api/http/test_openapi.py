@@ -41,7 +41,6 @@ CHECKS = (status_code_conformance, content_type_conformance, response_schema_con
 ENDLESS = "/watch"
 INVENTED = ("/status", "/cluster/")
 """The stand-ins of `server` make up these documents. test_a_real_node_answers_as_described checks the real ones."""
-EXAMPLES = 25
 OPERATIONS = [
     (path, method.lower()) for path, operations in DOCUMENT["paths"].items() for method in operations if path != ENDLESS
 ]
@@ -62,11 +61,12 @@ def test_every_route_is_described() -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize(("path", "method"), OPERATIONS)
-def test_the_server_is_as_described(server: ApiServer, path: str, method: str) -> None:
+@pytest.mark.parametrize("examples", [3, pytest.param(25, marks=pytest.mark.long)])
+def test_the_server_is_as_described(server: ApiServer, path: str, method: str, examples: int) -> None:
     operation = SCHEMA[path][method]
 
     @settings(
-        max_examples=EXAMPLES, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck)
+        max_examples=examples, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck)
     )
     @given(data=st.data())
     def explore(data: Any) -> None:
