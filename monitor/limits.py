@@ -44,10 +44,6 @@ SEND_TIMEOUT_MS = 10_000
 """A client of the event stream is disconnected if a send blocks for this long."""
 TIMEOUTS_UNTIL_DOWN = 2
 """The number of consecutive failed polls after which a node is down. A refused connection counts at once."""
-UNREADY_MS_MIN = 2000
-"""The shortest time without readiness that is worth an event. Otherwise, each election would cause one for every
-node.
-"""
 STARTING_GRACE_MS = 3000
 """How long a node that has never answered is assumed to be starting, before it counts as down."""
 SILENCE_MS_MIN = 60_000
