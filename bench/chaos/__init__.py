@@ -1,1 +1,12 @@
-"""Runs real nodes, clients and faults at once, and judges the answers with checkers."""
+"""A Jepsen-style test: runs real nodes, clients and faults at once, and checks the recorded history.
+
+main, run             the command line, and the phases of a run
+cluster, operator     the cluster under test, and the automation that keeps it running
+nemesis, plan         inject faults into a `target` on a schedule that the seed determines
+faults/               the kinds of faults
+clients, watchers     the client processes, and the watcher in each of them
+workload/             the operations that clients send, each with its model
+transports/           HTTP, the native port and the Python client
+record, analysis      record the history, and pass it to bench.checkers
+controls              planted bugs, which prove that the checkers detect violations
+"""

@@ -1,4 +1,6 @@
-"""Runs clients in a process of their own. They all reach the cluster the same way, and go on through every fault."""
+"""Runs a group of clients in a separate process. They all use the same transport, and keep going through every
+fault.
+"""
 
 from __future__ import annotations
 
@@ -14,49 +16,49 @@ from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
-from bench.chaos.controls import planted
-from bench.chaos.locks import ELECTION, LOCK, Turns
-from bench.chaos.operations import drawn
-from bench.chaos.over_client import Program
-from bench.chaos.record import DONE, Record
-from bench.chaos.requests import Hand
-from bench.chaos.site import MemberAddress
-from bench.chaos.watching import WATCHERS
-from bench.chaos.ways import WAYS
+from bench.chaos.cluster import MemberAddress
+from bench.chaos.controls import with_planted_bug
+from bench.chaos.record import DONE, ClientRecord
+from bench.chaos.transports.client import AsyncClientTransport
+from bench.chaos.transports.registry import TRANSPORTS
+from bench.chaos.watchers import WATCHERS
+from bench.chaos.workload.base import WorkloadState
+from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
+from bench.chaos.workload.mix import next_request
 from vaultdb.errors import VaultError
 
 _THREADS = 64
 _CATCH_UP_S = 60.0
 """How long watchers may take to catch up once the cluster is healed."""
 _FINISH_S = 30.0
-"""How long requests that are under way may take to end."""
+"""How long requests in flight may take to finish."""
 
 
-class Order(NamedTuple):
-    """The work of one client process."""
+class ClientProcessSpec(NamedTuple):
+    """The configuration of one client process."""
 
-    way: str
-    first: int
-    """The number of its first client. No two processes share a number."""
+    transport: str
+    first_id: int
+    """The id of the process's first client. Client ids are unique across processes."""
     clients: int
     rate: float
-    """Operations that its clients together start per second, as far as the cluster keeps up."""
+    """The operations per second that all clients of the process start, if the cluster keeps up."""
     seed: int
     addresses: Sequence[MemberAddress]
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
 
 
-class Clients:
-    """Carries out an Order in a new process, on the same host as the calling thread."""
+class ClientProcess:
+    """Runs clients in a new process, on the same host (network namespace) as the calling thread."""
 
-    def __init__(self, order: Order) -> None:
-        self.way = order.way
+    def __init__(self, spec: ClientProcessSpec) -> None:
+        self.transport = spec.transport
         spawn = multiprocessing.get_context("spawn")
-        self._connection, there = spawn.Pipe()
-        self._process = spawn.Process(target=_run, args=(order, there), daemon=True)
+        self._connection, child_end = spawn.Pipe()
+        self._process = spawn.Process(target=_run, args=(spec, child_end), daemon=True)
         self._process.start()
-        there.close()
+        child_end.close()
 
     def stop(self) -> None:
         """Stops sending requests. Watchers continue."""
@@ -68,15 +70,15 @@ class Clients:
         """
         self._receive(_FINISH_S)
 
-    def record(self, revision: int) -> Record:
-        """Returns the record once the watchers have reached this revision, or have run out of time."""
+    def record(self, revision: int) -> ClientRecord:
+        """Returns the process's record once its watcher has reached `revision` or has timed out."""
         self._connection.send(revision)
-        found: Record = self._receive(_CATCH_UP_S + _FINISH_S)
-        return found
+        record: ClientRecord = self._receive(_CATCH_UP_S + _FINISH_S)
+        return record
 
-    def _receive(self, within_s: float) -> Any:
-        if not self._connection.poll(within_s):
-            raise TimeoutError(f"clients have not ended within {within_s} s")
+    def _receive(self, timeout_s: float) -> Any:
+        if not self._connection.poll(timeout_s):
+            raise TimeoutError(f"clients have not ended within {timeout_s} s")
         return self._connection.recv()
 
     def close(self) -> None:
@@ -84,98 +86,100 @@ class Clients:
         self._process.join()
 
 
-def _run(order: Order, connection: Connection) -> None:
-    """Runs in the new process."""
+def _run(spec: ClientProcessSpec, connection: Connection) -> None:
+    """The entry point of the client process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    logging.getLogger("vaultdb.client").setLevel(logging.ERROR)  # it logs every wait, and here it waits all the time
-    asyncio.run(_Work(order, connection).run())
+    logging.getLogger("vaultdb.client").setLevel(logging.ERROR)  # retries are constant here, and each one is logged
+    asyncio.run(_ClientWorker(spec, connection).run())
 
 
-class _Work:
-    def __init__(self, order: Order, connection: Connection) -> None:
-        self._order = order
+class _ClientWorker:
+    def __init__(self, spec: ClientProcessSpec, connection: Connection) -> None:
+        self._spec = spec
         self._connection = connection
-        self._generator = random.Random(order.seed)
-        self._record = Record(order.way)
-        self._is_over = asyncio.Event()
-        self._last: int | None = None
+        self._generator = random.Random(spec.seed)
+        self._record = ClientRecord(spec.transport)
+        self._stopping = asyncio.Event()
+        self._final_revision: int | None = None
         """The revision that watchers must reach."""
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
         loop.set_default_executor(ThreadPoolExecutor(_THREADS))
-        loop.add_reader(self._connection.fileno(), self._hear)
-        order = self._order
-        watching = asyncio.create_task(self._watch())
-        load = [self._ask(number) for number in range(order.first, order.first + order.clients)]
-        if issubclass(WAYS[order.way], Program):
-            load += [self._take_turns(order.first + order.clients + n, key) for n, key in enumerate((LOCK, ELECTION))]
+        loop.add_reader(self._connection.fileno(), self._on_parent_message)
+        spec = self._spec
+        watch_task = asyncio.create_task(self._watch())
+        load = [self._run_client(client_id) for client_id in range(spec.first_id, spec.first_id + spec.clients)]
+        if issubclass(TRANSPORTS[spec.transport], AsyncClientTransport):
+            load += [
+                self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))
+            ]
         await asyncio.gather(*load)
         self._connection.send(None)
-        await watching
+        await watch_task
         self._connection.send(self._record)
 
-    def _hear(self) -> None:
+    def _on_parent_message(self) -> None:
         try:
-            told = self._connection.recv()
+            message = self._connection.recv()
         except EOFError:  # the parent process has ended
             os._exit(1)
-        if self._is_over.is_set():
-            self._last = told
-        self._is_over.set()
+        if self._stopping.is_set():
+            self._final_revision = message
+        self._stopping.set()
 
-    async def _ask(self, number: int) -> None:
+    async def _run_client(self, client_id: int) -> None:
         """Sends the requests of one client, one at a time."""
-        order, generator = self._order, random.Random(self._generator.random())
-        way = WAYS[order.way](order.addresses, generator)
-        if order.is_control:
-            way = planted(order.way, way)
-        hand = Hand(number, generator)
-        pause_s = order.clients / order.rate
+        spec, rng = self._spec, random.Random(self._generator.random())
+        transport = TRANSPORTS[spec.transport](spec.addresses, rng)
+        if spec.is_control:
+            transport = with_planted_bug(spec.transport, transport)
+        workload = WorkloadState(client_id, rng)
+        pause_s = spec.clients / spec.rate
         loop = asyncio.get_running_loop()
         next_at = loop.time()
-        while not self._is_over.is_set():
-            await self._record.ask(way, drawn(hand, order.way), hand)
-            next_at = max(next_at + generator.uniform(0, 2 * pause_s), loop.time() - 1)
+        while not self._stopping.is_set():
+            await self._record.invoke(transport, next_request(workload, spec.transport), workload)
+            next_at = max(next_at + rng.uniform(0, 2 * pause_s), loop.time() - 1)
             await asyncio.sleep(max(0.0, next_at - loop.time()))
-        await way.close()
+        await transport.close()
 
-    async def _take_turns(self, number: int, key: str) -> None:
-        generator = random.Random(self._generator.random())
-        way = WAYS[self._order.way](self._order.addresses, generator)
-        assert isinstance(way, Program)
-        turns = Turns(way.client, Hand(number, generator))
-        while not self._is_over.is_set():
+    async def _run_lock_client(self, client_id: int, key: str) -> None:
+        rng = random.Random(self._generator.random())
+        transport = TRANSPORTS[self._spec.transport](self._spec.addresses, rng)
+        assert isinstance(transport, AsyncClientTransport)
+        lock_client = LockClient(transport.client, WorkloadState(client_id, rng))
+        while not self._stopping.is_set():
             try:
-                await turns.take(key)
+                await lock_client.hold(key)
             except VaultError as error:
-                self._record.failed("Turn", error)
+                self._record.count_error("Turn", error)
             else:
-                self._record.fates["Turn", DONE] += 1
-        self._record.operations += turns.operations
-        self._record.holdings += turns.holdings
+                self._record.outcomes["Turn", DONE] += 1
+        self._record.operations += lock_client.operations
+        self._record.lock_holds += lock_client.lock_holds
 
     async def _watch(self) -> None:
-        way = WAYS[self._order.way](self._order.addresses, random.Random(self._generator.random()))
-        watcher = WATCHERS[self._order.way](way)
+        transport = TRANSPORTS[self._spec.transport](self._spec.addresses, random.Random(self._generator.random()))
+        watcher = WATCHERS[self._spec.transport](transport)
 
-        async def give_up() -> None:
-            while self._last is None:
+        async def catch_up_timeout() -> None:
+            while self._final_revision is None:
                 await asyncio.sleep(0.1)
             await asyncio.sleep(_CATCH_UP_S)
 
-        def is_over() -> bool:
-            return self._last is not None and (watcher.position or 0) >= self._last
+        def should_stop() -> bool:
+            return self._final_revision is not None and (watcher.position or 0) >= self._final_revision
 
         async def no_pause() -> None:
             pass
 
-        running = asyncio.ensure_future(watcher.run(is_over, no_pause))
-        limit = asyncio.create_task(give_up())
-        await asyncio.wait({running, limit}, return_when=asyncio.FIRST_COMPLETED)
-        limit.cancel()
+        running = asyncio.ensure_future(watcher.run(should_stop, no_pause))
+        timeout = asyncio.create_task(catch_up_timeout())
+        await asyncio.wait({running, timeout}, return_when=asyncio.FIRST_COMPLETED)
+        timeout.cancel()
         if not running.cancel():
             running.result()
         with contextlib.suppress(asyncio.CancelledError):
             await running
-        self._record.watchings.append(watcher.watchings)
+        self._record.segments.append(watcher.segments)

@@ -1,74 +1,78 @@
-"""Plants violations between clients and nodes, to show that a run would find them."""
+"""Positive controls: bugs planted between the clients and the nodes, to prove that a run would detect them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from bench.chaos.asking import Request, Told, Way
-from bench.chaos.past import ReadThen
-from bench.chaos.reads import Read
-from bench.chaos.record import Record
-from bench.chaos.writes import Increment
-from bench.checkers.history import Comparison, Telling
+from bench.chaos.record import ClientRecord
+from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
+from bench.chaos.workload.historical import ReadThenOp
+from bench.chaos.workload.reads import ReadOp
+from bench.chaos.workload.writes import IncrementOp
+from bench.checkers.history import DiffResult, KeyHistoryResult
 from bench.checkers.watches import CHANGE
 
-_SHARE = 0.2
+_BUG_CHANCE = 0.2
 
 
-class _Planted(Way):
-    def __init__(self, way: Way) -> None:
-        super().__init__(way.addresses, way.generator)
-        self._way = way
+class _BuggyTransport(OpTransport):
+    def __init__(self, transport: OpTransport) -> None:
+        super().__init__(transport.addresses, transport.rng)
+        self._transport = transport
 
     async def close(self) -> None:
-        await self._way.close()
+        await self._transport.close()
 
 
-class StaleReads(_Planted):
-    """Answers some linearizable reads with an earlier answer, as a cache that is never invalidated would."""
+class StaleReads(_BuggyTransport):
+    """Serves some linearizable reads from an earlier result, as a cache that is never invalidated would."""
 
-    def __init__(self, way: Way) -> None:
-        super().__init__(way)
-        self._known: dict[Request, Told] = {}
+    def __init__(self, transport: OpTransport) -> None:
+        super().__init__(transport)
+        self._cache: dict[SendableOp, OpResult] = {}
 
-    async def ask(self, request: Request) -> Told:
-        if not isinstance(request, Read) or request.level.name != "linearizable":
-            return await self._way.ask(request)
-        if request not in self._known or self.generator.random() > _SHARE:
-            self._known[request] = await self._way.ask(request)
-        return self._known[request]
-
-
-class DoubleIncrements(_Planted):
-    """Sends some increments twice, without a name that marks the second one as a repeat."""
-
-    async def ask(self, request: Request) -> Told:
-        if isinstance(request, Increment) and self.generator.random() < _SHARE:
-            await self._way.ask(request)
-        return await self._way.ask(request)
+    async def execute(self, request: SendableOp) -> OpResult:
+        if not isinstance(request, ReadOp) or request.level.name != "linearizable":
+            return await self._transport.execute(request)
+        if request not in self._cache or self.rng.random() > _BUG_CHANCE:
+            self._cache[request] = await self._transport.execute(request)
+        return self._cache[request]
 
 
-class ConfusedPast(_Planted):
-    """Answers reads of an earlier revision with the state of a still earlier one, and leaves changes out of the
-    history of keys and of differences, as a search that passes over a change would.
+class DoubleIncrements(_BuggyTransport):
+    """Sends some increments twice, without an idempotency key that marks the second one as a retry."""
+
+    async def execute(self, request: SendableOp) -> OpResult:
+        if isinstance(request, IncrementOp) and self.rng.random() < _BUG_CHANCE:
+            await self._transport.execute(request)
+        return await self._transport.execute(request)
+
+
+class WrongHistory(_BuggyTransport):
+    """Serves historical reads from an older revision than requested, and drops the first entry of key histories and
+    diffs, as a lookup that skips a change would.
     """
 
-    async def ask(self, request: Request) -> Told:
-        if isinstance(request, ReadThen):
-            told = await self._way.ask(replace(request, revision=request.revision * 2 // 3))
-            return told._replace(revision=request.revision)
-        told = await self._way.ask(request)
-        if isinstance(told.answer, Telling):
-            return told._replace(answer=replace(told.answer, changes=told.answer.changes[1:]))
-        if isinstance(told.answer, Comparison):
-            return told._replace(answer=replace(told.answer, differences=told.answer.differences[1:]))
-        return told
+    async def execute(self, request: SendableOp) -> OpResult:
+        if isinstance(request, ReadThenOp):
+            result = await self._transport.execute(replace(request, revision=request.revision * 2 // 3))
+            return result._replace(revision=request.revision)
+        result = await self._transport.execute(request)
+        if isinstance(result.output, KeyHistoryResult):
+            return result._replace(output=replace(result.output, changes=result.output.changes[1:]))
+        if isinstance(result.output, DiffResult):
+            return result._replace(output=replace(result.output, differences=result.output.differences[1:]))
+        return result
 
 
-PLANTED: Mapping[str, type[_Planted]] = {"http": StaleReads, "native": DoubleIncrements, "threads": ConfusedPast}
-"""The planted bug by way of access. With "client" it is a change that `lose_change` hides from the watcher."""
-_TOLD = {
+PLANTED_BUGS: Mapping[str, type[_BuggyTransport]] = {
+    "http": StaleReads,
+    "native": DoubleIncrements,
+    "threads": WrongHistory,
+}
+"""The planted bug of each transport. The bug for "client" is planted after the run, by `drop_watch_event`."""
+_EXPECTED_MESSAGES = {
     "stale reads": "had been seen before it began",
     "increments that are sent twice": "nobody asked for that",
     "a change that a watcher is not told": "over client: reliable",
@@ -76,20 +80,20 @@ _TOLD = {
     "a history without a change": "the history of",
     "differences without a key": "the differences between",
 }
-"""Each planted bug, with words from the sentence that reports it."""
+"""Planted bug → a fragment of the violation message that reports it."""
 
 
-def planted(name: str, way: Way) -> Way:
-    return PLANTED[name](way) if name in PLANTED else way
+def with_planted_bug(name: str, transport: OpTransport) -> OpTransport:
+    return PLANTED_BUGS[name](transport) if name in PLANTED_BUGS else transport
 
 
-def lose_change(record: Record) -> None:
-    """Removes one change from the middle of what the watcher was told."""
-    frames = max((watching.frames for watching in record.watchings[0]), key=len)
-    changes = [at for at, frame in enumerate(frames) if frame.kind == CHANGE]
+def drop_watch_event(record: ClientRecord) -> None:
+    """Removes one change from the middle of the events that the watcher received."""
+    frames = max((segment.frames for segment in record.segments[0]), key=len)
+    changes = [index for index, frame in enumerate(frames) if frame.kind == CHANGE]
     del frames[changes[len(changes) // 2]]
 
 
-def missed(sentences: Sequence[str]) -> list[str]:
+def undetected_bugs(messages: Sequence[str]) -> list[str]:
     """Returns the planted bugs that no checker reported."""
-    return [what for what, words in _TOLD.items() if not any(words in sentence for sentence in sentences)]
+    return [bug for bug, fragment in _EXPECTED_MESSAGES.items() if not any(fragment in message for message in messages)]

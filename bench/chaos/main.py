@@ -1,18 +1,18 @@
-"""Runs a real cluster under load while faults of all kinds hit it, and judges every answer that clients get.
+"""Runs a real cluster under load while injecting faults of all kinds, and checks every reply that clients get.
 
     python -m bench chaos [--minutes 4] [--seed N] [--faults killed-node,cut-off]
     python -m bench chaos --control         plants violations, and succeeds if all of them are found
-    python -m bench chaos --judge FILE      judges the record of an earlier run again
+    python -m bench chaos --judge FILE      checks the record of an earlier run again
 
 Five members run on separate hosts, and clients on another host send requests to all of them over HTTP, the native port
 and the Python client. At the end all faults are undone: every member must serve again and have the same state, and
-watchers must catch up. The checkers that judge the answers know nothing of VaultDB. A run in which too little happened
-is void, and fails. The record of a failed run is kept in build/chaos.
+watchers must catch up. The checkers treat VaultDB as a black box. A run with too few operations or faults is void, and
+fails. The record of a failed run is kept in build/chaos.
 
-The seed determines the faults, and with which version the cluster is founded: an odd one takes the released version,
-to which members then go back as well, an even one the current version, with its newest formats. How clients interleave
-depends on the machine. The exit status is 0 if everything is
-right, and 77 if this machine cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
+The seed determines the faults and the version that creates the cluster. An odd seed uses the released version, and
+members are also downgraded to it during the run. An even seed uses the current version with its newest formats. How
+clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine cannot run it.
+It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ import sys
 from pathlib import Path
 
 from bench.chaos import controls
+from bench.chaos.analysis import analyze, violations
+from bench.chaos.cluster import missing_requirement
 from bench.chaos.faults import FAULTS
-from bench.chaos.judge import judged, violations
-from bench.chaos.run import STORES, Run, run
-from bench.chaos.site import missing_requirement
+from bench.chaos.run import STORES, ChaosRun, run
 from bench.harness import results
 from bench.harness.cluster import ROOT
 from bench.harness.isolation import SKIPPED
 
-KEPT = ROOT / "build" / "chaos"
+RECORDS_DIR = ROOT / "build" / "chaos"
 
 
 def main() -> int:
@@ -49,23 +49,23 @@ def main() -> int:
         print(f"NOT RUN: {reason}", file=sys.stderr)
         return SKIPPED
     faults = None if arguments.faults is None else arguments.faults.split(",")
-    found = run(60 * arguments.minutes, arguments.seed, faults, store=arguments.store, is_control=arguments.control)
+    chaos_run = run(60 * arguments.minutes, arguments.seed, faults, store=arguments.store, is_control=arguments.control)
     if arguments.control:
-        missed = controls.missed([violation.sentence for violation in violations(found)])
-        print("\n".join(f"NOT FOUND: {what}" for what in missed) or "all planted violations were found")
+        missed = controls.undetected_bugs([violation.message for violation in violations(chaos_run)])
+        print("\n".join(f"NOT FOUND: {bug}" for bug in missed) or "all planted violations were found")
         return 1 if missed else 0
-    KEPT.mkdir(parents=True, exist_ok=True)
-    kept = KEPT / f"seed-{arguments.seed}.pickle"
-    kept.write_bytes(pickle.dumps(found))
-    status = _report(found, arguments.json)
+    RECORDS_DIR.mkdir(parents=True, exist_ok=True)
+    record_path = RECORDS_DIR / f"seed-{arguments.seed}.pickle"
+    record_path.write_bytes(pickle.dumps(chaos_run))
+    status = _report(chaos_run, arguments.json)
     if status == 0:
-        kept.unlink()
+        record_path.unlink()
     else:
-        print(f"to judge it again: python -m bench chaos --judge {os.path.relpath(kept)}")
+        print(f"to judge it again: python -m bench chaos --judge {os.path.relpath(record_path)}")
     return status
 
 
-def _report(found: Run, path: Path | None) -> int:
+def _report(chaos_run: ChaosRun, path: Path | None) -> int:
     commit = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True)
-    print(f"{found.table()}\n\n{found.faults()}\n\ncommit {commit.stdout.strip() or 'unknown'}")
-    return results.report(judged(found), path)
+    print(f"{chaos_run.format_table()}\n\n{chaos_run.format_events()}\n\ncommit {commit.stdout.strip() or 'unknown'}")
+    return results.report(analyze(chaos_run), path)

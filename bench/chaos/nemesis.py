@@ -1,12 +1,12 @@
 """Injects planned faults into a cluster, and undoes all of them at the end.
 
-    nemesis = Nemesis(site, seed=7)
-    nemesis.run(60.0)       in the thread that started the nodes
-    nemesis.heal()          every member is up, and all have the same state
+    nemesis = ChaosNemesis(cluster, seed=7)
+    nemesis.run(60.0)       call this in the thread that started the nodes
+    nemesis.heal()          afterwards every member is up, and all have the same state
 
 The seed determines the faults: their kinds, times, durations and targets. A target such as "the leader" is resolved to
-a node when the fault starts. At most a minority of the members is hit at any time, so the cluster has to keep serving;
-only a few steps may take out the majority until they end. Each spell of faults ends with a few seconds without any.
+a node when the fault starts. Normally at most a minority of the members is affected at any time, so the cluster has to
+keep serving; only a few steps may take out a majority. Each round of faults ends with a few quiet seconds.
 """
 
 from __future__ import annotations
@@ -17,135 +17,139 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple
 
 from bench.chaos import plan
-from bench.chaos.faults import ALL, FAULTS, LEADER, TWO, Scene
-from bench.chaos.target import Target
+from bench.chaos.faults import ALL, FAULTS, LEADER, TWO, FaultScope
+from bench.chaos.target import FaultableCluster
 from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
-_HEALED_WITHIN_MS = 300_000
+_HEAL_TIMEOUT_MS = 300_000
 """The time limit for healing. Only a hang exceeds it."""
-_TURN_MS = 1_000
+_TEND_INTERVAL_MS = 1_000
 _POLL_MS = 200
 
 
-class Event(NamedTuple):
+class NemesisEvent(NamedTuple):
     at_ns: int
-    """Time of the monotonic clock."""
+    """The time of the event, on the monotonic clock."""
     text: str
 
 
-class Trouble(NamedTuple):
+class ActiveFault(NamedTuple):
     """A fault in progress."""
 
     until_ns: int
-    who: str
+    victims: str
     name: str
     nodes: frozenset[int]
     """The nodes that do not count as healthy."""
     context: AbstractContextManager[str]
 
 
-class Nemesis:
-    def __init__(self, site: Target, seed: int, *, every_s: float = 4.0, faults: Collection[str] | None = None) -> None:
+class ChaosNemesis:
+    def __init__(
+        self, cluster: FaultableCluster, seed: int, *, every_s: float = 4.0, faults: Collection[str] | None = None
+    ) -> None:
         """`faults` are names from `faults.FAULTS`. The default is all of them."""
-        self.events: list[Event] = []
+        self.events: list[NemesisEvent] = []
         """The faults and repairs so far, for timelines and reports."""
-        self._site = site
+        self._cluster = cluster
         kinds = [FAULTS[name].kind for name in (sorted(FAULTS) if faults is None else sorted(faults))]
         self._steps = plan.steps(seed, kinds, every_s)
-        self._troubles: list[Trouble] = []
-        self._old_complaints = {*site.complaints()}
+        self._active_faults: list[ActiveFault] = []
+        self._earlier_failures = {*cluster.unexpected_failures()}
 
     def run(self, seconds: float) -> None:
         """Follows the plan for this many seconds. Some faults may still be in progress when it returns."""
-        begun_ns = monotonic_ns()
+        start_ns = monotonic_ns()
         for step in self._steps:
             if step.at_s >= seconds:
                 break
-            self._end_until(begun_ns + int(step.at_s * NS_PER_S))
-            self._begin(step)
-        self._end_until(begun_ns + int(seconds * NS_PER_S))
+            self._undo_until(start_ns + int(step.at_s * NS_PER_S))
+            self._inject(step)
+        self._undo_until(start_ns + int(seconds * NS_PER_S))
 
     def heal(self) -> None:
         """Undoes all faults and starts every member. Raises TimeoutError if the members do not all serve, with the same
         state, within the time limit.
         """
-        while self._troubles:
-            self._end(self._troubles[0])
-        for node in sorted(self._site.members):
-            self._site.revive(node)
-        self._note("all faults are undone")
-        deadline_ns = deadline_after_ms(_HEALED_WITHIN_MS)
-        while ailment := self._site.ailment():
+        while self._active_faults:
+            self._undo(self._active_faults[0])
+        for node in sorted(self._cluster.members):
+            self._cluster.revive(node)
+        self._log_event("all faults are undone")
+        deadline_ns = deadline_after_ms(_HEAL_TIMEOUT_MS)
+        while reason := self._cluster.unhealthy_reason():
             if ms_until(deadline_ns) < 0:
-                raise TimeoutError(f"not all members serve after {_HEALED_WITHIN_MS} ms: {ailment}")
+                raise TimeoutError(f"not all members serve after {_HEAL_TIMEOUT_MS} ms: {reason}")
             sleep_ms(_POLL_MS)
             self._tend()
-        self._site.digests(within_ms=_HEALED_WITHIN_MS)
-        self._note("all members serve, with the same state")
+        self._cluster.digests(within_ms=_HEAL_TIMEOUT_MS)
+        self._log_event("all members serve, with the same state")
 
-    def complaints(self) -> list[str]:
-        """Returns the failures since the start that no fault excuses, as sentences: processes that ended because of a
-        bug, and nodes that their service could not start again.
+    def unexpected_failures(self) -> list[str]:
+        """Returns a message for each failure since the start that no injected fault explains: processes that exited
+        because of a bug, and nodes that their service could not restart.
         """
-        return [one for one in self._site.complaints() if one not in self._old_complaints]
+        return [failure for failure in self._cluster.unexpected_failures() if failure not in self._earlier_failures]
 
     def _tend(self) -> None:
-        for text in self._site.tend():
-            self._note(text)
+        for text in self._cluster.tend():
+            self._log_event(text)
 
-    def _end_until(self, at_ns: int) -> None:
+    def _undo_until(self, at_ns: int) -> None:
         """Ends the faults that are due by `at_ns`, each at its time, and returns at `at_ns`."""
         while True:
-            trouble = min(self._troubles, key=lambda one: one.until_ns, default=None)
-            due_ns = at_ns if trouble is None else min(at_ns, trouble.until_ns)
+            active = min(self._active_faults, key=lambda fault: fault.until_ns, default=None)
+            due_ns = at_ns if active is None else min(at_ns, active.until_ns)
             while (left_ms := ms_until(due_ns)) > 0:
-                sleep_ms(min(left_ms, _TURN_MS))
+                sleep_ms(min(left_ms, _TEND_INTERVAL_MS))
                 self._tend()
-            if trouble is None or trouble.until_ns > at_ns:
+            if active is None or active.until_ns > at_ns:
                 return
-            self._end(trouble)
+            self._undo(active)
 
-    def _begin(self, step: plan.Step) -> None:
+    def _inject(self, step: plan.FaultStep) -> None:
         rng = random.Random(step.seed)
         fault = FAULTS[step.fault]
         nodes = self._resolve(step, rng)
-        who = ", ".join(f"node{node}" for node in nodes) if len(nodes) < len(self._site.members) else ALL
-        context = fault.begin(Scene(self._site, nodes, rng))
+        victims = ", ".join(f"node{node}" for node in nodes) if len(nodes) < len(self._cluster.members) else ALL
+        context = fault.inject(FaultScope(self._cluster, nodes, rng))
         try:
-            what = context.__enter__()
+            description = context.__enter__()
         except (VaultError, OSError) as error:
-            self._note(f"{step.fault} of {who} did not come about: {error}")
+            self._log_event(f"{step.fault} of {victims} did not come about: {error}")
             return
-        self._note(f"{who}: {what} ({step.fault}, {step.lasts_s:.1f} s)")
-        hit = frozenset(nodes if fault.takes_out else ())
-        self._troubles.append(Trouble(deadline_after_ms(step.lasts_s * 1000), who, step.fault, hit, context))
+        self._log_event(f"{victims}: {description} ({step.fault}, {step.lasts_s:.1f} s)")
+        affected = frozenset(nodes if fault.disables_nodes else ())
+        self._active_faults.append(
+            ActiveFault(deadline_after_ms(step.lasts_s * 1000), victims, step.fault, affected, context)
+        )
 
-    def _end(self, trouble: Trouble) -> None:
-        self._troubles.remove(trouble)
-        trouble.context.__exit__(None, None, None)
-        self._note(f"{trouble.who}: {trouble.name} is over")
+    def _undo(self, active: ActiveFault) -> None:
+        self._active_faults.remove(active)
+        active.context.__exit__(None, None, None)
+        self._log_event(f"{active.victims}: {active.name} is over")
 
-    def _resolve(self, step: plan.Step, rng: random.Random) -> list[int]:
+    def _resolve(self, step: plan.FaultStep, rng: random.Random) -> list[int]:
         """Returns the nodes that the step's target stands for now."""
-        members = sorted(self._site.members)
-        if step.part == ALL:
+        members = sorted(self._cluster.members)
+        if step.target == ALL:
             return members
-        leader = self._site.leader_now()
+        leader = self._cluster.leader_now()
         order = rng.sample(members, len(members))
-        if step.part != TWO:
-            order.sort(key=lambda node: (node == leader) != (step.part == LEADER))
-        hit = set(self._site.changing).union(*(trouble.nodes for trouble in self._troubles))
-        is_free = step.is_greedy or not FAULTS[step.fault].takes_out
-        to_spare = len(members) if is_free else (len(members) - 1) // 2 - len(hit)
+        if step.target != TWO:
+            order.sort(key=lambda node: (node == leader) != (step.target == LEADER))
+        affected = set(self._cluster.changing).union(*(active.nodes for active in self._active_faults))
+        is_unlimited = step.may_break_quorum or not FAULTS[step.fault].disables_nodes
+        budget = len(members) if is_unlimited else (len(members) - 1) // 2 - len(affected)
         chosen: list[int] = []
         for node in order:
-            if node in hit or to_spare > 0:
+            if node in affected or budget > 0:
                 chosen.append(node)
-                to_spare -= node not in hit
-            if len(chosen) == (2 if step.part == TWO else 1):
+                budget -= node not in affected
+            if len(chosen) == (2 if step.target == TWO else 1):
                 break
         return sorted(chosen)
 
-    def _note(self, text: str) -> None:
-        self.events.append(Event(monotonic_ns(), text))
+    def _log_event(self, text: str) -> None:
+        self.events.append(NemesisEvent(monotonic_ns(), text))

@@ -10,101 +10,101 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from bench.chaos.clients import Clients, Order
-from bench.chaos.controls import lose_change
-from bench.chaos.nemesis import Event, Nemesis
-from bench.chaos.operations import NEED_NEWEST_FORMATS
-from bench.chaos.reads import Read
-from bench.chaos.record import DONE, REFUSED, UNKNOWN, Record
-from bench.chaos.requests import Hand
-from bench.chaos.site import MemberAddress, Site
-from bench.chaos.ways import VAULTDB, WAYS
-from bench.chaos.writes import Put
-from bench.checkers.history import Operation
-from bench.checkers.watches import Story
+from bench.chaos.clients import ClientProcess, ClientProcessSpec
+from bench.chaos.cluster import MemberAddress, OperatedCluster
+from bench.chaos.controls import drop_watch_event
+from bench.chaos.nemesis import ChaosNemesis, NemesisEvent
+from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
+from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
+from bench.chaos.workload.base import WorkloadState
+from bench.chaos.workload.mix import NEED_NEWEST_FORMATS
+from bench.chaos.workload.reads import ReadOp
+from bench.chaos.workload.writes import PutOp
+from bench.checkers.history import RecordedOp
+from bench.checkers.watches import WatchTrace
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 T = TypeVar("T")
 _RATE = 300.0
-"""Operations that all clients together start per second, as far as the cluster keeps up."""
+"""The operations per second that all clients together start, if the cluster keeps up."""
 _CLIENTS = 8
-"""Clients per way of access."""
-_PROBE, _NEMESIS = 900, 901
-"""Client numbers of the probe that runs after healing, and of the nemesis."""
-_BALLAST = "nemesis/"
+"""The number of clients per transport."""
+_PROBE_CLIENT, _NEMESIS_CLIENT = 900, 901
+"""The client ids of the probe that runs after healing, and of the nemesis."""
+_FILLER_PREFIX = "nemesis/"
 """The prefix of the keys that the nemesis writes."""
 
 
-class Store(NamedTuple):
-    """A store, and the ways in which its clients reach it."""
+class StoreUnderTest(NamedTuple):
+    """A store that can be tested, and the transports that it supports."""
 
-    site: Callable[[int], Site]
-    """Called with the seed."""
-    ways: Sequence[str]
+    make_cluster: Callable[[int], OperatedCluster]
+    """Creates the cluster from the seed."""
+    transports: Sequence[str]
 
 
-STORES = {"vaultdb": Store(lambda seed: Site(is_new=seed % 2 == 0), VAULTDB)}
+STORES = {"vaultdb": StoreUnderTest(lambda seed: OperatedCluster(is_new=seed % 2 == 0), VAULTDB_TRANSPORTS)}
 
 
 @dataclass
-class Run:
-    """Everything that is known about a run."""
+class ChaosRun:
+    """The recorded data of a run: client histories, nemesis events and the final revision."""
 
     seed: int
-    begun_ns: int
+    start_ns: int
     healing_ns: int = 0
-    """No fault was injected after this time."""
+    """The time at which healing began. No fault was injected later."""
     revision: int = 0
     """The final revision, the same on all members."""
     silent_revisions: int = 0
-    """So many revisions at most have changed no key of a client."""
-    records: list[Record] = field(default_factory=list)
-    events: Sequence[Event] = ()
-    wrong: list[str] = field(default_factory=list)
+    """The maximum number of revisions that changed only internal keys, which watchers do not see."""
+    records: list[ClientRecord] = field(default_factory=list)
+    events: Sequence[NemesisEvent] = ()
+    problems: list[str] = field(default_factory=list)
     """Problems that were found during the run."""
     unsupported: Collection[str] = ()
     """The kinds of requests that this cluster must refuse."""
 
     @property
-    def operations(self) -> list[Operation]:
-        asked = [one for record in self.records for one in record.operations]
-        return sorted([*asked, *self._ballast()], key=lambda one: one.invoked_ns)
+    def operations(self) -> list[RecordedOp]:
+        recorded = [op for record in self.records for op in record.operations]
+        return sorted([*recorded, *self._filler_writes()], key=lambda op: op.invoked_ns)
 
-    def _ballast(self) -> list[Operation]:
-        """Returns the writes with which the nemesis fills logs, as watchers saw them."""
-        told = {
-            Put(key, value)
-            for story in self.stories()
-            for frame in story.told
+    def _filler_writes(self) -> list[RecordedOp]:
+        """Returns the writes with which the nemesis fills logs, reconstructed from watch events."""
+        writes = {
+            PutOp(key, value)
+            for trace in self.traces()
+            for frame in trace.change_events
             for key, value in frame.changes.items()
-            if key.startswith(_BALLAST) and value is not None
+            if key.startswith(_FILLER_PREFIX) and value is not None
         }
-        return [Operation(_NEMESIS, write, self.begun_ns) for write in told]
+        return [RecordedOp(_NEMESIS_CLIENT, write, self.start_ns) for write in writes]
 
-    def stories(self) -> list[Story]:
-        """Returns what each watcher was told. The history in each story is still empty."""
+    def traces(self) -> list[WatchTrace]:
+        """Returns the events that each watcher received. The checkers fill in the `history` of each trace."""
         return [
-            Story(f"watcher {number} over {record.way}", "", "", list(watchings), {})
+            WatchTrace(f"watcher {number} over {record.transport}", "", "", list(segments), {})
             for record in self.records
-            for number, watchings in enumerate(record.watchings)
+            for number, segments in enumerate(record.segments)
         ]
 
     @property
-    def faults_begun(self) -> int:
+    def fault_count(self) -> int:
         """The number of faults that started. Only the event that starts a fault ends with a duration."""
         return sum(event.text.endswith(" s)") for event in self.events)
 
-    def faults(self) -> str:
+    def format_events(self) -> str:
         """Returns the faults and repairs as text, one per line."""
-        return "\n".join(f"{(event.at_ns - self.begun_ns) / NS_PER_S:6.1f} s  {event.text}" for event in self.events)
+        return "\n".join(f"{(event.at_ns - self.start_ns) / NS_PER_S:6.1f} s  {event.text}" for event in self.events)
 
-    def table(self) -> str:
-        """Returns the number of operations by kind and way of access, as text."""
-        kinds = sorted({kind for record in self.records for kind, _ in record.fates})
-        rows = [["", *(record.way for record in self.records), REFUSED, UNKNOWN]]
+    def format_table(self) -> str:
+        """Formats the number of operations by kind and transport as a table."""
+        kinds = sorted({kind for record in self.records for kind, _ in record.outcomes})
+        rows = [["", *(record.transport for record in self.records), REFUSED, UNKNOWN]]
         for kind in kinds:
-            done = [record.fates[kind, DONE] for record in self.records]
-            others = [sum(record.fates[kind, fate] for record in self.records) for fate in (REFUSED, UNKNOWN)]
+            done = [record.outcomes[kind, DONE] for record in self.records]
+            others = [sum(record.outcomes[kind, outcome] for record in self.records) for outcome in (REFUSED, UNKNOWN)]
             rows.append([kind, *(f"{count:,}" for count in (*done, *others))])
         return "\n".join(f"{kind:15}" + "".join(f"{cell:>10}" for cell in cells) for kind, *cells in rows)
 
@@ -116,66 +116,70 @@ def run(
     *,
     store: str = "vaultdb",
     is_control: bool = False,
-) -> Run:
+) -> ChaosRun:
     """Runs load and faults for this many seconds, then heals the cluster. `is_control` plants violations."""
-    ways = STORES[store].ways
-    with STORES[store].site(seed) as site, ExitStack() as owned:
-        found = Run(seed, monotonic_ns(), unsupported=() if site.is_new else NEED_NEWEST_FORMATS)
-        nemesis = Nemesis(site, seed, faults=faults)
-        found.events = nemesis.events
-        load = []
-        with site.on_client_host():
-            for number, way in enumerate(ways):
-                addresses = list(site.addresses().values())
-                order = Order(way, 100 * number, _CLIENTS, _RATE / len(ways), seed + number, addresses, is_control)
-                load.append(Clients(order))
-                owned.callback(load[-1].close)
+    transports = STORES[store].transports
+    with STORES[store].make_cluster(seed) as cluster, ExitStack() as stack:
+        chaos_run = ChaosRun(seed, monotonic_ns(), unsupported=() if cluster.is_new else NEED_NEWEST_FORMATS)
+        nemesis = ChaosNemesis(cluster, seed, faults=faults)
+        chaos_run.events = nemesis.events
+        processes = []
+        with cluster.on_client_host():
+            for number, transport in enumerate(transports):
+                addresses = list(cluster.addresses().values())
+                spec = ClientProcessSpec(
+                    transport, 100 * number, _CLIENTS, _RATE / len(transports), seed + number, addresses, is_control
+                )
+                processes.append(ClientProcess(spec))
+                stack.callback(processes[-1].close)
         nemesis.run(seconds)
-        found.healing_ns, found.silent_revisions = monotonic_ns(), site.rules_ordered
-        _each(found, load, Clients.stop)
+        chaos_run.healing_ns, chaos_run.silent_revisions = monotonic_ns(), cluster.retention_changes
+        _for_each_process(chaos_run, processes, ClientProcess.stop)
         try:
             nemesis.heal()
         except TimeoutError as error:
-            found.wrong.append(f"not healed: {error}")
-        _each(found, load, Clients.wait)
-        with site.on_client_host():
-            probe = asyncio.run(_probe(ways, list(site.addresses().values())))
-        found.records.append(probe)
-        found.wrong += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
+            chaos_run.problems.append(f"not healed: {error}")
+        _for_each_process(chaos_run, processes, ClientProcess.wait)
+        with cluster.on_client_host():
+            probe = asyncio.run(_probe(transports, list(cluster.addresses().values())))
+        chaos_run.records.append(probe)
+        chaos_run.problems += [f"a healed member does not serve: {example}" for example in probe.examples.values()]
         try:
-            state = site.digests()
+            state = cluster.digests()
         except TimeoutError as error:
-            found.wrong.append(str(error))
+            chaos_run.problems.append(str(error))
         else:
-            found.revision = state["revision"]
-        found.records += _each(found, load, lambda clients: clients.record(found.revision))
-        found.wrong += nemesis.complaints()
+            chaos_run.revision = state["revision"]
+        chaos_run.records += _for_each_process(chaos_run, processes, lambda process: process.record(chaos_run.revision))
+        chaos_run.problems += nemesis.unexpected_failures()
     if is_control:
-        lose_change(next(record for record in found.records if record.way == "client"))
-    return found
+        drop_watch_event(next(record for record in chaos_run.records if record.transport == "client"))
+    return chaos_run
 
 
-def _each(found: Run, load: list[Clients], ask: Callable[[Clients], T]) -> list[T]:
-    """Returns the result of `ask` for each client process. A process that has failed is reported and not asked again;
-    the others are still judged.
+def _for_each_process(
+    chaos_run: ChaosRun, processes: list[ClientProcess], action: Callable[[ClientProcess], T]
+) -> list[T]:
+    """Returns the result of `action` for each client process. A process that fails is reported and removed from
+    `processes`; the histories of the others are still checked.
     """
-    given = []
-    for clients in list(load):
+    results = []
+    for process in list(processes):
         try:
-            given.append(ask(clients))
+            results.append(action(process))
         except (EOFError, OSError) as error:
-            load.remove(clients)
-            found.wrong.append(f"the clients over {clients.way} have failed: {error!r}")
-    return given
+            processes.remove(process)
+            chaos_run.problems.append(f"the clients over {process.transport} have failed: {error!r}")
+    return results
 
 
-async def _probe(ways: Sequence[str], addresses: Sequence[MemberAddress]) -> Record:
-    """Writes and reads once through each member, over each way of access."""
-    record, generator = Record("probe"), random.Random(0)
-    hand = Hand(_PROBE, generator)
-    for name, address in itertools.product(ways, addresses):
-        way = WAYS[name]([address], generator)
-        await record.ask(way, Put(hand.register(), hand.value()), hand)
-        await record.ask(way, Read(hand.register()), hand)
-        await way.close()
+async def _probe(transports: Sequence[str], addresses: Sequence[MemberAddress]) -> ClientRecord:
+    """Writes and reads once through each member, over each transport."""
+    record, rng = ClientRecord("probe"), random.Random(0)
+    workload = WorkloadState(_PROBE_CLIENT, rng)
+    for name, address in itertools.product(transports, addresses):
+        transport = TRANSPORTS[name]([address], rng)
+        await record.invoke(transport, PutOp(workload.register_key(), workload.value()), workload)
+        await record.invoke(transport, ReadOp(workload.register_key()), workload)
+        await transport.close()
     return record

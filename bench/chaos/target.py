@@ -1,4 +1,4 @@
-"""The interface of a cluster that a nemesis can work on: a Site of VaultDB, or another store on separate hosts."""
+"""The interface that a nemesis needs from a cluster, whether of VaultDB or of another store."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any, Protocol
 from bench.harness.network import Network
 
 
-class Target(Protocol):
-    """No method waits for a node that does not answer, and every method works whatever other faults have done to a
-    node.
+class FaultableCluster(Protocol):
+    """A cluster on separate hosts. No method waits for an unresponsive node, and every method works regardless of the
+    faults that are active on a node.
     """
 
     network: Network
@@ -27,7 +27,7 @@ class Target(Protocol):
 
     def leader_now(self) -> int | None: ...
 
-    # For faults.
+    # Used by faults.
 
     def pids(self, node: int) -> dict[str, int]:
         """Returns the pids of the node's current processes, by name."""
@@ -47,7 +47,7 @@ class Target(Protocol):
 
     def resume(self, pids: list[int]) -> None: ...
 
-    # During a run, and at its end.
+    # Used by the nemesis during a run and at its end.
 
     def tend(self) -> Iterable[str]:
         """Does the work of a service manager and an operator, and returns a line about each result. Called every
@@ -55,7 +55,7 @@ class Target(Protocol):
         """
         ...
 
-    def ailment(self) -> str:
+    def unhealthy_reason(self) -> str:
         """Returns why some members are missing or do not serve, or an empty string if all serve."""
         ...
 
@@ -63,6 +63,6 @@ class Target(Protocol):
         """Waits until all members have the same state, and returns it. Raises TimeoutError."""
         ...
 
-    def complaints(self) -> list[str]:
-        """Returns the failures so far that no fault excuses."""
+    def unexpected_failures(self) -> list[str]:
+        """Returns a message for each failure so far that no injected fault explains."""
         ...

@@ -1,4 +1,4 @@
-"""The requests of clients and their answers: the record that every checker judges."""
+"""The types of a recorded history, which is the input of every checker."""
 
 from __future__ import annotations
 
@@ -15,51 +15,52 @@ Changes = Mapping[str, str | None]
 """Key → new value, or None if it is deleted. Empty if the command changed nothing."""
 
 
-class Command(Protocol):
-    """A request as a pure function of the state. Equal commands are equal objects.
+class ModelCommand(Protocol):
+    """A request, modelled as a pure function of the state. Equivalent commands must compare equal.
 
-    The answer must tell whether the command changed anything: no two states give the same answer, one with changes and
-    one without. The state has no revisions. A condition on the revision of a key is expressed as one on its value, so
-    every write that such a condition may meet must write a unique value.
+    The output must reveal whether the command changed anything: no two states give the same output, one with changes
+    and one without. The state has no revisions. A condition on the revision of a key is expressed as one on its value,
+    so every write that such a condition may meet must write a unique value.
     """
 
     @property
     def keys(self) -> frozenset[str]:
-        """Every key that it may read or change."""
+        """Every key that the command may read or change."""
         ...
 
     def step(self, state: State) -> tuple[object, Changes]:
-        """Returns the answer that a correct store gives in this state, and the changes that the command makes."""
+        """Returns the output that a correct store gives in this state, and the changes that the command makes."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
-    """A lease. The keys that are bound to it are deleted when it ends. A time to live is a lease of the one write that
-    has it.
+class ModelLease:
+    """A lease. The keys that are bound to it are deleted when it ends. A write with a time to live is modelled as
+    having its own lease.
     """
 
     name: str
-    """Unique among all leases and all writes with a time to live."""
+    """A name that is unique among all leases and all writes with a time to live."""
     ttl_ns: int
 
 
 @dataclass(slots=True)
-class Operation:
-    """One request of one client. Times are those of the machine's monotonic clock."""
+class RecordedOp:
+    """One request of one client, with its outcome. Times are on the machine's monotonic clock."""
 
     client: int
-    command: Command
+    command: ModelCommand
     invoked_ns: int
     returned_ns: int | None = None
-    """None if the outcome is unknown. The command may then take effect once, at any time after `invoked_ns`, or never.
+    """The time of the reply, or None if the outcome is unknown. The command may then take effect once, at any time
+    after `invoked_ns`, or never.
     """
-    answer: object = None
-    """The answer, in the form that `Command.step` returns. A request that was refused, so that nothing happened, is not
+    output: object = None
+    """The output, in the form that `ModelCommand.step` returns. A request that was refused without any effect is not
     recorded as an operation.
     """
     revision: int | None = None
-    """The revision of the state that a read saw, or that a write made. None if the store does not tell."""
+    """The revision that a read saw or that a write created, or None if the store did not report it."""
     age_ns_max: int | None = 0
     """How stale a read may be: it sees every write that was acknowledged at least this long before it was invoked. 0
     for a linearizable read, None for one that may see any earlier state.
@@ -67,53 +68,53 @@ class Operation:
     revision_min: int = 0
     """The lowest revision that a read may see."""
     versions: Mapping[str, int] = field(default_factory=dict)
-    """Key → revision of its value, for the keys whose revision the answer names."""
-    renews: Lease | None = None
-    """The lease whose time starts again: one that this operation grants or keeps alive, or the time to live of its
-    write.
+    """Key → revision of its value, for the keys whose revision the reply reported."""
+    renews: ModelLease | None = None
+    """The lease whose time to live this operation starts or resets: by a grant, a keepalive, or a write with a time to
+    live.
     """
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
-    """The time for which one client held a lock or was the elected leader, as far as the client could know."""
+class LockHold:
+    """The interval during which one client was entitled to believe that it held a lock or was the elected leader."""
 
     lock: str
     client: int
     token: int
     """The fencing token."""
     from_ns: int
-    """When the client had been told that it holds the lock."""
+    """The time at which the client learned that it held the lock."""
     until_ns: int
-    """The last time at which the client could believe so. After it the client asked for the release, or its lease may
-    have ended.
+    """The last time at which the client could rely on the lock. Afterwards it requested the release, or its lease may
+    have expired.
     """
 
 
 @dataclass(frozen=True, slots=True)
-class Telling:
-    """The last changes of a key up to a revision, as a client was told them: the latest first."""
+class KeyHistoryResult:
+    """The result of a history query: the last changes of a key up to a revision, the latest first."""
 
     key: str
     revision: int
     changes: Sequence[tuple[int, str | None]]
-    """The revision of each, and the new value, or None if the key was deleted."""
+    """The revision and new value of each change. The value is None if the key was deleted."""
     limit: int
-    """The most changes that the client asked for."""
+    """The maximum number of changes that the client requested."""
     times: Mapping[int, datetime] = field(default_factory=dict)
     """Revision → the time of day that the store recorded for it."""
 
 
 @dataclass(frozen=True)
-class Comparison:
-    """The keys that differ between two revisions, as a client was told them."""
+class DiffResult:
+    """The result of a diff query: the keys that differ between two revisions."""
 
     keys: Sequence[str]
-    """All keys that may ever be in the range that was compared, in their order."""
+    """All keys that may ever be in the compared range, in sorted order."""
     earlier: int
     later: int
     differences: Sequence[tuple[str, tuple[str | None, int], tuple[str | None, int]]]
-    """Each key with its value and revision at both; None and 0 if it did not exist."""
+    """Each key that differs, with its (value, revision) before and after. A missing key has (None, 0)."""
 
 
 def binding(key: str) -> str:
@@ -126,7 +127,7 @@ def visible(changes: Changes) -> Changes:
     return {key: value for key, value in changes.items() if not key.startswith("\0")}
 
 
-def put(values: Mapping[str, str], lease: Lease | None = None) -> dict[str, str | None]:
+def put(values: Mapping[str, str], lease: ModelLease | None = None) -> dict[str, str | None]:
     """Returns the changes of a write that binds its keys to `lease`, or removes their bindings if it is None."""
     name = None if lease is None else lease.name
     return {**values, **{binding(key): name for key in values}}
@@ -138,10 +139,8 @@ def removed(keys: Iterable[str]) -> dict[str, str | None]:
 
 
 @dataclass(frozen=True, slots=True)
-class End:
-    """The end of a lease, because a client revokes it or because its time is over. The answer is the number of deleted
-    keys.
-    """
+class EndOp:
+    """The end of a lease, by revocation or expiry. The output is the number of deleted keys."""
 
     lease: str
     keys: frozenset[str]

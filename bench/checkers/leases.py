@@ -9,85 +9,96 @@ from collections import defaultdict
 from collections.abc import Sequence
 from itertools import accumulate
 
-from bench.checkers.account import Account
-from bench.checkers.history import Lease, Operation
+from bench.checkers.history import ModelLease, RecordedOp
+from bench.checkers.replay import HistoryReplay
 
 RESOLUTION_NS = 1_000_000
 """The store counts time in milliseconds."""
 
 
-def check(account: Account, operations: Sequence[Operation], late_ns_max: int | None = None) -> None:
-    """Adds violations to the account. `late_ns_max` is how long a key may outlive its lease; None skips that check."""
-    renewals: dict[Lease, list[Operation]] = defaultdict(list)
+def check(replay: HistoryReplay, operations: Sequence[RecordedOp], late_ns_max: int | None = None) -> None:
+    """Adds lease violations to `replay`. `late_ns_max` is how long a key may outlive its lease; None skips that
+    check.
+    """
+    renewals: dict[ModelLease, list[RecordedOp]] = defaultdict(list)
     for operation in operations:
         if operation.renews is not None:
             renewals[operation.renews].append(operation)
     by_name = {lease.name: lease for lease in renewals}
     ended: dict[str, int] = {}
-    for expiry in account.expiries:
-        if expiry.left:
-            keys = ", ".join(sorted(expiry.left))
-            account.blame(f"a lease ended with revision {expiry.revision}, but {keys} stayed, which it had bound")
+    for expiry in replay.expiries:
+        if expiry.remaining_keys:
+            keys = ", ".join(sorted(expiry.remaining_keys))
+            replay.report(f"a lease ended with revision {expiry.revision}, but {keys} stayed, which it had bound")
         for name in expiry.leases & by_name.keys():
             ended[name] = expiry.revision
-            _check_early(account, expiry.revision, by_name[name], renewals[by_name[name]])
-    readers = _Readers(operations)
-    for key, name, first, end in account.past.bindings():
+            _check_early(replay, expiry.revision, by_name[name], renewals[by_name[name]])
+    readers = _ReaderIndex(operations)
+    for key, name, first, end in replay.states.bindings():
         if first > ended.get(name, first):
-            account.blame(
-                f"{key} was bound to a lease that had ended with revision {ended[name]}", account.authors.get(first)
+            replay.report(
+                f"{key} was bound to a lease that had ended with revision {ended[name]}", replay.writers.get(first)
             )
         if name in by_name and late_ns_max is not None:
-            _check_late(account, key, by_name[name], renewals[by_name[name]], readers.last_before(end), late_ns_max)
+            _check_late(replay, key, by_name[name], renewals[by_name[name]], readers.last_before(end), late_ns_max)
 
 
-def _check_early(account: Account, revision: int, lease: Lease, renewals: Sequence[Operation]) -> None:
-    sight = account.sights.first(revision)
-    if sight is None:
+def _check_early(replay: HistoryReplay, revision: int, lease: ModelLease, renewals: Sequence[RecordedOp]) -> None:
+    observation = replay.observations.first(revision)
+    if observation is None:
         return
-    known = [one for one in renewals if one.returned_ns is not None] or renewals
-    last = max((one for one in known if one.invoked_ns < sight.at_ns), key=lambda one: one.invoked_ns, default=None)
-    if last is None or last.invoked_ns + lease.ttl_ns > sight.at_ns + RESOLUTION_NS:
-        when = "before" if last is None else f"{(sight.at_ns - last.invoked_ns) / 1e6:,.1f} ms after"
-        sentence = (
+    confirmed = [op for op in renewals if op.returned_ns is not None] or renewals
+    last = max(
+        (op for op in confirmed if op.invoked_ns < observation.at_ns), key=lambda op: op.invoked_ns, default=None
+    )
+    if last is None or last.invoked_ns + lease.ttl_ns > observation.at_ns + RESOLUTION_NS:
+        when = "before" if last is None else f"{(observation.at_ns - last.invoked_ns) / 1e6:,.1f} ms after"
+        message = (
             f"what should live for {lease.ttl_ns / 1e6:,.0f} ms had gone {when} its time began: revision {revision}"
         )
-        account.blame(sentence, sight.operation, last)
-    for one in known:
-        if one.returned_ns is not None and one.invoked_ns > sight.at_ns:
-            account.blame(f"a lease was kept alive that had ended with revision {revision}", one, sight.operation)
+        replay.report(message, observation.operation, last)
+    for op in confirmed:
+        if op.returned_ns is not None and op.invoked_ns > observation.at_ns:
+            replay.report(f"a lease was kept alive that had ended with revision {revision}", op, observation.operation)
 
 
 def _check_late(
-    account: Account, key: str, lease: Lease, renewals: Sequence[Operation], reader: Operation | None, late_ns_max: int
+    replay: HistoryReplay,
+    key: str,
+    lease: ModelLease,
+    renewals: Sequence[RecordedOp],
+    reader: RecordedOp | None,
+    late_ns_max: int,
 ) -> None:
-    """`reader` is the last operation that saw the key."""
-    last = max(renewals, key=lambda one: one.returned_ns or 1 << 63)
+    """Reports a key that outlived its lease by more than `late_ns_max`. `reader` is the last operation that saw the
+    key.
+    """
+    last = max(renewals, key=lambda op: op.returned_ns or 1 << 63)
     if reader is None or last.returned_ns is None:
         return
     late_ns = reader.invoked_ns - last.returned_ns - lease.ttl_ns
     if late_ns > late_ns_max:
-        account.blame(f"{key} was still there {late_ns / 1e6:,.0f} ms after its time was over", reader, last)
+        replay.report(f"{key} was still there {late_ns / 1e6:,.0f} ms after its time was over", reader, last)
 
 
-class _Readers:
-    """Finds operations that saw the newest state."""
+class _ReaderIndex:
+    """An index of the completed linearizable operations by revision."""
 
-    def __init__(self, operations: Sequence[Operation]) -> None:
-        found = [
-            (one.revision, one)
-            for one in operations
-            if one.revision is not None and one.returned_ns is not None and one.age_ns_max == 0
+    def __init__(self, operations: Sequence[RecordedOp]) -> None:
+        reads = [
+            (op.revision, op)
+            for op in operations
+            if op.revision is not None and op.returned_ns is not None and op.age_ns_max == 0
         ]
-        found.sort(key=lambda item: item[0])
-        self._revisions = [revision for revision, _ in found]
-        self._latest = list(accumulate((one for _, one in found), _later))
+        reads.sort(key=lambda item: item[0])
+        self._revisions = [revision for revision, _ in reads]
+        self._latest = list(accumulate((op for _, op in reads), _later))
 
-    def last_before(self, revision: int) -> Operation | None:
+    def last_before(self, revision: int) -> RecordedOp | None:
         """Returns the operation that was invoked last among those that saw a state before `revision`."""
-        place = bisect_left(self._revisions, revision)
-        return self._latest[place - 1] if place else None
+        index = bisect_left(self._revisions, revision)
+        return self._latest[index - 1] if index else None
 
 
-def _later(one: Operation, two: Operation) -> Operation:
-    return max(one, two, key=lambda operation: operation.invoked_ns)
+def _later(first: RecordedOp, second: RecordedOp) -> RecordedOp:
+    return max(first, second, key=lambda operation: operation.invoked_ns)

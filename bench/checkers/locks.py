@@ -1,7 +1,7 @@
-"""Checks locks and elections: there are never two holders at once, and fencing tokens grow.
+"""Checks locks and elections: there are never two holders at once, and fencing tokens increase.
 
-A holder that lost the lock must not be able to write with its token. That is checked with all other answers, since such
-a write compares the lock and is carried out again on the state of its revision.
+A holder that lost the lock must not be able to write with its token. The revision checker covers that: such a write
+compares the lock, and is replayed on the state of its revision like any other operation.
 """
 
 from __future__ import annotations
@@ -9,28 +9,37 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import groupby
 
-from bench.checkers.history import Holding
-from bench.checkers.violations import Mark, Violation
+from bench.checkers.history import LockHold
+from bench.checkers.violations import ConsistencyViolation, TimelineSpan
 
 
-def check(holdings: Iterable[Holding]) -> list[Violation]:
-    found = []
-    ordered = sorted((one for one in holdings if one.until_ns > one.from_ns), key=lambda one: (one.lock, one.from_ns))
-    for lock, turns in groupby(ordered, key=lambda one: one.lock):
-        last: Holding | None = None
-        for turn in turns:
-            if last is not None and turn.from_ns < last.until_ns:
-                found.append(_violation(f"{lock} had two holders at once", last, turn))
-            elif last is not None and turn.token <= last.token:
-                found.append(_violation(f"the fencing token of {lock} did not grow", last, turn))
-            if last is None or turn.until_ns > last.until_ns:
-                last = turn
-    return found
+def check(lock_holds: Iterable[LockHold]) -> list[ConsistencyViolation]:
+    violations = []
+    ordered = sorted(
+        (hold for hold in lock_holds if hold.until_ns > hold.from_ns), key=lambda hold: (hold.lock, hold.from_ns)
+    )
+    for lock, holds in groupby(ordered, key=lambda hold: hold.lock):
+        last: LockHold | None = None
+        for hold in holds:
+            if last is not None and hold.from_ns < last.until_ns:
+                violations.append(_violation(f"{lock} had two holders at once", last, hold))
+            elif last is not None and hold.token <= last.token:
+                violations.append(_violation(f"the fencing token of {lock} did not grow", last, hold))
+            if last is None or hold.until_ns > last.until_ns:
+                last = hold
+    return violations
 
 
-def _violation(sentence: str, before: Holding, wrong: Holding) -> Violation:
-    marks = [
-        Mark(f"client {one.client}", f"holds {one.lock}", f"token {one.token}", one.from_ns, one.until_ns, one is wrong)
-        for one in (before, wrong)
+def _violation(message: str, before: LockHold, wrong: LockHold) -> ConsistencyViolation:
+    spans = [
+        TimelineSpan(
+            f"client {hold.client}",
+            f"holds {hold.lock}",
+            f"token {hold.token}",
+            hold.from_ns,
+            hold.until_ns,
+            hold is wrong,
+        )
+        for hold in (before, wrong)
     ]
-    return Violation(sentence, marks)
+    return ConsistencyViolation(message, spans)

@@ -1,12 +1,12 @@
-"""Judges recorded histories again, and compares the results with their known verdicts.
+"""Checks recorded histories for linearizability, and compares the results with their known verdicts.
 
     python -m bench checkers [DIRECTORY]
     python -m bench checkers FILE
 
-A file is one history, and the operations that are wrong in it are drawn. `DIRECTORY` has histories in the formats of
-recorded.py, at any depth. The verdicts are in `verdicts.tsv` (name, tab, and `true` if the history is linearizable,
-else `false`) or in the names, which end in `-ok` or `-bad`. The exit status is 0 only if there is at least one verdict
-and all of them agree. The default directory is $CHECKERS_HISTORIES, or else tests/bench/checkers/histories.
+`FILE` is one history; its violations are drawn as timelines. `DIRECTORY` has histories in the formats of formats.py, at
+any depth. The verdicts are in `verdicts.tsv` (name, tab, and `true` if the history is linearizable, else `false`) or in
+the names, which end in `-ok` or `-bad`. The exit status is 0 only if there is at least one verdict and all of them
+agree. The default directory is $CHECKERS_HISTORIES, or else tests/bench/checkers/histories.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from bench.checkers.linearizability import Verdict, objects, search
-from bench.checkers.recorded import read
-from bench.checkers.shortest import violation
-from bench.checkers.timeline import drawn
+from bench.checkers.formats import read
+from bench.checkers.linearizability import Verdict, partition, search
+from bench.checkers.shrink import counterexample
+from bench.checkers.timeline import render
 from bench.harness import results
 from bench.harness.cluster import ROOT
 from bench.harness.results import CampaignResult
@@ -41,18 +41,21 @@ def verdicts(directory: Path) -> Iterator[tuple[Path, bool]]:
                 yield path, verdict
 
 
-def judge(path: Path) -> Verdict:
-    """Returns the worst verdict on any object of the history."""
-    found = {search(operations) for operations in objects(read(path))}
-    return next((one for one in (Verdict.NOT_LINEARIZABLE, Verdict.UNDECIDED) if one in found), Verdict.LINEARIZABLE)
+def check_file(path: Path) -> Verdict:
+    """Returns the worst verdict on any partition of the history."""
+    results = {search(operations) for operations in partition(read(path))}
+    return next(
+        (verdict for verdict in (Verdict.NOT_LINEARIZABLE, Verdict.UNDECIDED) if verdict in results),
+        Verdict.LINEARIZABLE,
+    )
 
 
-def draw(path: Path) -> int:
-    """Prints what is wrong with each object of one history. Returns the exit status."""
-    wrong = [one for one in objects(read(path)) if search(one) is Verdict.NOT_LINEARIZABLE]
+def print_violations(path: Path) -> int:
+    """Prints the violation in each partition of one history. Returns the exit status."""
+    wrong = [ops for ops in partition(read(path)) if search(ops) is Verdict.NOT_LINEARIZABLE]
     for operations in wrong:
-        print(drawn(violation(operations), shutil.get_terminal_size((120, 24)).columns), end="\n\n")
-    print(f"{path.name}: {judge(path).value}")
+        print(render(counterexample(operations), shutil.get_terminal_size((120, 24)).columns), end="\n\n")
+    print(f"{path.name}: {check_file(path).value}")
     return 1 if wrong else 0
 
 
@@ -62,18 +65,18 @@ def main() -> int:
     parser.add_argument("path", type=Path, nargs="?", default=default, metavar="DIRECTORY|FILE")
     arguments = results.parse(parser)
     if arguments.path.is_file():
-        return draw(arguments.path)
-    begun_ns = monotonic_ns()
+        return print_violations(arguments.path)
+    start_ns = monotonic_ns()
     expected = list(verdicts(arguments.path))
     mismatches = [
         f"{path.name}: {verdict.value}, but recorded as {'' if is_linearizable else 'not '}linearizable"
         for path, is_linearizable in expected
-        if (verdict := judge(path)) is not (Verdict.LINEARIZABLE if is_linearizable else Verdict.NOT_LINEARIZABLE)
+        if (verdict := check_file(path)) is not (Verdict.LINEARIZABLE if is_linearizable else Verdict.NOT_LINEARIZABLE)
     ]
     figures = {
         "verdicts": len(expected),
         "verdicts_agreed": len(expected) - len(mismatches),
-        "took_s": (monotonic_ns() - begun_ns) / NS_PER_S,
+        "took_s": (monotonic_ns() - start_ns) / NS_PER_S,
     }
     faults = mismatches if expected else [f"{arguments.path} has no history with a known verdict"]
     return results.report(CampaignResult(figures, faults), arguments.json)

@@ -1,4 +1,4 @@
-"""Matches items so that each gets at most one partner."""
+"""Maximum bipartite matching."""
 
 from __future__ import annotations
 
@@ -18,23 +18,25 @@ def unmatched(choices: Mapping[Left, Sequence[Right]]) -> list[Left]:
     owner: dict[Right, Left] = {}
     taken: dict[Left, Right] = {}
     left_over = []
-    for seeker in choices:
-        wanted_by = _path(seeker, choices, owner)
+    for start in choices:
+        wanted_by = _augmenting_path(start, choices, owner)
         free = next((right for right in reversed(wanted_by) if right not in owner), None)
         if free is None:
-            left_over.append(seeker)
+            left_over.append(start)
         while free is not None:
             left = wanted_by[free]
             owner[free], taken[left], free = left, free, taken.get(left)
     return left_over
 
 
-def _path(seeker: Left, choices: Mapping[Left, Sequence[Right]], owner: Mapping[Right, Left]) -> dict[Right, Left]:
-    """Returns which item wants each choice, on the path from the seeker through the items that would have to give way
-    to the first free choice.
+def _augmenting_path(
+    start: Left, choices: Mapping[Left, Sequence[Right]], owner: Mapping[Right, Left]
+) -> dict[Right, Left]:
+    """Searches for an augmenting path from `start`. Returns the item from which each visited choice was reached. If
+    there is a free choice, it is the last entry.
     """
     wanted_by: dict[Right, Left] = {}
-    queue = [seeker]
+    queue = [start]
     for left in queue:
         for right in choices[left]:
             if right not in wanted_by:

@@ -1,13 +1,13 @@
-"""Carries out the whole history again, revision by revision. 100,000 operations take seconds.
+"""Replays a history revision by revision. 100,000 operations take seconds.
 
-The store tells which revision each write made and which one each read saw, and a watch of every key tells what each
-revision changed. So no search is needed:
+The store reports which revision each write created and which one each read saw, and a watch of all keys reports what
+each revision changed. So no search is needed:
 
-- Each operation is carried out again on the state of its revision: it must give the same answer and the same changes.
+- Each operation is replayed on the state of its revision, and must give the same output and the same changes.
 - Revisions respect real time. A write that returned before another one was invoked has the smaller revision. A read
-  sees what anybody had seen before it began, or so long before as it may be stale.
-- Each revision has one author: a write, or the end of leases and times to live. An operation whose outcome is unknown
-  is the author of one revision at most; a write that was told no revision, of exactly one that fits its answer.
+  sees every revision that any client had seen before the read began, minus the staleness that it allows.
+- Each revision has one cause: a write, or the expiry of leases and times to live. An operation whose outcome is unknown
+  creates at most one revision. A completed write that returned no revision creates exactly one that fits its output.
 """
 
 from __future__ import annotations
@@ -15,39 +15,48 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain
 
-from bench.checkers.account import Account
-from bench.checkers.answers import Answers
-from bench.checkers.authors import Authors
-from bench.checkers.history import Changes, Operation, State
-from bench.checkers.past import Past, Sight, Sights
-from bench.checkers.watches import CHANGE, Frame
+from bench.checkers.attribution import RevisionAttributor
+from bench.checkers.history import Changes, RecordedOp, State
+from bench.checkers.outputs import OutputChecker
+from bench.checkers.replay import HistoryReplay
+from bench.checkers.states import RevisionObservation, RevisionObservations, VersionedState
+from bench.checkers.watches import CHANGE, WatchFrame
 
 
 def check(
-    operations: Sequence[Operation],
-    frames: Sequence[Frame],
+    operations: Sequence[RecordedOp],
+    frames: Sequence[WatchFrame],
     initial: State | None = None,
     revision: int = 0,
-    silent: int = 0,
-) -> Account:
-    """Judges operations by their revisions. `frames` are what a watcher of every key was told, over all its
-    connections. `initial` is the state at `revision`, with which the history begins. Up to `silent` revisions may
-    have changed only the store's own keys.
+    max_silent: int = 0,
+) -> HistoryReplay:
+    """Checks operations by their revisions. `frames` are the events that a watcher of all keys received, over all its
+    connections. The history begins with the state `initial` at `revision`. Up to `max_silent` revisions may have
+    changed only the store's internal keys.
     """
-    asked = (Sight(one.returned_ns, _seen(one), one) for one in operations if one.returned_ns is not None)
-    told = (Sight(frame.at_ns, frame.revision, None) for frame in frames if frame.kind == CHANGE and frame.at_ns)
-    account = Account(Past(initial or {}, revision), Sights(chain(asked, told)))
+    from_replies = (
+        RevisionObservation(op.returned_ns, _highest_revision(op), op)
+        for op in operations
+        if op.returned_ns is not None
+    )
+    from_watches = (
+        RevisionObservation(frame.at_ns, frame.revision, None)
+        for frame in frames
+        if frame.kind == CHANGE and frame.at_ns
+    )
+    replay = HistoryReplay(
+        VersionedState(initial or {}, revision), RevisionObservations(chain(from_replies, from_watches))
+    )
     changes: dict[int, Changes] = {}
     for frame in frames:
         if frame.kind == CHANGE and len(frame.changes) > len(changes.get(frame.revision, ())):
-            changes[frame.revision] = (
-                frame.changes
-            )  # the most that any watcher was told; a watcher that was told less is judged for it
-    Authors(account, operations, changes).find(silent)
-    Answers(account).check(operations)
-    return account
+            # Keep the largest version of the event. The watch checker reports watchers that received less.
+            changes[frame.revision] = frame.changes
+    RevisionAttributor(replay, operations, changes).find(max_silent)
+    OutputChecker(replay).check(operations)
+    return replay
 
 
-def _seen(operation: Operation) -> int:
-    """Returns the highest revision that the answer names."""
+def _highest_revision(operation: RecordedOp) -> int:
+    """Returns the highest revision that the operation's reply reported."""
     return max([operation.revision or 0, *operation.versions.values()])

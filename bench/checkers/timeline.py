@@ -7,7 +7,7 @@
     client 5                        ┡ Get a ━━━━━━━━━━┩
                                       ✗ 1, revision 7
 
-Time is not to scale, but events are in order. If there is too little room, the marks have numbers.
+Time is not to scale, but events are in order. If the labels do not fit, the spans are numbered and listed below.
 """
 
 from __future__ import annotations
@@ -17,85 +17,87 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 
-from bench.checkers.violations import Mark, Violation
+from bench.checkers.violations import ConsistencyViolation, TimelineSpan
 
 _NS_PER_MS = 1_000_000
 _GAP = 2
 
 
-def drawn(violation: Violation, width: int = 120) -> str:
+def render(violation: ConsistencyViolation, width: int = 120) -> str:
     """Returns the violation as text. No line is wider than `width`."""
-    lines = textwrap.wrap(f"✗ {violation.sentence}", width, subsequent_indent="  ")
-    marks = sorted(violation.marks, key=lambda mark: mark.begun_ns)
-    if not marks:
+    lines = textwrap.wrap(f"✗ {violation.message}", width, subsequent_indent="  ")
+    spans = sorted(violation.spans, key=lambda span: span.start_ns)
+    if not spans:
         return "\n".join(lines)
-    rows = _rows(marks)
+    rows = _rows(spans)
     if max(map(len, rows)) > width:
-        numbered = [replace(mark, asked=str(number), answered="") for number, mark in enumerate(marks, start=1)]
+        numbered = [replace(span, request=str(number), response="") for number, span in enumerate(spans, start=1)]
         rows = [row[:width] for row in _rows(numbered)]
-        for number, mark in enumerate(marks, start=1):
-            text = f"{number}  {mark.row}: {mark.asked} {'✗' if mark.is_wrong else '→'} {mark.answered}"
+        for number, span in enumerate(spans, start=1):
+            text = f"{number}  {span.row}: {span.request} {'✗' if span.is_wrong else '→'} {span.response}"
             rows += textwrap.wrap(text, width, subsequent_indent="   ")
     return "\n".join([*lines, *rows])
 
 
-def _rows(marks: Sequence[Mark]) -> list[str]:
-    places = _places(marks)
-    left = max(len(mark.row) for mark in marks) + _GAP
-    axis = _axis(marks, places)
+def _rows(spans: Sequence[TimelineSpan]) -> list[str]:
+    columns = _columns(spans)
+    left = max(len(span.row) for span in spans) + _GAP
+    axis = _axis(spans, columns)
     rows = [" " * left + axis] if axis else []
-    order = list(dict.fromkeys(mark.row for mark in marks))
-    for name, own in groupby(sorted(marks, key=lambda mark: order.index(mark.row)), key=lambda mark: mark.row):
-        for number, lane in enumerate(_lanes(list(own))):
+    order = list(dict.fromkeys(span.row for span in spans))
+    for name, row_spans in groupby(sorted(spans, key=lambda span: order.index(span.row)), key=lambda span: span.row):
+        for number, lane in enumerate(_lanes(list(row_spans))):
             above = below = ""
-            for mark in lane:
-                begin, end = places[mark.begun_ns], places[_end(marks, mark)]
-                bar = ("┡", "━", "┩") if mark.is_wrong else ("├", "─", "┤")
-                line = f"{bar[0]} {mark.asked} ".ljust(end - begin, bar[1])
-                above = above.ljust(begin) + line + ("╌" if mark.ended_ns is None else bar[2])
-                if mark.answered:
-                    below = below.ljust(begin + 2) + f"{'✗' if mark.is_wrong else '→'} {mark.answered}"
+            for span in lane:
+                begin, end = columns[span.start_ns], columns[_end(spans, span)]
+                bar = ("┡", "━", "┩") if span.is_wrong else ("├", "─", "┤")
+                line = f"{bar[0]} {span.request} ".ljust(end - begin, bar[1])
+                above = above.ljust(begin) + line + ("╌" if span.end_ns is None else bar[2])
+                if span.response:
+                    below = below.ljust(begin + 2) + f"{'✗' if span.is_wrong else '→'} {span.response}"
             rows.append(("" if number else name).ljust(left) + above)
             rows += [" " * left + below] if below else []
     return rows
 
 
-def _end(marks: Sequence[Mark], mark: Mark) -> int:
-    """Returns the end of a mark. A mark that never ended lasts until the end of the picture."""
-    last = max(max(one.begun_ns, one.ended_ns or 0) for one in marks)
-    return last + 1 if mark.ended_ns is None else mark.ended_ns
+def _end(spans: Sequence[TimelineSpan], span: TimelineSpan) -> int:
+    """Returns the end of a span. A span that never ended lasts until the end of the timeline."""
+    last = max(max(other.start_ns, other.end_ns or 0) for other in spans)
+    return last + 1 if span.end_ns is None else span.end_ns
 
 
-def _places(marks: Sequence[Mark]) -> dict[int, int]:
+def _columns(spans: Sequence[TimelineSpan]) -> dict[int, int]:
     """Returns the column of each instant, in order of time and with room for every text."""
-    spans = [(mark.begun_ns, _end(marks, mark), max(len(mark.asked) + 3, len(mark.answered) + 5)) for mark in marks]
-    places: dict[int, int] = {}
+    extents = [(span.start_ns, _end(spans, span), max(len(span.request) + 3, len(span.response) + 5)) for span in spans]
+    columns: dict[int, int] = {}
     column = 0
-    for instant in sorted({at_ns for begun_ns, end_ns, _ in spans for at_ns in (begun_ns, end_ns)}):
-        column = max([column, *(places[begun] + room for begun, end, room in spans if end == instant and begun < end)])
-        places[instant] = column
+    for instant in sorted({at_ns for start_ns, end_ns, _ in extents for at_ns in (start_ns, end_ns)}):
+        column = max(
+            [column, *(columns[start] + width for start, end, width in extents if end == instant and start < end)]
+        )
+        columns[instant] = column
         column += 1
-    return places
+    return columns
 
 
-def _lanes(marks: Sequence[Mark]) -> list[list[Mark]]:
-    """Splits the marks of a client into lanes, so that marks that overlap in time are drawn below each other."""
-    lanes: list[list[Mark]] = []
-    for mark in marks:
-        free = next((lane for lane in lanes if (lane[-1].ended_ns or mark.begun_ns + 1) <= mark.begun_ns), None)
+def _lanes(spans: Sequence[TimelineSpan]) -> list[list[TimelineSpan]]:
+    """Splits the spans of a client into lanes, so that overlapping spans are drawn below each other."""
+    lanes: list[list[TimelineSpan]] = []
+    for span in spans:
+        free = next((lane for lane in lanes if (lane[-1].end_ns or span.start_ns + 1) <= span.start_ns), None)
         if free is None:
-            lanes.append([mark])
+            lanes.append([span])
         else:
-            free.append(mark)
+            free.append(span)
     return lanes
 
 
-def _axis(marks: Sequence[Mark], places: dict[int, int]) -> str:
+def _axis(spans: Sequence[TimelineSpan], columns: dict[int, int]) -> str:
     """Returns a time axis with as many labels as fit, or an empty string if the times are only line numbers."""
-    first, line = min(places), ""
-    if max(places) - first < _NS_PER_MS // 10:
+    first, line = min(columns), ""
+    if max(columns) - first < _NS_PER_MS // 10:
         return line
-    for instant in sorted({at_ns for mark in marks for at_ns in (mark.begun_ns, mark.ended_ns) if at_ns is not None}):
-        if not line or len(line) + _GAP <= places[instant]:
-            line = line.ljust(places[instant]) + f"{(instant - first) / _NS_PER_MS:,.1f} ms"
+    for instant in sorted({at_ns for span in spans for at_ns in (span.start_ns, span.end_ns) if at_ns is not None}):
+        if not line or len(line) + _GAP <= columns[instant]:
+            line = line.ljust(columns[instant]) + f"{(instant - first) / _NS_PER_MS:,.1f} ms"
     return line

@@ -1,21 +1,21 @@
-"""Checks each promise of a watch against what a watcher was told and what was written. All functions are pure.
+"""Checks the guarantees of a watch by comparing the received events with the writes. This module does no I/O.
 
-A watcher's story is a list of its connections, in order. Each started after a position (None: with new changes only)
+A watcher's trace is a list of its connections, in order. Each started after a position (None: with new changes only)
 and received frames. The watcher's position is the id of the last frame that had one. The history must be complete:
 every revision that took effect, with all its keys.
 
-Each property is a function that takes a `Story`, and nothing else, and returns the faults that break the property:
+Each property is a function that takes a `WatchTrace` and returns the failures of that property:
 
-    ordered       revisions grow
-    unique        no revision is told twice, over reconnections too
-    atomic        a change has all keys of its revision that match, and only those, as they were written
-    reliable      between the first position and the last one nothing that matches is missing, but for explicit gaps
-    resumable     a connection goes on right behind the position that it was asked for
-    bookmarkable  ids never go back, and a change or mark of progress has one that can be resumed from
-    progress      at a mark everything up to its revision has been told
-    chained       `previous` of each change is the change before it on the connection, or the position that it began at
-    explicit      what is skipped was announced by `compacted`, which names what is there, has the id that ends an
-                  EventSource, and ends the connection
+    ordered       revisions increase
+    unique        no revision is delivered twice, even across reconnections
+    atomic        a change has exactly the matching keys of its revision, with the values that were written
+    reliable      no matching revision between the first and the last position is missing, except in announced gaps
+    resumable     a connection continues directly after the requested position
+    bookmarkable  ids never decrease, and every change and progress mark has an id to resume from
+    progress      a progress mark arrives only after all changes up to its revision
+    chained       `previous` of each change is the change before it on the connection, or the starting position
+    explicit      every gap is announced by `compacted`, which names the oldest available revision, has the id that
+                  stops an EventSource, and ends the connection
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from bench.checkers.history import Changes
-from bench.checkers.violations import Mark, Violation, changed
+from bench.checkers.violations import ConsistencyViolation, TimelineSpan, format_changes
 
 CHANGE = "change"
 PROGRESS = "progress"
 COMPACTED = "compacted"
 DROPPED = "dropped"
 COMPACTED_ID = -1
-_SHOWN = 3
-"""How many faults of each property are reported in full."""
+_SHOWN_MAX = 3
+"""The number of failures of each property that are reported in full."""
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class WatchFrame:
     """One event of a watch."""
 
     kind: str
@@ -50,30 +50,32 @@ class Frame:
     previous: int = 0
     changes: Changes = field(default_factory=dict)
     at_ns: int = 0
-    """When it arrived, by the machine's monotonic clock."""
+    """The arrival time, on the machine's monotonic clock."""
 
 
 @dataclass(slots=True)
-class Watching:
-    """One connection. `position` is the revision after which it was asked to resume, or None if it started anew."""
+class WatchSegment:
+    """One connection. `position` is the revision after which it resumed, or None if it started with new changes."""
 
     position: int | None
-    frames: list[Frame] = field(default_factory=list)
+    frames: list[WatchFrame] = field(default_factory=list)
 
     @property
     def first_position(self) -> int | None:
-        """The position at which it really started, which its first frame tells."""
+        """The position at which the connection actually started, according to its first frame."""
         return next((frame.previous for frame in self.frames if frame.kind in (CHANGE, PROGRESS)), None)
 
 
 @dataclass
-class Story:
-    """One watcher of the keys from `start` up to but not including `end`. An empty `end` means no limit."""
+class WatchTrace:
+    """The events received by one watcher of the keys from `start` up to but excluding `end`. An empty `end` means no
+    limit.
+    """
 
     name: str
     start: str
     end: str
-    watchings: list[Watching]
+    segments: list[WatchSegment]
     history: Mapping[int, Changes] = field(default_factory=dict)
     """Everything that was written, by revision."""
 
@@ -82,153 +84,161 @@ class Story:
 
     @cached_property
     def expected(self) -> list[int]:
-        """The revisions that this watcher must be told, in ascending order."""
+        """The revisions that this watcher must receive, in ascending order."""
         return sorted(revision for revision, changes in self.history.items() if self.matching(changes))
 
     def expected_between(self, after: int, last: int) -> list[int]:
         return self.expected[bisect_right(self.expected, after) : bisect_right(self.expected, last)]
 
     @property
-    def told(self) -> list[Frame]:
-        """The changes from all connections."""
-        return [frame for watching in self.watchings for frame in watching.frames if frame.kind == CHANGE]
+    def change_events(self) -> list[WatchFrame]:
+        """The change events from all connections."""
+        return [frame for segment in self.segments for frame in segment.frames if frame.kind == CHANGE]
 
 
-class Fault(NamedTuple):
-    sentence: str
-    frame: Frame | None
-    """The frame at which the fault shows."""
+class PropertyFailure(NamedTuple):
+    message: str
+    frame: WatchFrame | None
+    """The frame that reveals the failure, if any."""
 
 
-def ordered(story: Story) -> list[Fault]:
+def ordered(trace: WatchTrace) -> list[PropertyFailure]:
     return [
-        Fault(f"revision {after.revision} is told after {before.revision}", after)
-        for before, after in pairwise(story.told)
+        PropertyFailure(f"revision {after.revision} is told after {before.revision}", after)
+        for before, after in pairwise(trace.change_events)
         if after.revision < before.revision
     ]
 
 
-def unique(story: Story) -> list[Fault]:
+def unique(trace: WatchTrace) -> list[PropertyFailure]:
     seen: set[int] = set()
-    found = []
-    for frame in story.told:
+    failures = []
+    for frame in trace.change_events:
         if frame.revision in seen:
-            found.append(Fault(f"revision {frame.revision} is told again", frame))
+            failures.append(PropertyFailure(f"revision {frame.revision} is told again", frame))
         seen.add(frame.revision)
-    return found
+    return failures
 
 
-def atomic(story: Story) -> list[Fault]:
-    found = []
-    for frame in story.told:
-        written = story.matching(story.history.get(frame.revision, {}))
+def atomic(trace: WatchTrace) -> list[PropertyFailure]:
+    failures = []
+    for frame in trace.change_events:
+        written = trace.matching(trace.history.get(frame.revision, {}))
         if frame.changes != written:
-            sentence = f"revision {frame.revision} is told as {changed(frame.changes)}, not {changed(written)}"
-            found.append(Fault(sentence, frame))
-    return found
+            message = (
+                f"revision {frame.revision} is told as {format_changes(frame.changes)}, not {format_changes(written)}"
+            )
+            failures.append(PropertyFailure(message, frame))
+    return failures
 
 
-def reliable(story: Story) -> list[Fault]:
-    """Every matching revision in a stretch without an announced gap was told, in any order."""
-    told = {frame.revision for frame in story.told}
-    found = []
-    for after, last in _stretches(story):
-        missing = [revision for revision in story.expected_between(after, last) if revision not in told]
+def reliable(trace: WatchTrace) -> list[PropertyFailure]:
+    """Checks that every matching revision in a range without an announced gap was delivered, in any order."""
+    delivered = {frame.revision for frame in trace.change_events}
+    failures = []
+    for after, last in _gapless_ranges(trace):
+        missing = [revision for revision in trace.expected_between(after, last) if revision not in delivered]
         if missing:
-            sentence = f"{len(missing)} revisions between {after} and {last} were never told, {missing[0]} the first"
-            found.append(Fault(sentence, next((one for one in story.told if one.revision > missing[0]), None)))
-    return found
+            message = f"{len(missing)} revisions between {after} and {last} were never told, {missing[0]} the first"
+            failures.append(
+                PropertyFailure(
+                    message, next((frame for frame in trace.change_events if frame.revision > missing[0]), None)
+                )
+            )
+    return failures
 
 
-def resumable(story: Story) -> list[Fault]:
-    """The first change on a connection is the first matching one after its position."""
-    found = []
-    for watching in story.watchings:
-        first = next((frame for frame in watching.frames if frame.kind == CHANGE), None)
-        if watching.position is None or first is None:
+def resumable(trace: WatchTrace) -> list[PropertyFailure]:
+    """Checks that the first change on a connection is the first matching one after its position."""
+    failures = []
+    for segment in trace.segments:
+        first = next((frame for frame in segment.frames if frame.kind == CHANGE), None)
+        if segment.position is None or first is None:
             continue
-        due = story.expected_between(watching.position, first.revision)
+        due = trace.expected_between(segment.position, first.revision)
         if not due or due[0] != first.revision:
             expected = due[0] if due else "nothing"
-            sentence = f"resumed behind {watching.position}, it began with {first.revision}, not {expected}"
-            found.append(Fault(sentence, first))
-    return found
+            message = f"resumed behind {segment.position}, it began with {first.revision}, not {expected}"
+            failures.append(PropertyFailure(message, first))
+    return failures
 
 
-def bookmarkable(story: Story) -> list[Fault]:
-    found = []
-    for watching in story.watchings:
-        last = watching.position or 0
-        for frame in watching.frames:
+def bookmarkable(trace: WatchTrace) -> list[PropertyFailure]:
+    failures = []
+    for segment in trace.segments:
+        last = segment.position or 0
+        for frame in segment.frames:
             if frame.kind not in (CHANGE, PROGRESS):
                 continue
             if frame.id != frame.revision:
-                found.append(Fault(f"the {frame.kind} of revision {frame.revision} has the id {frame.id}", frame))
+                failures.append(
+                    PropertyFailure(f"the {frame.kind} of revision {frame.revision} has the id {frame.id}", frame)
+                )
             elif frame.id < last:
-                found.append(Fault(f"the id goes back from {last} to {frame.id}", frame))
+                failures.append(PropertyFailure(f"the id goes back from {last} to {frame.id}", frame))
             else:
                 last = frame.id
-    return found
+    return failures
 
 
-def progress(story: Story) -> list[Fault]:
-    """A progress mark comes only after everything up to its revision was told. Each connection is checked by itself."""
-    found = []
-    for watching in story.watchings:
-        after, told = watching.first_position, set[int]()
-        for frame in watching.frames:
+def progress(trace: WatchTrace) -> list[PropertyFailure]:
+    """Checks on each connection that a progress mark arrives only after all changes up to its revision."""
+    failures = []
+    for segment in trace.segments:
+        after, delivered = segment.first_position, set[int]()
+        for frame in segment.frames:
             if frame.kind == CHANGE:
-                told.add(frame.revision)
+                delivered.add(frame.revision)
             elif frame.kind == PROGRESS and after is not None:
-                untold = [
-                    revision for revision in story.expected_between(after, frame.revision) if revision not in told
+                missing = [
+                    revision for revision in trace.expected_between(after, frame.revision) if revision not in delivered
                 ]
-                if untold:
-                    sentence = f"a mark at {frame.revision} came before revision {untold[0]} was told"
-                    found.append(Fault(sentence, frame))
-    return found
+                if missing:
+                    message = f"a mark at {frame.revision} came before revision {missing[0]} was told"
+                    failures.append(PropertyFailure(message, frame))
+    return failures
 
 
-def chained(story: Story) -> list[Fault]:
-    found = []
-    for watching in story.watchings:
-        last = watching.position if watching.position is not None else watching.first_position
-        for frame in watching.frames:
+def chained(trace: WatchTrace) -> list[PropertyFailure]:
+    failures = []
+    for segment in trace.segments:
+        last = segment.position if segment.position is not None else segment.first_position
+        for frame in segment.frames:
             if frame.kind in (CHANGE, PROGRESS) and frame.previous != last:
-                sentence = f"the {frame.kind} of {frame.revision} follows {frame.previous}; the one before is {last}"
-                found.append(Fault(sentence, frame))
+                message = f"the {frame.kind} of {frame.revision} follows {frame.previous}; the one before is {last}"
+                failures.append(PropertyFailure(message, frame))
             if frame.kind == CHANGE:
                 last = frame.revision
-    return found
+    return failures
 
 
-def explicit(story: Story) -> list[Fault]:
-    """If a watcher's position jumps, it was told so, and correctly."""
-    found = []
+def explicit(trace: WatchTrace) -> list[PropertyFailure]:
+    """Checks that every jump of the watcher's position was announced by a correct `compacted` event."""
+    failures = []
     position: int | None = None
     is_announced = True
-    for watching in story.watchings:
-        if watching.position != position and not (watching.position is None and is_announced):
-            sentence = f"it goes on behind {watching.position}, not {position}, and nothing was compacted"
-            found.append(Fault(sentence, next(iter(watching.frames), None)))
-        position, is_announced = watching.position, False
-        for number, frame in enumerate(watching.frames):
+    for segment in trace.segments:
+        if segment.position != position and not (segment.position is None and is_announced):
+            message = f"it goes on behind {segment.position}, not {position}, and nothing was compacted"
+            failures.append(PropertyFailure(message, next(iter(segment.frames), None)))
+        position, is_announced = segment.position, False
+        for number, frame in enumerate(segment.frames):
             if frame.kind in (CHANGE, PROGRESS):
                 position = frame.revision
                 continue
             if frame.id != (COMPACTED_ID if frame.kind == COMPACTED else None):
-                found.append(Fault(f"{frame.kind} has the id {frame.id}", frame))
-            if number != len(watching.frames) - 1:
-                found.append(Fault(f"something follows {frame.kind}", frame))
+                failures.append(PropertyFailure(f"{frame.kind} has the id {frame.id}", frame))
+            if number != len(segment.frames) - 1:
+                failures.append(PropertyFailure(f"something follows {frame.kind}", frame))
             if frame.kind == COMPACTED:
                 is_announced = True
                 if position is not None and frame.revision <= position + 1:
-                    sentence = f"compacted at {position}, although {frame.revision} and what follows is there"
-                    found.append(Fault(sentence, frame))
-    return found
+                    message = f"compacted at {position}, although {frame.revision} and what follows is there"
+                    failures.append(PropertyFailure(message, frame))
+    return failures
 
 
-PROPERTIES: Sequence[Callable[[Story], list[Fault]]] = (
+PROPERTIES: Sequence[Callable[[WatchTrace], list[PropertyFailure]]] = (
     ordered,
     unique,
     atomic,
@@ -241,52 +251,54 @@ PROPERTIES: Sequence[Callable[[Story], list[Fault]]] = (
 )
 
 
-def violations(story: Story) -> list[Violation]:
+def violations(trace: WatchTrace) -> list[ConsistencyViolation]:
     """Returns the first violations of every broken property, with the last frames before each of them."""
-    found = []
-    for judge in PROPERTIES:
-        faults = judge(story)
-        for sentence, frame in faults[:_SHOWN]:
-            found.append(Violation(f"{story.name}: {judge.__name__}: {sentence}", _marks(story, frame)))
-        if len(faults) > _SHOWN:
-            found.append(Violation(f"{story.name}: {judge.__name__}: and {len(faults) - _SHOWN} more"))
-    return found
+    reported = []
+    for check in PROPERTIES:
+        failures = check(trace)
+        for message, frame in failures[:_SHOWN_MAX]:
+            reported.append(ConsistencyViolation(f"{trace.name}: {check.__name__}: {message}", _spans(trace, frame)))
+        if len(failures) > _SHOWN_MAX:
+            reported.append(
+                ConsistencyViolation(f"{trace.name}: {check.__name__}: and {len(failures) - _SHOWN_MAX} more")
+            )
+    return reported
 
 
-def broken(story: Story) -> list[str]:
-    """Returns only the sentences of the violations."""
-    return [violation.sentence for violation in violations(story)]
+def violation_messages(trace: WatchTrace) -> list[str]:
+    """Returns the messages of the violations, without their timelines."""
+    return [violation.message for violation in violations(trace)]
 
 
-def _marks(story: Story, wrong: Frame | None) -> list[Mark]:
-    """Returns marks for the wrong frame and those before it. Each mark lasts as long as the watcher waited for the
+def _spans(trace: WatchTrace, wrong: WatchFrame | None) -> list[TimelineSpan]:
+    """Returns spans for the wrong frame and those before it. Each span lasts as long as the watcher waited for the
     frame.
     """
-    frames = [frame for watching in story.watchings for frame in watching.frames if frame.at_ns]
-    place = next((place for place, frame in enumerate(frames) if frame is wrong), -1)
+    frames = [frame for segment in trace.segments for frame in segment.frames if frame.at_ns]
+    index = next((index for index, frame in enumerate(frames) if frame is wrong), -1)
     return [
-        Mark(
-            story.name,
+        TimelineSpan(
+            trace.name,
             f"{after.kind} {after.revision}",
-            changed(after.changes),
+            format_changes(after.changes),
             before.at_ns,
             after.at_ns,
             after is wrong,
         )
-        for before, after in pairwise(frames[max(0, place - _SHOWN) : place + 1])
+        for before, after in pairwise(frames[max(0, index - _SHOWN_MAX) : index + 1])
     ]
 
 
-def _stretches(story: Story) -> list[tuple[int, int]]:
-    """Returns (position, last id) of each stretch that was watched without an announced gap."""
-    found: list[tuple[int, int]] = []
-    for watching in story.watchings:
-        ids = [frame.revision for frame in watching.frames if frame.kind in (CHANGE, PROGRESS)]
-        begun = watching.first_position if watching.position is None else watching.position
-        if begun is None:
+def _gapless_ranges(trace: WatchTrace) -> list[tuple[int, int]]:
+    """Returns (starting position, last id) of each range that was watched without an announced gap."""
+    ranges: list[tuple[int, int]] = []
+    for segment in trace.segments:
+        ids = [frame.revision for frame in segment.frames if frame.kind in (CHANGE, PROGRESS)]
+        start = segment.first_position if segment.position is None else segment.position
+        if start is None:
             continue
-        if watching.position is None or not found:
-            found.append((begun, begun))
-        after, last = found[-1]
-        found[-1] = after, max([last, *ids])
-    return found
+        if segment.position is None or not ranges:
+            ranges.append((start, start))
+        after, last = ranges[-1]
+        ranges[-1] = after, max([last, *ids])
+    return ranges

@@ -7,7 +7,7 @@ Writers put, delete and transact with Idempotency-Keys until they know the revis
 is known. Meanwhile leaders and other nodes, or only their storage or api, are killed (-9) and started again. One node
 is kept away until it needs a snapshot, and only a short history is kept. Watchers of one key, of prefixes, of a range
 and of everything move from node to node with Last-Event-ID; one sleeps until the history that it lacks is compacted.
-Each watcher's story is judged by the nine properties in bench/checkers/watches.py. The exit status is 0 only if none is
+Each watcher's trace is judged by the nine properties in bench/checkers/watches.py. The exit status is 0 only if none is
 broken, every watcher has reached the end, and snapshots and compaction did occur.
 """
 
@@ -23,7 +23,7 @@ from functools import partial
 from typing import Any
 
 from bench.checkers.history import Changes
-from bench.checkers.watches import Story, broken
+from bench.checkers.watches import WatchTrace, violation_messages
 from bench.harness import results
 from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
 from bench.harness.results import CampaignResult
@@ -215,18 +215,18 @@ class WatcherGroup:
             self._steps[watcher] = watcher.position, (since := now)
         return now > min(since + _STANDSTILL_S, self._done_at + _FINISH_S)
 
-    def stories(self) -> list[Story]:
+    def traces(self) -> list[WatchTrace]:
         return [
-            Story(f"watcher {number} ({query})", start, end, watcher.watchings, self._writer.history)
+            WatchTrace(f"watcher {number} ({query})", start, end, watcher.segments, self._writer.history)
             for number, (watcher, (query, start, end)) in enumerate(zip(self.watchers, self._ranges, strict=True))
         ]
 
     def check(self) -> list[str]:
         """Return a message for each violated property, and for each watcher that did not reach the last revision."""
-        found = [message for story in self.stories() for message in broken(story)]
+        found = [message for trace in self.traces() for message in violation_messages(trace)]
         return found + [
             f"watcher {number} has come to {watcher.position}, not {self._writer.last};"
-            f" the last failure: {watcher.last_failure}; the last connection: {str(watcher.watchings[-1:])[:500]}"
+            f" the last failure: {watcher.last_failure}; the last connection: {str(watcher.segments[-1:])[:500]}"
             for number, watcher in enumerate(self.watchers)
             if (watcher.position or 0) < self._writer.last
         ]
@@ -297,9 +297,9 @@ def campaign(revisions: int, watchers: int, seed: int, nodes: int) -> CampaignRe
         violations.append("no history was compacted under a watcher, or no snapshot installed: the run is void")
     figures = {
         "revisions": digest["revision"],
-        "events_received": sum(len(story.told) for story in group.stories()),
+        "events_received": sum(len(trace.change_events) for trace in group.traces()),
         "events_wrong": events_wrong,
-        "connections": sum(len(watcher.watchings) for watcher in group.watchers),
+        "connections": sum(len(watcher.segments) for watcher in group.watchers),
         "gaps_announced": gaps,
         "kills": killer.kills.total(),
         "snapshots_installed": killer.snapshots,

@@ -12,7 +12,7 @@ from contextlib import aclosing
 
 import httptools
 
-from bench.checkers.watches import CHANGE, COMPACTED, PROGRESS, Frame, Watching
+from bench.checkers.watches import CHANGE, COMPACTED, PROGRESS, WatchFrame, WatchSegment
 from vaultdb.runtime.clock import monotonic_ns
 
 _CONNECT_TIMEOUT_S = 5.0
@@ -38,7 +38,7 @@ class ResumingWatcher:
         self._generator = generator
         self._refusals = 0
         """The number of nodes in a row that answered `compacted`."""
-        self.watchings: list[Watching] = []
+        self.segments: list[WatchSegment] = []
         self.position: int | None = None
         self.last_failure = "nothing failed"
         self.gaps = 0
@@ -59,18 +59,18 @@ class ResumingWatcher:
 
     async def _watch(self, is_over: Callable[[], bool]) -> bool:
         """Watch on one connection. Return True if the watcher closed it, and False if the node did."""
-        watching = Watching(self.position)
+        segment = WatchSegment(self.position)
         async with aclosing(self._frames(*self._nodes[self._cursor % len(self._nodes)])) as frames:
             async for frame in frames:
-                if not watching.frames:
-                    self.watchings.append(watching)
-                watching.frames.append(frame)
+                if not segment.frames:
+                    self.segments.append(segment)
+                segment.frames.append(frame)
                 self._on_frame(frame)
                 if is_over() or self._generator.random() < self.leave_share:
                     return True
         return False
 
-    async def _frames(self, host: str, port: int) -> AsyncGenerator[Frame]:
+    async def _frames(self, host: str, port: int) -> AsyncGenerator[WatchFrame]:
         """Yield the frames that a node sends after the position, until the connection ends. Raises OSError."""
         headers = "" if self.position is None else f"Last-Event-ID: {self.position}\r\n"
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
@@ -82,7 +82,7 @@ class ResumingWatcher:
         finally:
             writer.transport.abort()
 
-    def _on_frame(self, frame: Frame) -> None:
+    def _on_frame(self, frame: WatchFrame) -> None:
         if frame.kind in (CHANGE, PROGRESS):
             self.position = frame.id
             self._refusals = 0 if frame.kind == CHANGE else self._refusals
@@ -107,7 +107,7 @@ class _ResponseBody:
         self.is_complete = True
 
 
-async def _events(reader: asyncio.StreamReader) -> AsyncGenerator[Frame]:
+async def _events(reader: asyncio.StreamReader) -> AsyncGenerator[WatchFrame]:
     """Yield the complete events of a stream. Raises ConnectionError if the status is not 200, and TimeoutError if
     nothing arrives.
     """
@@ -127,10 +127,10 @@ async def _events(reader: asyncio.StreamReader) -> AsyncGenerator[Frame]:
             yield _frame(event.decode())
 
 
-def _frame(event: str) -> Frame:
+def _frame(event: str) -> WatchFrame:
     fields = dict(line.split(": ", 1) for line in event.split("\n") if ": " in line)
     data = json.loads(fields["data"])
-    return Frame(
+    return WatchFrame(
         fields["event"],
         int(fields["id"]) if "id" in fields else None,
         data.get("revision", data.get("oldest_revision", 0)),

@@ -163,10 +163,10 @@ class Client:
         else:
             operation.returned_ns = self._world.now_ns
             if outcome == WRITTEN:
-                operation.answer, operation.position = what
+                operation.output, operation.position = what
             else:
                 assert outcome == READ
-                operation.answer, operation.position = what[0], (what[1], END_OF_ENTRY)
+                operation.output, operation.position = what[0], (what[1], END_OF_ENTRY)
             self._world.note(str(operation))
             self._witness.returned(operation)
             self._end()

@@ -8,9 +8,9 @@ from collections import Counter
 from dataclasses import replace
 from functools import lru_cache
 
-from bench.checkers.linearizability import Verdict, objects, search
-from bench.checkers.shortest import violation
-from bench.checkers.timeline import drawn
+from bench.checkers.linearizability import Verdict, partition, search
+from bench.checkers.shrink import counterexample
+from bench.checkers.timeline import render
 from tests.simulation import rendering
 from tests.simulation.changes import Administrator
 from tests.simulation.checkers import (
@@ -210,13 +210,13 @@ class Cluster:
                 member.start()
 
     def _check_history(self) -> None:
-        histories = objects(self.history)
+        histories = partition(self.history)
         self.keys = len(histories)
         for operations in histories:
             verdict = search(operations)
             self.undecided_keys += verdict is Verdict.UNDECIDED
             if verdict is Verdict.NOT_LINEARIZABLE:
-                raise Violation(drawn(violation(operations)))
+                raise Violation(render(counterexample(operations)))
 
     def figures(self) -> Counter[str]:
         """What happened, for the summary."""

@@ -27,7 +27,7 @@ class Swap:
 
 
 @dataclass(slots=True)
-class Operation(history.Operation):
+class Operation(history.RecordedOp):
     """Instants are true ones."""
 
     command: Swap
@@ -39,7 +39,7 @@ class Operation(history.Operation):
     def __str__(self) -> str:
         command = self.command
         what = "reads" if command.new is None else f"swaps in {command.new}"
-        return f"client {self.client} {what} key {command.key} → {self.answer} at {self.position}"
+        return f"client {self.client} {what} key {command.key} → {self.output} at {self.position}"
 
 
 class Witness:

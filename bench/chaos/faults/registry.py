@@ -1,9 +1,9 @@
-"""Registers faults. A fault is a generator that starts it, yields a description of it, and undoes it.
+"""The registry of faults. A fault is a generator that injects it, yields a description, and undoes it.
 
     @fault(LEADER, FOLLOWER, lasts_s=(0.5, 8.0))
-    def paused_node(scene: Scene) -> Iterator[str]:
-        ...                         begin it, for `scene.nodes`
-        yield "SIGSTOP"             what the report says of it
+    def paused_node(scope: FaultScope) -> Iterator[str]:
+        ...                         inject the fault into `scope.nodes`
+        yield "SIGSTOP"             the description for the report
         ...                         undo it
 
 Faults overlap, even on the same node. So a fault undoes only what it did itself, and tolerates that another one has
@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import NamedTuple
 
-from bench.chaos.plan import Kind
-from bench.chaos.site import Site
-from bench.chaos.target import Target
+from bench.chaos.cluster import OperatedCluster
+from bench.chaos.plan import FaultKind
+from bench.chaos.target import FaultableCluster
 from vaultdb.errors import Unavailable
 
 LEADER = "the leader"
@@ -28,44 +28,44 @@ TWO = "two members"
 ALL = "all members"
 
 
-class Scene(NamedTuple):
-    site: Target
+class FaultScope(NamedTuple):
+    cluster: FaultableCluster
     nodes: list[int]
     """The nodes that the fault hits."""
     rng: random.Random
 
     @property
-    def vaultdb(self) -> Site:
-        """Returns the site, for faults that only VaultDB supports. Raises Unavailable for other stores."""
-        if not isinstance(self.site, Site):
+    def vaultdb(self) -> OperatedCluster:
+        """The cluster, for faults that only VaultDB supports. Raises Unavailable for other stores."""
+        if not isinstance(self.cluster, OperatedCluster):
             raise Unavailable("this fault is for nodes of VaultDB")
-        return self.site
+        return self.cluster
 
     @property
     def others(self) -> list[int]:
-        return sorted(self.site.members - {*self.nodes})
+        return sorted(self.cluster.members - {*self.nodes})
 
 
-Begin = Callable[[Scene], AbstractContextManager[str]]
+Inject = Callable[[FaultScope], AbstractContextManager[str]]
 
 
-class Fault(NamedTuple):
-    kind: Kind
-    begin: Begin
-    takes_out: bool
-    """Whether the nodes that it hits count as unhealthy while it lasts."""
+class RegisteredFault(NamedTuple):
+    kind: FaultKind
+    inject: Inject
+    disables_nodes: bool
+    """Whether the affected nodes count as unhealthy while the fault lasts."""
 
 
-FAULTS: dict[str, Fault] = {}
+FAULTS: dict[str, RegisteredFault] = {}
 
 
 def fault(
-    *parts: str, lasts_s: tuple[float, float], takes_out: bool = True
-) -> Callable[[Callable[[Scene], Iterator[str]]], Begin]:
-    def register(happens: Callable[[Scene], Iterator[str]]) -> Begin:
-        name = happens.__name__.replace("_", "-")
-        begin = contextmanager(happens)
-        FAULTS[name] = Fault(Kind(name, parts, lasts_s), begin, takes_out)
-        return begin
+    *targets: str, lasts_s: tuple[float, float], disables_nodes: bool = True
+) -> Callable[[Callable[[FaultScope], Iterator[str]]], Inject]:
+    def register(function: Callable[[FaultScope], Iterator[str]]) -> Inject:
+        name = function.__name__.replace("_", "-")
+        inject = contextmanager(function)
+        FAULTS[name] = RegisteredFault(FaultKind(name, targets, lasts_s), inject, disables_nodes)
+        return inject
 
     return register

@@ -1,4 +1,4 @@
-"""The whole load against a store in memory that is right by construction: all is well, and what is planted is found."""
+"""Runs the workload against a correct in-memory store: it passes, and every planted bug is detected."""
 
 from __future__ import annotations
 
@@ -9,99 +9,103 @@ from collections.abc import Sequence
 import pytest
 
 from bench.chaos import controls
-from bench.chaos.asking import Request, Told, Way
-from bench.chaos.judge import judged, violations, void
-from bench.chaos.operations import drawn
-from bench.chaos.past import Diff, History, ReadThen, ScanThen
-from bench.chaos.record import Record
-from bench.chaos.requests import REFUSALS, REGISTERS, Hand
-from bench.chaos.requests import Request as Whole
-from bench.chaos.run import Run
-from bench.checkers.history import Comparison, Operation, Telling
-from tests.bench.checkers.store import Store
+from bench.chaos.analysis import analyze, violations, void_reasons
+from bench.chaos.record import ClientRecord
+from bench.chaos.run import ChaosRun
+from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
+from bench.chaos.workload.base import OUTPUT_ERROR_CODES, REGISTERS, WorkloadOp, WorkloadState
+from bench.chaos.workload.historical import DiffOp, HistoryOp, ReadThenOp, ScanThenOp
+from bench.chaos.workload.mix import next_request
+from bench.checkers.history import DiffResult, KeyHistoryResult, RecordedOp
+from tests.bench.checkers.store import ReferenceStore
 from vaultdb.errors import Rejected
 from vaultdb.runtime.clock import monotonic_ns
 
 CLIENTS = 8
-EACH = 200
+OPS_PER_CLIENT = 200
 
 
-class InMemory(Way):
-    def __init__(self, store: Store, generator: random.Random) -> None:
-        super().__init__((), generator)
+class InMemoryTransport(OpTransport):
+    def __init__(self, store: ReferenceStore, rng: random.Random) -> None:
+        super().__init__((), rng)
         self._store = store
 
-    async def ask(self, request: Request) -> Told:
-        assert isinstance(request, Whole)
-        await asyncio.sleep(self.generator.uniform(0, 0.002))
-        told = [self._carry_out(part) for part in request.parts]
-        await asyncio.sleep(self.generator.uniform(0, 0.002))
+    async def execute(self, request: SendableOp) -> OpResult:
+        assert isinstance(request, WorkloadOp)
+        await asyncio.sleep(self.rng.uniform(0, 0.002))
+        results = [self._execute(part) for part in request.parts]
+        await asyncio.sleep(self.rng.uniform(0, 0.002))
         if request.parts != (request,):
-            return Told(told)
-        if isinstance(told[0], Rejected):
-            raise told[0]
-        return told[0]
+            return OpResult(results)
+        if isinstance(results[0], Rejected):
+            raise results[0]
+        return results[0]
 
     def _changes(self, key: str, until: int) -> list[tuple[int, str | None]]:
-        frames = [frame for frame in reversed(self._store.watching.frames) if key in frame.changes]
+        frames = [frame for frame in reversed(self._store.segment.frames) if key in frame.changes]
         return [(frame.revision, frame.changes[key]) for frame in frames if frame.revision <= until]
 
     def _at(self, key: str, revision: int) -> tuple[str | None, int]:
-        written, value = next(iter(self._changes(key, revision)), (0, None))
-        return value, 0 if value is None else written
+        version, value = next(iter(self._changes(key, revision)), (0, None))
+        return value, 0 if value is None else version
 
-    def _carry_out(self, request: Whole) -> Told | Rejected:
-        store, name = self._store, f"{self.generator.getrandbits(64):x}"
+    def _execute(self, request: WorkloadOp) -> OpResult | Rejected:
+        store, lease_name = self._store, f"{self.rng.getrandbits(64):x}"
         store.now_ns = monotonic_ns()
-        if isinstance(request, History):
-            return Told(Telling(request.key, request.revision, self._changes(request.key, request.revision)[:3], 3))
-        if isinstance(request, Diff):
+        if isinstance(request, HistoryOp):
+            return OpResult(
+                KeyHistoryResult(request.key, request.revision, self._changes(request.key, request.revision)[:3], 3)
+            )
+        if isinstance(request, DiffOp):
             states = [(key, self._at(key, request.earlier), self._at(key, request.later)) for key in REGISTERS]
             rows = [(key, before, after) for key, before, after in states if before != after]
-            return Told(Comparison(REGISTERS, request.earlier, request.later, rows))
+            return OpResult(DiffResult(REGISTERS, request.earlier, request.later, rows))
         if request.level.name == "stale":
-            lately = max(store.revision - 20, 0)
-            revision = request.revision if isinstance(request, ReadThen | ScanThen) else lately
-            return Told(request.step(store.states[revision])[0], revision)
-        operation = Operation(0, request, 0, renews=request.renews(Told(None, name=name)))
-        store.carry_out(operation)
-        if operation.answer in REFUSALS:
+            recent = max(store.revision - 20, 0)
+            revision = request.revision if isinstance(request, ReadThenOp | ScanThenOp) else recent
+            return OpResult(request.step(store.states[revision])[0], revision)
+        operation = RecordedOp(0, request, 0, renews=request.renews(OpResult(None, lease_name=lease_name)))
+        store.execute(operation)
+        if operation.output in OUTPUT_ERROR_CODES:
             error = Rejected("it does not hold")
-            error.code, error.revision = str(operation.answer), operation.revision
+            error.code, error.revision = str(operation.output), operation.revision
             return error
-        return Told(operation.answer, operation.revision, operation.versions, name)
+        return OpResult(operation.output, operation.revision, operation.versions, lease_name)
 
 
-def run_of(ways: Sequence[str], *, is_control: bool) -> Run:
-    store, found = Store(), Run(1, monotonic_ns())
+def run_in_memory(transports: Sequence[str], *, is_control: bool) -> ChaosRun:
+    store, chaos_run = ReferenceStore(), ChaosRun(1, monotonic_ns())
 
-    async def client(number: int, record: Record) -> None:
-        generator = random.Random(number)
-        way: Way = InMemory(store, generator)
-        way, hand = controls.planted(record.way, way) if is_control else way, Hand(number, generator)
-        for _ in range(EACH):
-            await record.ask(way, drawn(hand, record.way), hand)
+    async def client(number: int, record: ClientRecord) -> None:
+        rng = random.Random(number)
+        transport: OpTransport = InMemoryTransport(store, rng)
+        transport, workload = (
+            controls.with_planted_bug(record.transport, transport) if is_control else transport,
+            WorkloadState(number, rng),
+        )
+        for _ in range(OPS_PER_CLIENT):
+            await record.invoke(transport, next_request(workload, record.transport), workload)
 
     async def load() -> None:
-        await asyncio.gather(*(client(n, found.records[n % len(ways)]) for n in range(CLIENTS)))
+        await asyncio.gather(*(client(n, chaos_run.records[n % len(transports)]) for n in range(CLIENTS)))
 
-    found.records = [Record(way) for way in ways]
+    chaos_run.records = [ClientRecord(transport) for transport in transports]
     asyncio.run(load())
-    found.healing_ns, found.revision = monotonic_ns(), store.revision
-    for record in found.records:
-        record.watchings = [[type(store.watching)(None, list(store.watching.frames))]]
-    return found
+    chaos_run.healing_ns, chaos_run.revision = monotonic_ns(), store.revision
+    for record in chaos_run.records:
+        record.segments = [[type(store.segment)(None, list(store.segment.frames))]]
+    return chaos_run
 
 
-@pytest.mark.parametrize("ways", [("http", "client")], ids="+".join)
-def test_a_store_that_is_right_is_not_blamed(ways: Sequence[str]) -> None:
-    """Planted bug: the record forgets how old a read may be."""
-    found = run_of(ways, is_control=False)
-    assert [fault for fault in judged(found).faults if fault not in void(found)] == []
-    assert len(found.operations) >= CLIENTS * EACH
+@pytest.mark.parametrize("transports", [("http", "client")], ids="+".join)
+def test_a_correct_store_passes(transports: Sequence[str]) -> None:
+    """Planted bug: the record drops the staleness that a read allows."""
+    chaos_run = run_in_memory(transports, is_control=False)
+    assert [fault for fault in analyze(chaos_run).faults if fault not in void_reasons(chaos_run)] == []
+    assert len(chaos_run.operations) >= CLIENTS * OPS_PER_CLIENT
 
 
 def test_every_planted_violation_is_found() -> None:
-    found = run_of(("http", "native", "client", "threads"), is_control=True)
-    controls.lose_change(next(record for record in found.records if record.way == "client"))
-    assert controls.missed([violation.sentence for violation in violations(found)]) == []
+    chaos_run = run_in_memory(("http", "native", "client", "threads"), is_control=True)
+    controls.drop_watch_event(next(record for record in chaos_run.records if record.transport == "client"))
+    assert controls.undetected_bugs([violation.message for violation in violations(chaos_run)]) == []

@@ -1,4 +1,4 @@
-"""Some seconds of chaos on real processes. What is planted there is in test_controls.py."""
+"""A short chaos run on real processes. See test_controls.py for the planted bugs."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from concurrent.futures import Executor
 
 import pytest
 
-from bench.chaos.judge import judged, void
+from bench.chaos.analysis import analyze, void_reasons
+from bench.chaos.cluster import missing_requirement
 from bench.chaos.record import DONE
 from bench.chaos.run import run
-from bench.chaos.site import missing_requirement
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -17,7 +17,7 @@ SECONDS = 8.0
 
 
 @pytest.fixture(autouse=True)
-def _site_is_possible() -> None:
+def _require_cluster_support() -> None:
     if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
 
@@ -25,9 +25,9 @@ def _site_is_possible() -> None:
 def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fresh_process: Executor) -> None:
     """Planted bugs: those of bench/chaos/controls.py."""
     # A run moves its thread into another mount namespace, whose mounts RocksDB's older threads would not see.
-    found = fresh_process.submit(run, SECONDS, 1, ["killed-process", "cut-off", "paused-node"]).result()
-    assert [fault for fault in judged(found).faults if fault not in void(found)] == []
-    done = [record.way for record in found.records if any(fate == DONE for _, fate in record.fates)]
+    chaos_run = fresh_process.submit(run, SECONDS, 1, ["killed-process", "cut-off", "paused-node"]).result()
+    assert [fault for fault in analyze(chaos_run).faults if fault not in void_reasons(chaos_run)] == []
+    done = [record.transport for record in chaos_run.records if any(outcome == DONE for _, outcome in record.outcomes)]
     assert "probe" in done
     assert len(done) > 1, "clients were served while something was wrong"
-    assert found.events
+    assert chaos_run.events

@@ -1,7 +1,7 @@
-"""A store that is right by construction, and what its clients and a watcher of every key would record.
+"""A correct in-memory store, and a generator of the histories that its clients and a watcher of all keys would record.
 
-Each operation takes effect at one instant between its invocation and its answer, or after it was given up. Leases and
-times to live end on time. Some clients are told no revisions, and some reads may be stale.
+Each operation takes effect at one instant between its invocation and its reply, or later if its outcome is unknown.
+Leases and times to live expire on time. Some operations return no revision, and some reads may be stale.
 """
 
 from __future__ import annotations
@@ -10,8 +10,19 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from bench.checkers.history import Changes, Command, End, Lease, Operation, State, binding, put, removed, visible
-from bench.checkers.watches import CHANGE, PROGRESS, Frame, Watching
+from bench.checkers.history import (
+    Changes,
+    EndOp,
+    ModelCommand,
+    ModelLease,
+    RecordedOp,
+    State,
+    binding,
+    put,
+    removed,
+    visible,
+)
+from bench.checkers.watches import CHANGE, PROGRESS, WatchFrame, WatchSegment
 
 MS = 1_000_000
 REGISTERS = tuple(f"register/{number}" for number in range(4))
@@ -19,7 +30,7 @@ COUNTERS = ("counter/0", "counter/1")
 
 
 @dataclass(frozen=True)
-class Get:
+class ModelGet:
     key: str
 
     @property
@@ -31,7 +42,7 @@ class Get:
 
 
 @dataclass(frozen=True)
-class Scan:
+class ModelScan:
     keys = frozenset(REGISTERS)
 
     def step(self, state: State) -> tuple[object, Changes]:
@@ -39,10 +50,10 @@ class Scan:
 
 
 @dataclass(frozen=True)
-class Put:
+class ModelPut:
     key: str
     value: str
-    lease: Lease | None = None
+    lease: ModelLease | None = None
 
     @property
     def keys(self) -> frozenset[str]:
@@ -53,18 +64,18 @@ class Put:
 
 
 @dataclass(frozen=True)
-class PutMany:
+class ModelPutMany:
     value: str
     keys: frozenset[str]
-    lease: Lease | None = None
+    lease: ModelLease | None = None
 
     def step(self, _state: State) -> tuple[object, Changes]:
         return None, put(dict.fromkeys(self.keys, self.value), self.lease)
 
 
 @dataclass(frozen=True)
-class Swap:
-    """Writes only where the key has the value that is expected."""
+class ModelCas:
+    """Writes only if the key has the expected value."""
 
     key: str
     expected: str | None
@@ -75,12 +86,12 @@ class Swap:
         return frozenset((self.key,))
 
     def step(self, state: State) -> tuple[object, Changes]:
-        is_so = state.get(self.key) == self.expected
-        return is_so, put({self.key: self.value}) if is_so else {}
+        matches = state.get(self.key) == self.expected
+        return matches, put({self.key: self.value}) if matches else {}
 
 
 @dataclass(frozen=True)
-class Delete:
+class ModelDelete:
     key: str
 
     @property
@@ -92,7 +103,7 @@ class Delete:
 
 
 @dataclass(frozen=True)
-class Add:
+class ModelAdd:
     key: str
     by: int
 
@@ -106,8 +117,8 @@ class Add:
 
 
 @dataclass(frozen=True)
-class Move:
-    """From one counter to the other, in one transaction."""
+class ModelMove:
+    """Moves an amount from one counter to the other, in one transaction."""
 
     amount: int
     keys = frozenset(COUNTERS)
@@ -119,8 +130,8 @@ class Move:
 
 
 @dataclass(frozen=True)
-class Keep:
-    lease: Lease
+class ModelKeepAlive:
+    lease: ModelLease
     keys = frozenset[str]()
 
     def step(self, _state: State) -> tuple[object, Changes]:
@@ -128,28 +139,28 @@ class Keep:
 
 
 @dataclass
-class Store:
-    """Carries out commands, one after the other."""
+class ReferenceStore:
+    """A store that executes commands sequentially."""
 
     now_ns: int = 0
     state: dict[str, str] = field(default_factory=dict)
     revision: int = 0
-    due_ns: dict[Lease, int] = field(default_factory=dict)
-    watching: Watching = field(default_factory=lambda: Watching(None, [Frame(PROGRESS, 0)]))
+    due_ns: dict[ModelLease, int] = field(default_factory=dict)
+    segment: WatchSegment = field(default_factory=lambda: WatchSegment(None, [WatchFrame(PROGRESS, 0)]))
     states: list[dict[str, str]] = field(default_factory=lambda: [{}])
-    """By revision."""
+    """The state at each revision."""
     versions: dict[str, int] = field(default_factory=dict)
-    forgotten: frozenset[str] = frozenset()
-    """A fault: these keys never expire."""
+    never_expire: frozenset[str] = frozenset()
+    """Keys that never expire, as a planted bug."""
 
-    def carry_out(self, operation: Operation) -> None:
+    def execute(self, operation: RecordedOp) -> None:
         self.expire()
         command, lease = operation.command, operation.renews
         if lease is not None:
             self.due_ns[lease] = self.now_ns + lease.ttl_ns
-        if isinstance(command, End):
+        if isinstance(command, EndOp):
             self.due_ns = {lease: due_ns for lease, due_ns in self.due_ns.items() if lease.name != command.lease}
-        operation.answer, changes = command.step(self.state)
+        operation.output, changes = command.step(self.state)
         self.apply(changes)
         operation.revision = self.revision
         operation.versions = {key: self.versions[key] for key in command.keys if key in self.state}
@@ -160,43 +171,43 @@ class Store:
                 self.state.pop(key, None)
             else:
                 self.state[key] = value
-        if told := visible(changes):
+        if watched := visible(changes):
             previous, self.revision = self.revision, self.revision + 1
-            self.versions |= dict.fromkeys(told, self.revision)
+            self.versions |= dict.fromkeys(watched, self.revision)
             self.states.append(dict(self.state))
-            frame = Frame(
-                CHANGE, self.revision, self.revision, previous, dict(sorted(told.items())), self.now_ns + MS // 10
+            frame = WatchFrame(
+                CHANGE, self.revision, self.revision, previous, dict(sorted(watched.items())), self.now_ns + MS // 10
             )
-            self.watching.frames.append(frame)
+            self.segment.frames.append(frame)
 
     def expire(self) -> None:
-        """All that is due goes in one revision."""
-        over = {lease for lease, due_ns in self.due_ns.items() if due_ns <= self.now_ns}
-        names = {lease.name for lease in over}
+        """Expires all leases that are due, in one revision."""
+        expired = {lease for lease, due_ns in self.due_ns.items() if due_ns <= self.now_ns}
+        names = {lease.name for lease in expired}
         bound = [row[1:] for row, lease in self.state.items() if row == binding(row[1:]) and lease in names]
-        self.apply(removed(key for key in bound if key not in self.forgotten))
-        for lease in over:
+        self.apply(removed(key for key in bound if key not in self.never_expire))
+        for lease in expired:
             del self.due_ns[lease]
 
 
-Fault = Callable[[Store, Operation], bool]
-"""Carries out an operation wrongly, or returns False because it does not suit."""
+PlantedBug = Callable[[ReferenceStore, RecordedOp], bool]
+"""Executes an operation incorrectly and returns True, or returns False if the bug does not apply to it."""
 
 
-class Drawn:
-    """The history of some clients that each ask one thing after the other."""
+class RandomHistory:
+    """A random history of several clients, each of which sends one request at a time."""
 
     def __init__(
-        self, seed: int, operations: int, clients: int = 6, *, unknown: float = 0.05, fault: Fault | None = None
+        self, seed: int, operations: int, clients: int = 6, *, unknown: float = 0.05, fault: PlantedBug | None = None
     ) -> None:
-        """`fault` is planted once, in the second half."""
+        """`fault` is planted once, in the second half of the history."""
         self.rng = rng = random.Random(seed)
         self.fault = fault
         self._faulty_from = operations // 2
-        self.store = Store()
-        self.operations: list[Operation] = []
+        self.store = ReferenceStore()
+        self.operations: list[RecordedOp] = []
         self._count = 0
-        self._lease = self._granted(0)
+        self._lease = self._grant(0)
         planned = []
         for number in range(operations):
             invoked_ns = number // clients * 10 * MS + rng.randint(MS, 5 * MS)
@@ -207,80 +218,80 @@ class Drawn:
                 effect_ns += rng.choice((0, 50 * MS))
             planned.append((effect_ns, number % clients, invoked_ns, returned_ns if is_known else None))
         for effect_ns, client, invoked_ns, returned in sorted(planned):
-            self._carry_out(effect_ns, client, invoked_ns, returned)
-        self.operations.sort(key=lambda one: one.invoked_ns)
+            self._execute(effect_ns, client, invoked_ns, returned)
+        self.operations.sort(key=lambda op: op.invoked_ns)
 
     @property
-    def frames(self) -> list[Frame]:
-        return self.store.watching.frames
+    def frames(self) -> list[WatchFrame]:
+        return self.store.segment.frames
 
     def value(self) -> str:
-        """No other write has the same."""
+        """Returns a value that no other write has."""
         self._count += 1
         return f"v{self._count}"
 
-    def _granted(self, at_ns: int) -> Lease:
-        lease = Lease(self.value(), 40 * MS)
-        operation = Operation(-1, Keep(lease), at_ns - MS, at_ns + MS, renews=lease)
-        self.store.carry_out(operation)
+    def _grant(self, at_ns: int) -> ModelLease:
+        lease = ModelLease(self.value(), 40 * MS)
+        operation = RecordedOp(-1, ModelKeepAlive(lease), at_ns - MS, at_ns + MS, renews=lease)
+        self.store.execute(operation)
         self.operations.append(operation)
         return lease
 
-    def _command(self) -> Command:
-        """The client guesses well what the store has."""
+    def _command(self) -> ModelCommand:
+        """Returns a random command. Most compare-and-set commands expect the current value, and so succeed."""
         rng, register = self.rng, self.rng.choice(REGISTERS)
         match rng.randrange(16):
             case 0 | 1 | 2 | 3:
-                return Get(rng.choice((*REGISTERS, *COUNTERS)))
+                return ModelGet(rng.choice((*REGISTERS, *COUNTERS)))
             case 4:
-                return Scan()
+                return ModelScan()
             case 5 | 6 | 7:
-                return Put(register, self.value())
+                return ModelPut(register, self.value())
             case 8:
                 value = self.value()
-                return Put(register, value, Lease(value, rng.randint(5, 60) * MS))
+                return ModelPut(register, value, ModelLease(value, rng.randint(5, 60) * MS))
             case 9:
-                return Put(register, self.value(), self._lease)
+                return ModelPut(register, self.value(), self._lease)
             case 10:
-                return Keep(self._lease)
+                return ModelKeepAlive(self._lease)
             case 11:
-                return End(self._lease.name, frozenset(REGISTERS))
+                return EndOp(self._lease.name, frozenset(REGISTERS))
             case 12:
                 expected = self.store.state.get(register) if rng.random() < 0.7 else f"v{self._count}"
-                return Swap(register, expected, self.value())
+                return ModelCas(register, expected, self.value())
             case 13:
-                return Delete(register)
+                return ModelDelete(register)
             case 14:
-                return Move(rng.randint(1, 5))
+                return ModelMove(rng.randint(1, 5))
             case _:
-                return Add(rng.choice(COUNTERS), rng.randint(1, 3))
+                return ModelAdd(rng.choice(COUNTERS), rng.randint(1, 3))
 
-    def _carry_out(self, effect_ns: int, client: int, invoked_ns: int, returned_ns: int | None) -> None:
+    def _execute(self, effect_ns: int, client: int, invoked_ns: int, returned_ns: int | None) -> None:
         store, rng = self.store, self.rng
         store.now_ns = effect_ns
         store.expire()
         if self._lease not in store.due_ns:
-            self._lease = self._granted(effect_ns)
-        operation = Operation(client, self._command(), invoked_ns, returned_ns)
+            self._lease = self._grant(effect_ns)
+        operation = RecordedOp(client, self._command(), invoked_ns, returned_ns)
         command = operation.command
-        is_read = isinstance(command, Get | Scan)
-        if returned_ns is None and (is_read or isinstance(command, Keep)):
+        is_read = isinstance(command, ModelGet | ModelScan)
+        if returned_ns is None and (is_read or isinstance(command, ModelKeepAlive)):
             return
-        if isinstance(command, Keep) or (isinstance(command, Put) and command.lease is not self._lease):
+        if isinstance(command, ModelKeepAlive) or (isinstance(command, ModelPut) and command.lease is not self._lease):
             operation.renews = command.lease
         if returned_ns is None and rng.random() < 0.3:
             self.operations.append(operation)  # it never happens
             return
-        is_time = self.fault is not None and len(self.operations) >= self._faulty_from
-        if is_time and self.fault is not None and self.fault(store, operation):
+        should_plant = self.fault is not None and len(self.operations) >= self._faulty_from
+        if should_plant and self.fault is not None and self.fault(store, operation):
             self.fault = None
             self.operations.append(operation)
             return
-        store.carry_out(operation)
+        store.execute(operation)
         if is_read and rng.random() < 0.2:
             operation.age_ns_max = None
             operation.revision = max(0, store.revision - rng.randrange(9))
-            operation.answer = command.step(store.states[operation.revision])[0]
+            operation.output = command.step(store.states[operation.revision])[0]
             operation.versions = {}
         if rng.random() < 0.2:
             operation.revision, operation.versions = None, {}

@@ -1,6 +1,4 @@
-"""The search knows right from wrong: small histories with known verdicts, and random ones that are right by
-construction, then spoilt.
-"""
+"""Tests the search on small histories with known verdicts, and on random correct ones before and after corruption."""
 
 from __future__ import annotations
 
@@ -10,13 +8,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from bench.checkers.history import Changes, Operation, State
-from bench.checkers.linearizability import Verdict, objects, search
+from bench.checkers.history import Changes, RecordedOp, State
+from bench.checkers.linearizability import Verdict, partition, search
 
 
 @dataclass(frozen=True)
-class Swap:
-    """Answers the old value. A read when `new` is empty."""
+class RegisterSwap:
+    """Writes `new` and returns the old value. It only reads if `new` is empty."""
 
     new: str
     keys = frozenset(("register",))
@@ -25,12 +23,12 @@ class Swap:
         return int(state.get("register", 0)), {"register": self.new} if self.new else {}
 
 
-def swap(new: int, invoked: int, returned: int | None, old: int = 0) -> Operation:
-    return Operation(0, Swap(str(new)), invoked, returned, old)
+def swap(new: int, invoked: int, returned: int | None, old: int = 0) -> RecordedOp:
+    return RecordedOp(0, RegisterSwap(str(new)), invoked, returned, old)
 
 
-def read(value: int, invoked: int, returned: int | None) -> Operation:
-    return Operation(0, Swap(""), invoked, returned, value)
+def read(value: int, invoked: int, returned: int | None) -> RecordedOp:
+    return RecordedOp(0, RegisterSwap(""), invoked, returned, value)
 
 
 LINEARIZABLE = {
@@ -54,7 +52,7 @@ NOT_LINEARIZABLE = {
 
 
 @pytest.mark.parametrize("name", LINEARIZABLE)
-def test_right_histories_pass(name: str) -> None:
+def test_linearizable_histories_pass(name: str) -> None:
     assert search(LINEARIZABLE[name]) is Verdict.LINEARIZABLE
 
 
@@ -63,47 +61,49 @@ def test_wrong_histories_are_found(name: str) -> None:
     assert search(NOT_LINEARIZABLE[name]) is Verdict.NOT_LINEARIZABLE
 
 
-def drawn(rng: random.Random, operations: int, clients: int) -> list[Operation]:
-    """Each operation takes effect at one instant between its invocation and its answer, or after it was given up."""
+def random_history(rng: random.Random, operations: int, clients: int) -> list[RecordedOp]:
+    """Returns a linearizable history. Each operation takes effect at one instant between its invocation and its reply,
+    or later if its outcome is unknown.
+    """
     free_at = [0] * clients
-    planned: list[tuple[float, Operation]] = []
+    planned: list[tuple[float, RecordedOp]] = []
     for number in range(1, operations + 1):
         client = min(range(clients), key=free_at.__getitem__)
         invoked = free_at[client] + rng.randint(1, 5)
         returned = invoked + rng.randint(1, 30)
         free_at[client] = returned
-        made = read(0, invoked, returned) if rng.random() < 0.5 else swap(number, invoked, returned)
+        op = read(0, invoked, returned) if rng.random() < 0.5 else swap(number, invoked, returned)
         effect = rng.uniform(invoked, returned)
         if rng.random() < 0.1:
-            made.returned_ns = None
+            op.returned_ns = None
             effect += rng.choice((0, 50, 1 << 40))
-        planned.append((effect, made))
+        planned.append((effect, op))
     value = 0
     for _, operation in sorted(planned, key=lambda item: item[0]):
-        operation.answer = value
-        assert isinstance(operation.command, Swap)
+        operation.output = value
+        assert isinstance(operation.command, RegisterSwap)
         value = int(operation.command.new or value)
     return [operation for _, operation in planned]
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_random_right_histories_pass_and_spoilt_ones_do_not(seed: int) -> None:
+def test_random_histories_pass_until_an_output_is_corrupted(seed: int) -> None:
     rng = random.Random(seed)
-    history = drawn(rng, operations=120, clients=6)
-    assert search(objects(history)[0]) is Verdict.LINEARIZABLE
+    history = random_history(rng, operations=120, clients=6)
+    assert search(partition(history)[0]) is Verdict.LINEARIZABLE
     victim = rng.choice([operation for operation in history if operation.returned_ns is not None])
-    victim.answer = -1
-    assert search(objects(history)[0]) is Verdict.NOT_LINEARIZABLE
+    victim.output = -1
+    assert search(partition(history)[0]) is Verdict.NOT_LINEARIZABLE
 
 
 def test_a_search_that_takes_too_long_is_given_up() -> None:
-    history = drawn(random.Random(1), operations=120, clients=6)
+    history = random_history(random.Random(1), operations=120, clients=6)
     assert search(history, steps_max=10) is Verdict.UNDECIDED
 
 
 @dataclass(frozen=True)
-class Step:
-    """Commands of one and of two keys."""
+class TwoKeyCommand:
+    """A command on one or two keys: put, append, copy or read."""
 
     function: str
     key: str
@@ -127,44 +127,44 @@ class Step:
                 return (value, state.get(self.other, "")), {}
 
 
-def explained(operations: list[Operation], state: State, done: frozenset[int] = frozenset()) -> bool:
-    """Whether any order explains the answers: all are tried."""
+def brute_force(operations: list[RecordedOp], state: State, done: frozenset[int] = frozenset()) -> bool:
+    """Returns whether any order explains the outputs, by trying all of them."""
     left = [number for number in range(len(operations)) if number not in done]
     returns = [returned for number in left if (returned := operations[number].returned_ns) is not None]
     if not returns:
         return True
     for number in left:
         operation = operations[number]
-        answer, changes = operation.command.step(state)
-        fits = operation.returned_ns is None or answer == operation.answer
+        output, changes = operation.command.step(state)
+        fits = operation.returned_ns is None or output == operation.output
         after = {key: value for key, value in {**state, **changes}.items() if value is not None}
-        if fits and operation.invoked_ns <= min(returns) and explained(operations, after, done | {number}):
+        if fits and operation.invoked_ns <= min(returns) and brute_force(operations, after, done | {number}):
             return True
     return False
 
 
-def test_the_verdict_is_that_of_trying_every_order() -> None:
-    """Small histories of joined keys, with unknown outcomes, equal values and wrong answers."""
+def test_the_verdict_agrees_with_brute_force() -> None:
+    """Uses small histories with multi-key operations, unknown outcomes, equal values and wrong outputs."""
     verdicts: Counter[Verdict] = Counter()
     for seed in range(1_500):
         rng = random.Random(seed)
-        planned: list[tuple[float, Operation]] = []
+        planned: list[tuple[float, RecordedOp]] = []
         for client in range(rng.randint(3, 6)):
             function = rng.choice(("put", "append", "copy", "read", "read"))
             invoked, duration = rng.randint(0, 12), rng.randint(0, 8)
             key, other = rng.sample("xyz", 2)
-            command = Step(function, key, other, rng.choice("12"))
+            command = TwoKeyCommand(function, key, other, rng.choice("12"))
             returned = invoked + duration if rng.random() < 0.7 else None
-            planned.append((invoked + duration * rng.random(), Operation(client, command, invoked, returned)))
+            planned.append((invoked + duration * rng.random(), RecordedOp(client, command, invoked, returned)))
         state: dict[str, str] = {}
         for _, operation in sorted(planned, key=lambda item: item[0]):
-            operation.answer, changes = operation.command.step(state)
+            operation.output, changes = operation.command.step(state)
             state |= {key: value for key, value in changes.items() if value is not None}
         operations = [operation for _, operation in planned]
-        reads = [one for one in operations if isinstance(one.answer, tuple)]
+        reads = [op for op in operations if isinstance(op.output, tuple)]
         if len(reads) > 1 and rng.random() < 0.7:
-            reads[0].answer = reads[1].answer
+            reads[0].output = reads[1].output
         verdict = search(operations)
-        assert (verdict is Verdict.LINEARIZABLE) == explained(operations, {}), f"seed {seed}"
+        assert (verdict is Verdict.LINEARIZABLE) == brute_force(operations, {}), f"seed {seed}"
         verdicts[verdict] += 1
     assert min(verdicts[Verdict.LINEARIZABLE], verdicts[Verdict.NOT_LINEARIZABLE]) > 50

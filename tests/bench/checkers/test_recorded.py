@@ -1,4 +1,4 @@
-"""The verdicts on recorded histories are those of other checkers."""
+"""The verdicts on recorded histories agree with those of other checkers."""
 
 from __future__ import annotations
 
@@ -9,34 +9,34 @@ from pathlib import Path
 import pytest
 
 from bench.checkers.linearizability import Verdict
-from bench.checkers.main import judge, verdicts
+from bench.checkers.main import check_file, verdicts
 
-OWN = Path(__file__).parent / "histories"
-ELSEWHERE = os.environ.get("CHECKERS_HISTORIES", "")
-"""Porcupine's test data, with `verdicts.tsv`."""
+BUNDLED = Path(__file__).parent / "histories"
+PORCUPINE_DATA = os.environ.get("CHECKERS_HISTORIES", "")
+"""The directory of Porcupine's test data, with `verdicts.tsv`."""
 
 
 def disagreements(directory: Path) -> tuple[int, list[str]]:
-    found = list(verdicts(directory))
+    expected = list(verdicts(directory))
     wrong = [
         f"{path.name}: {verdict.value}"
-        for path, is_linearizable in found
-        if (verdict := judge(path)) is not (Verdict.LINEARIZABLE if is_linearizable else Verdict.NOT_LINEARIZABLE)
+        for path, is_linearizable in expected
+        if (verdict := check_file(path)) is not (Verdict.LINEARIZABLE if is_linearizable else Verdict.NOT_LINEARIZABLE)
     ]
-    return len(found), wrong
+    return len(expected), wrong
 
 
 def test_small_histories_with_known_verdicts() -> None:
-    total, wrong = disagreements(OWN)
+    total, wrong = disagreements(BUNDLED)
     assert total >= 8
     assert not wrong
 
 
-def test_histories_that_porcupine_has_judged() -> None:
-    if not ELSEWHERE or not Path(ELSEWHERE).is_dir():
-        sentence = "CHECKERS_HISTORIES does not name Porcupine's recorded histories: their verdicts are NOT compared"
-        warnings.warn(sentence, stacklevel=1)
-        pytest.skip(sentence)
-    total, wrong = disagreements(Path(ELSEWHERE))
-    assert total >= 60, f"{ELSEWHERE} has {total} histories with verdicts"
+def test_verdicts_agree_with_porcupine() -> None:
+    if not PORCUPINE_DATA or not Path(PORCUPINE_DATA).is_dir():
+        message = "CHECKERS_HISTORIES does not name Porcupine's recorded histories: their verdicts are NOT compared"
+        warnings.warn(message, stacklevel=1)
+        pytest.skip(message)
+    total, wrong = disagreements(Path(PORCUPINE_DATA))
+    assert total >= 60, f"{PORCUPINE_DATA} has {total} histories with verdicts"
     assert not wrong

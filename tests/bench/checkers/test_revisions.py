@@ -1,16 +1,16 @@
-"""The fast check never blames a right history."""
+"""The revision checker reports no violation in a correct history."""
 
 from __future__ import annotations
 
 import pytest
 
 from bench.checkers.revisions import check
-from tests.bench.checkers.store import Drawn
+from tests.bench.checkers.store import RandomHistory
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_right_histories_pass(seed: int) -> None:
-    drawn = Drawn(seed, operations=200, unknown=0.1)
-    account = check(drawn.operations, drawn.frames)
-    assert not account.violations
-    assert account.past.present == drawn.store.state
+def test_correct_histories_pass(seed: int) -> None:
+    history = RandomHistory(seed, operations=200, unknown=0.1)
+    replay = check(history.operations, history.frames)
+    assert not replay.violations
+    assert replay.states.latest == history.store.state

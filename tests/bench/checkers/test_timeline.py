@@ -1,4 +1,4 @@
-"""A violation is drawn with what explains it and nothing else, in the width that there is."""
+"""A timeline shows only the operations that explain a violation, and fits the available width."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from bench.checkers.formats import read
 from bench.checkers.linearizability import Verdict, search
-from bench.checkers.recorded import read
-from bench.checkers.shortest import violation
-from bench.checkers.timeline import drawn
-from bench.checkers.violations import Mark, Violation
-from tests.bench.checkers.test_linearizability import drawn as history
+from bench.checkers.shrink import counterexample
+from bench.checkers.timeline import render
+from bench.checkers.violations import ConsistencyViolation, TimelineSpan
+from tests.bench.checkers.test_linearizability import random_history
 
 HISTORIES = Path(__file__).parent / "histories"
 
@@ -47,27 +47,27 @@ client 2    ┡ get a ━┩
 
 
 def test_a_stale_read_is_drawn_with_both_writes() -> None:
-    found = violation(read(HISTORIES / "stale_read-bad.log"))
-    assert drawn(found, 80) == STALE_READ
-    assert drawn(found, 40) == NARROW
+    violation = counterexample(read(HISTORIES / "stale_read-bad.log"))
+    assert render(violation, 80) == STALE_READ
+    assert render(violation, 40) == NARROW
 
 
-def test_what_one_client_does_at_the_same_time_has_rows_of_its_own() -> None:
+def test_overlapping_operations_of_a_client_get_separate_rows() -> None:
     ms = 1_000_000
-    marks = [
-        Mark("client 1", "put a 1", "ok", 0, 4 * ms),
-        Mark("client 1", "put b 2", "no answer", 1 * ms, None),
-        Mark("client 2", "get a", "none", 2 * ms, 3 * ms, is_wrong=True),
+    spans = [
+        TimelineSpan("client 1", "put a 1", "ok", 0, 4 * ms),
+        TimelineSpan("client 1", "put b 2", "no answer", 1 * ms, None),
+        TimelineSpan("client 2", "get a", "none", 2 * ms, 3 * ms, is_wrong=True),
     ]
-    assert drawn(Violation("lost", marks)) == LANES
+    assert render(ConsistencyViolation("lost", spans)) == LANES
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_what_does_not_matter_is_left_out(seed: int) -> None:
-    operations = history(random.Random(seed), operations=100, clients=5)
-    answered = [one for one in operations if one.returned_ns is not None]
-    answered[60].answer = -1
+def test_irrelevant_operations_are_left_out(seed: int) -> None:
+    operations = random_history(random.Random(seed), operations=100, clients=5)
+    completed = [op for op in operations if op.returned_ns is not None]
+    completed[60].output = -1
     assert search(operations) is Verdict.NOT_LINEARIZABLE
-    (mark,) = violation(operations).marks
-    assert mark.is_wrong
-    assert mark.answered == "-1"
+    (span,) = counterexample(operations).spans
+    assert span.is_wrong
+    assert span.response == "-1"

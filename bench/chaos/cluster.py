@@ -1,21 +1,21 @@
-"""Runs five members of VaultDB on separate hosts, with an operator. This is the cluster that a nemesis works on.
+"""The cluster under test: five members of VaultDB on separate hosts, with an operator.
 
-with Site() as site:
-    site.addresses()                    where clients find the members now
-    with site.at_clients(): ...         what this thread opens and starts is on a host without a node
+with OperatedCluster() as cluster:
+    cluster.addresses()                     the addresses of the current members
+    with cluster.on_client_host(): ...      open sockets and start processes on a host without a node
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from bench.chaos.operator import Operator
+from bench.chaos.operator import ChaosOperator
 from bench.harness.cluster import ROOT, TIMEOUT_MS
 from bench.harness.machines import MachineCluster, MemberAddress, missing_requirement
 from vaultdb.limits import MIB
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
-__all__ = ["MemberAddress", "Site", "missing_requirement"]
+__all__ = ["MemberAddress", "OperatedCluster", "missing_requirement"]
 
 SETTINGS = {
     "log.segment_bytes": "65536",
@@ -27,23 +27,27 @@ SETTINGS = {
     "storage.cache_bytes": "1048576",
     "api.cache_bytes": "1048576",
 }
-"""The log is cut early, so that a node that was away needs a snapshot, and the caches are too small for all data."""
+"""The log is truncated early, so that a node needs a snapshot after an outage, and the caches are too small for all
+data.
+"""
 
 
-class Site(MachineCluster):
-    """Nodes 0 to 4 are the initial members."""
+class OperatedCluster(MachineCluster):
+    """A cluster on separate hosts that a nemesis can inject faults into. Nodes 0 to 4 are the initial members."""
 
     def __init__(self, *, is_new: bool = False, settings: dict[str, str] | None = None) -> None:
-        """Not `is_new`: the cluster is founded with the released version."""
+        """The current version creates the cluster if `is_new` is true, and the released version otherwise."""
         super().__init__(settings=SETTINGS | (settings or {}))
         self.is_new = is_new
-        self.operator = Operator(self)
-        self.rules_ordered = 0
-        """Each order about a rule of retention may have made a revision, which no watcher is told."""
+        self.operator = ChaosOperator(self)
+        self.retention_changes = 0
+        """The number of requests that changed a retention rule. Each may have created a revision that watchers do not
+        see.
+        """
 
     def start(self) -> None:
-        """Founds the cluster. If that is done with the released version, the members are upgraded afterwards. No newer
-        format is in use then, so members can go back to that version.
+        """Creates the cluster. If the released version creates it, the members are then upgraded. They do not use newer
+        formats in that case, so they can be downgraded again.
         """
         if self.is_new:
             super().start()
@@ -58,10 +62,10 @@ class Site(MachineCluster):
             self.install(node, ROOT)
             self.run(node)
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
-        while (ailing := self.unready_members()) and ms_until(deadline_ns) > 0:
+        while (unready := self.unready_members()) and ms_until(deadline_ns) > 0:
             sleep_ms(100)
-        if ailing:
-            raise TimeoutError(f"after the upgrade, some members do not serve: {ailing}")
+        if unready:
+            raise TimeoutError(f"after the upgrade, some members do not serve: {unready}")
         self.write_configs(self.nodes)  # a node must be in the file before it can be added
 
     def close(self) -> None:
@@ -71,19 +75,19 @@ class Site(MachineCluster):
     def power_off(self, node: int) -> None:
         """Kills everything that runs on the node's machine."""
         self.kill(node)
-        self.operator.lose_machine(node)
+        self.operator.kill_commands_on(node)
 
     @property
     def changing(self) -> Collection[int]:
-        return self.operator.busy_with
+        return self.operator.changing_nodes
 
     def tend(self) -> Iterator[str]:
         return self.operator.tend()
 
-    def ailment(self) -> str:
+    def unhealthy_reason(self) -> str:
         if not self.operator.settle():
             return "the members are being changed, or have no leader"
-        return "; ".join(f"node{node}: {why}" for node, why in self.unready_members().items())
+        return "; ".join(f"node{node}: {reason}" for node, reason in self.unready_members().items())
 
-    def complaints(self) -> list[str]:
+    def unexpected_failures(self) -> list[str]:
         return [*self.operator.failures, *self.bugs()]

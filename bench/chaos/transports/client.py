@@ -1,4 +1,4 @@
-"""Reaches the cluster with the Python client, from an event loop or from threads (docs/client.md)."""
+"""Transports that use the Python client, from an event loop or from threads (docs/client.md)."""
 
 from __future__ import annotations
 
@@ -9,91 +9,91 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from bench.chaos.asking import PATIENCE_S, Request, Told, Way, text_of
-from bench.chaos.site import MemberAddress
+from bench.chaos.cluster import MemberAddress
+from bench.chaos.transports.base import REQUEST_TIMEOUT_S, OpResult, OpTransport, SendableOp, to_text
 from vaultdb.client import AsyncClient, Client, Codec, Entry, Event, Lock
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.blocking import ScanIterator, WatchIterator
 
 T = TypeVar("T")
-_VALUES = Codec("text or base64", str.encode, text_of)
+_CODEC = Codec("text or base64", str.encode, to_text)
 
 
-class Program(Way):
+class AsyncClientTransport(OpTransport):
     """Uses AsyncClient, which chooses nodes and retries by itself."""
 
-    def __init__(self, addresses: Sequence[MemberAddress], generator: random.Random) -> None:
-        super().__init__(addresses, generator)
-        self.client = self._connected(_nodes(addresses))
+    def __init__(self, addresses: Sequence[MemberAddress], rng: random.Random) -> None:
+        super().__init__(addresses, rng)
+        self.client = self._make_client(_nodes(addresses))
 
-    def _connected(self, nodes: str) -> AsyncClient[str]:
+    def _make_client(self, nodes: str) -> AsyncClient[str]:
         return _client(nodes)
 
-    async def ask(self, request: Request) -> Told:
-        return await request.program(self.client)
+    async def execute(self, request: SendableOp) -> OpResult:
+        return await request.via_client(self.client)
 
     async def close(self) -> None:
         await self.client.close()
 
 
-class Threads(Program):
+class ThreadedClientTransport(AsyncClientTransport):
     """Uses Client, called from threads."""
 
-    def _connected(self, nodes: str) -> AsyncClient[str]:
-        return _InThreads(_blocking_client(nodes))  # type: ignore[return-value]
+    def _make_client(self, nodes: str) -> AsyncClient[str]:
+        return _ThreadedClient(_blocking_client(nodes))  # type: ignore[return-value]
 
 
 @functools.cache
 def _client(nodes: str) -> AsyncClient[str]:
-    """Returns the client that all tasks of the process share, as those of a program do."""
-    return AsyncClient(nodes, codec=_VALUES, timeout_s=PATIENCE_S)
+    """Returns the client that all tasks of the process share, as they would in an application."""
+    return AsyncClient(nodes, codec=_CODEC, timeout_s=REQUEST_TIMEOUT_S)
 
 
 @functools.cache
 def _blocking_client(nodes: str) -> Client[str]:
-    return Client(nodes, codec=_VALUES, timeout_s=PATIENCE_S)
+    return Client(nodes, codec=_CODEC, timeout_s=REQUEST_TIMEOUT_S)
 
 
-class _InThreads:
+class _ThreadedClient:
     """Gives a Client the interface of an AsyncClient."""
 
     def __init__(self, client: Any) -> None:
-        """A Client, or its state at an earlier revision."""
+        """`client` is a Client, or the view of an earlier revision that `Client.at` returns."""
         self._client = client
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         method = getattr(self._client, name)
         return lambda *arguments, **options: asyncio.to_thread(method, *arguments, **options)
 
-    def scan(self, *arguments: Any, **options: Any) -> _ScanInThreads:
-        return _ScanInThreads(self._client.scan(*arguments, **options))
+    def scan(self, *arguments: Any, **options: Any) -> _ThreadedScan:
+        return _ThreadedScan(self._client.scan(*arguments, **options))
 
-    def at(self, revision: int) -> _InThreads:
-        return _InThreads(self._client.at(revision))
+    def at(self, revision: int) -> _ThreadedClient:
+        return _ThreadedClient(self._client.at(revision))
 
     @asynccontextmanager
-    async def watch(self, *arguments: Any, **options: Any) -> AsyncIterator[_ChangesInThreads]:
+    async def watch(self, *arguments: Any, **options: Any) -> AsyncIterator[_ThreadedWatch]:
         with await asyncio.to_thread(self._client.watch, *arguments, **options) as changes:
-            yield _ChangesInThreads(changes)
+            yield _ThreadedWatch(changes)
 
     def batch(self) -> AbstractAsyncContextManager[BatchBuilder[str]]:
-        return _entered(self._client.batch())
+        return _enter_in_thread(self._client.batch())
 
     def lock(self, *arguments: Any, **options: Any) -> AbstractAsyncContextManager[Lock]:
-        return _entered(self._client.lock(*arguments, **options))
+        return _enter_in_thread(self._client.lock(*arguments, **options))
 
     def elect(self, *arguments: Any, **options: Any) -> AbstractAsyncContextManager[Lock]:
-        return _entered(self._client.elect(*arguments, **options))
+        return _enter_in_thread(self._client.elect(*arguments, **options))
 
 
 @asynccontextmanager
-async def _entered(context: AbstractContextManager[T]) -> AsyncIterator[T]:
-    with ExitStack() as owned:
-        yield await asyncio.to_thread(owned.enter_context, context)
-        await asyncio.to_thread(owned.close)
+async def _enter_in_thread(context: AbstractContextManager[T]) -> AsyncIterator[T]:
+    with ExitStack() as stack:
+        yield await asyncio.to_thread(stack.enter_context, context)
+        await asyncio.to_thread(stack.close)
 
 
-class _ScanInThreads:
+class _ThreadedScan:
     def __init__(self, scan: ScanIterator[str]) -> None:
         self._scan = scan
 
@@ -106,7 +106,7 @@ class _ScanInThreads:
             yield entry
 
 
-class _ChangesInThreads:
+class _ThreadedWatch:
     def __init__(self, changes: WatchIterator[str]) -> None:
         self._changes = changes
         self.close = changes.close

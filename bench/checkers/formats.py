@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.checkers.history import Changes, Command, Operation, State
+from bench.checkers.history import Changes, ModelCommand, RecordedOp, State
 
 _REGISTER = re.compile(r"INFO\s+jepsen\.util - (?P<process>\d+)\s+:(?P<event>\w+)\s+:(?P<function>\w+)\s+(?P<value>.+)")
 _STORE = re.compile(
@@ -21,7 +21,7 @@ _STORE = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class LoggedCall:
     """An operation in either format. For `cas`, `values` holds the old and the new value."""
 
     function: str
@@ -36,42 +36,42 @@ class Call:
         return " ".join([self.function, self.key, *self.values])
 
     def step(self, state: State) -> tuple[object, Changes]:
-        present = state.get(self.key, "")
+        current = state.get(self.key, "")
         if self.function in ("read", "get"):
-            return present, {}
+            return current, {}
         if self.function == "append":
-            return True, {self.key: present + self.values[0]}
-        if self.function == "cas" and present != self.values[0]:
+            return True, {self.key: current + self.values[0]}
+        if self.function == "cas" and current != self.values[0]:
             return False, {}
         return True, {self.key: self.values[-1]}
 
 
-def read(path: Path) -> list[Operation]:
+def read(path: Path) -> list[RecordedOp]:
     """Returns the operations of a recorded history, with line numbers as times. Raises ValueError."""
-    history: list[Operation] = []
-    pending: dict[str, Operation] = {}
+    history: list[RecordedOp] = []
+    pending: dict[str, RecordedOp] = {}
     for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1):
-        found = _REGISTER.fullmatch(line) or _STORE.fullmatch(line)
-        if found is None:
+        match = _REGISTER.fullmatch(line) or _STORE.fullmatch(line)
+        if match is None:
             raise ValueError(f"{path}:{number}: no event of a history: {line!r}")
-        process, event, function, value = found.group("process", "event", "function", "value")
+        process, event, function, value = match.group("process", "event", "function", "value")
         if event == "invoke":
-            command = _command(function, found.groupdict().get("key", "register"), value)
-            pending[process] = Operation(int(process), command, number)
+            command = _command(function, match.groupdict().get("key", "register"), value)
+            pending[process] = RecordedOp(int(process), command, number)
             history.append(pending[process])
         elif event in ("ok", "fail"):
             operation = pending.pop(process)
             operation.returned_ns = number
-            operation.answer = _text(value) if function in ("read", "get") else event == "ok"
+            operation.output = _text(value) if function in ("read", "get") else event == "ok"
         elif event != "info":
             raise ValueError(f"{path}:{number}: {event!r} is no event that is known")
     return history
 
 
-def _command(function: str, key: str, value: str) -> Command:
+def _command(function: str, key: str, value: str) -> ModelCommand:
     if function in ("read", "get"):
-        return Call(function, key)
-    return Call(function, key, tuple(value.strip("[]").split()) if function == "cas" else (_text(value),))
+        return LoggedCall(function, key)
+    return LoggedCall(function, key, tuple(value.strip("[]").split()) if function == "cas" else (_text(value),))
 
 
 def _text(value: str) -> str:

@@ -9,26 +9,26 @@ from heapq import merge
 from itertools import accumulate, groupby
 from typing import NamedTuple
 
-from bench.checkers.history import Changes, Operation, State, binding
+from bench.checkers.history import Changes, RecordedOp, State, binding
 
 
-class Past:
-    """Stores rows by key and revision. Revisions are added in order."""
+class VersionedState:
+    """A multi-version map from key and revision to value. Revisions must be added in order."""
 
     def __init__(self, initial: State, revision: int) -> None:
         self._rows: dict[str, tuple[list[int], list[str | None]]] = defaultdict(lambda: ([], []))
         self._bound: dict[str, set[str]] = defaultdict(set)
         self.last = revision
-        self.present: dict[str, str] = {}
+        self.latest: dict[str, str] = {}
         """The state at the last revision."""
         self.add(revision, initial)
 
     def add(self, revision: int, changes: Changes) -> None:
         self.last = revision
         for key, value in changes.items():
-            before = self.present.pop(key, None)
+            before = self.latest.pop(key, None)
             if value is not None:
-                self.present[key] = value
+                self.latest[key] = value
             if key.startswith("\0"):
                 self._bound[before or ""].discard(key[1:])
                 self._bound[value or ""].add(key[1:])
@@ -51,56 +51,56 @@ class Past:
     def value(self, key: str, revision: int) -> tuple[str | None, int]:
         """Returns the value and the revision that wrote it, or None and 0 if the key did not exist."""
         revisions, values = self._rows.get(key, ((), ()))
-        place = bisect_right(revisions, revision) - 1
-        return (None, 0) if place < 0 or values[place] is None else (values[place], revisions[place])
+        index = bisect_right(revisions, revision) - 1
+        return (None, 0) if index < 0 or values[index] is None else (values[index], revisions[index])
 
     def changes(self, key: str, revision: int) -> Iterator[tuple[int, str | None]]:
         """Yields the changes of a key up to a revision, the latest first: the revision of each, and the new value."""
         revisions, values = self._rows.get(key, ((), ()))
-        for place in reversed(range(bisect_right(revisions, revision))):
-            yield revisions[place], values[place]
+        for index in reversed(range(bisect_right(revisions, revision))):
+            yield revisions[index], values[index]
 
     def state(self, keys: Iterable[str], revision: int) -> State:
         """Returns the state at a revision, as far as a command that touches only `keys` can see it."""
         rows = ((row, self.value(row, revision)[0]) for key in keys for row in (key, binding(key)))
         return {row: value for row, value in rows if value is not None}
 
-    def changed(self, keys: Iterable[str], first: int, last: int) -> Iterator[int]:
-        """Yields the revisions that started each state of these keys between `first` and `last`, the latest first."""
+    def change_points(self, keys: Iterable[str], first: int, last: int) -> Iterator[int]:
+        """Yields one revision for each state that these keys had between `first` and `last`, the latest first."""
         latest_first = []
         for key in keys:
             revisions = self._rows.get(key, ((), ()))[0]
-            places = range(bisect_right(revisions, last) - 1, bisect_right(revisions, first) - 1, -1)
-            latest_first.append(map(revisions.__getitem__, places))
+            indexes = range(bisect_right(revisions, last) - 1, bisect_right(revisions, first) - 1, -1)
+            latest_first.append(map(revisions.__getitem__, indexes))
         yield from (revision for revision, _ in groupby(merge(*latest_first, reverse=True)))
         yield first
 
 
-class Sight(NamedTuple):
+class RevisionObservation(NamedTuple):
     at_ns: int
     revision: int
-    operation: Operation | None
-    """None if a watch reported it."""
+    operation: RecordedOp | None
+    """The operation that returned the revision, or None if a watch reported it."""
 
 
-def _higher(one: Sight, two: Sight) -> Sight:
-    return two if two.revision > one.revision else one
+def _higher(first: RevisionObservation, second: RevisionObservation) -> RevisionObservation:
+    return second if second.revision > first.revision else first
 
 
-class Sights:
-    """Tells when each revision had been seen by any client or watcher."""
+class RevisionObservations:
+    """An index of the time at which each revision was first seen by any client or watcher."""
 
-    def __init__(self, sights: Iterable[Sight]) -> None:
-        ordered = sorted(sights, key=lambda sight: sight.at_ns)
-        self._instants = [sight.at_ns for sight in ordered]
+    def __init__(self, observations: Iterable[RevisionObservation]) -> None:
+        ordered = sorted(observations, key=lambda observation: observation.at_ns)
+        self._instants = [observation.at_ns for observation in ordered]
         self._highest = list(accumulate(ordered, _higher))
 
-    def before(self, at_ns: int) -> Sight:
-        """Returns the highest revision that had been seen before `at_ns`."""
-        place = bisect_left(self._instants, at_ns)
-        return self._highest[place - 1] if place else Sight(0, 0, None)
+    def before(self, at_ns: int) -> RevisionObservation:
+        """Returns the observation of the highest revision before `at_ns`."""
+        index = bisect_left(self._instants, at_ns)
+        return self._highest[index - 1] if index else RevisionObservation(0, 0, None)
 
-    def first(self, revision: int) -> Sight | None:
-        """Returns when this revision or a later one was first seen, or None."""
-        place = bisect_left(self._highest, revision, key=lambda sight: sight.revision)
-        return self._highest[place] if place < len(self._highest) else None
+    def first(self, revision: int) -> RevisionObservation | None:
+        """Returns the first observation of this revision or a later one, or None."""
+        index = bisect_left(self._highest, revision, key=lambda observation: observation.revision)
+        return self._highest[index] if index < len(self._highest) else None

@@ -1,0 +1,92 @@
+"""Passes the history of a run to the checkers, and declares the run void if it had too few operations or faults."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections import Counter
+from collections.abc import Sequence
+
+from bench.chaos.nemesis import NemesisEvent
+from bench.chaos.record import DONE
+from bench.chaos.run import ChaosRun
+from bench.checkers.suite import check_history
+from bench.checkers.timeline import render
+from bench.checkers.violations import ConsistencyViolation
+from bench.harness.results import CampaignResult
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
+
+_RATE_MIN = 100
+"""The minimum number of operations per second in a valid run."""
+_KIND_RATE_MIN = 0.05
+"""The minimum number of operations of each kind per second in a valid run."""
+_FAULT_RATE_MIN = 0.05
+"""The minimum number of faults per second in a valid run."""
+
+
+def violations(run: ChaosRun) -> list[ConsistencyViolation]:
+    lock_holds = [item for record in run.records for item in record.lock_holds]
+    history_results = [item for record in run.records for item in record.history_results]
+    return check_history(
+        run.operations, run.traces(), lock_holds, history_results=history_results, max_silent=run.silent_revisions
+    )
+
+
+def analyze(run: ChaosRun) -> CampaignResult:
+    operations, traces = run.operations, run.traces()
+    problems = [*run.problems, *(f"{render(item)}\n{_events_around(item, run.events)}" for item in violations(run))]
+    for trace in traces:
+        position = max((frame.revision for segment in trace.segments for frame in segment.frames), default=0)
+        if position < run.revision:
+            problems.append(f"{trace.name} has come to revision {position}, not {run.revision}")
+    for kind in run.unsupported:
+        if any(record.outcomes[kind, DONE] for record in run.records):
+            problems.append(f"{kind} was executed, although the cluster does not use the format that it needs")
+    seconds = (run.healing_ns - run.start_ns) / NS_PER_S
+    ends = sorted(item.returned_ns for item in operations if item.returned_ns and item.returned_ns < run.healing_ns)
+    gaps = [after - before for before, after in itertools.pairwise([run.start_ns, *ends, run.healing_ns])]
+    figures = {
+        "operations": len(operations),
+        "operations_per_s": len(ends) / seconds,
+        "operations_of_unknown_outcome": sum(operation.returned_ns is None for operation in operations),
+        "revisions": run.revision,
+        "events_of_watches": sum(len(trace.change_events) for trace in traces),
+        "faults": run.fault_count,
+        "longest_gap_ms": max(gaps) / NS_PER_MS,
+        "load_of_the_machine": os.getloadavg()[0],
+    }
+    return CampaignResult(figures, [*problems, *void_reasons(run)], run.seed)
+
+
+_CONTEXT_NS = 5 * NS_PER_S
+
+
+def _events_around(violation: ConsistencyViolation, events: Sequence[NemesisEvent]) -> str:
+    """Formats the nemesis events from five seconds before the violation until its end."""
+    if not violation.spans:
+        return ""
+    start_ns = min(span.start_ns for span in violation.spans)
+    end_ns = max(span.end_ns or span.start_ns for span in violation.spans)
+    return "\n".join(
+        f"  {(event.at_ns - start_ns) / NS_PER_MS:+,.1f} ms: {event.text}"
+        for event in events
+        if start_ns - _CONTEXT_NS < event.at_ns < end_ns
+    )
+
+
+def void_reasons(run: ChaosRun) -> list[str]:
+    """Returns a message for each minimum rate that the run missed. Any of them makes the run void."""
+    seconds = (run.healing_ns - run.start_ns) / NS_PER_S
+    done: Counter[str] = Counter()
+    for record in run.records:
+        for (kind, outcome), count in record.outcomes.items():
+            done[kind] += count if outcome == DONE else 0
+    rare = {
+        kind: count for kind, count in done.items() if count < _KIND_RATE_MIN * seconds and kind not in run.unsupported
+    }
+    reasons = [f"void: only {count} of {kind}" for kind, count in rare.items()]
+    if done.total() < _RATE_MIN * seconds:
+        reasons.append(f"void: only {done.total()} operations in {seconds:.0f} s")
+    if run.fault_count < _FAULT_RATE_MIN * seconds:
+        reasons.append(f"void: only {run.fault_count} faults in {seconds:.0f} s")
+    return reasons

@@ -1,0 +1,45 @@
+"""The result of replaying a history: the state at each revision, and the operation that created it, where known."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from bench.checkers.history import Changes, RecordedOp
+from bench.checkers.states import RevisionObservations, VersionedState
+from bench.checkers.violations import ConsistencyViolation, operation_span
+
+
+@dataclass(frozen=True, slots=True)
+class ExpiryRevision:
+    """A revision in which keys were deleted, although no operation deleted them."""
+
+    revision: int
+    leases: frozenset[str]
+    """The leases to which these keys were bound."""
+    remaining_keys: frozenset[str]
+    """The keys that are still bound to one of these leases. There should be none."""
+
+
+@dataclass
+class HistoryReplay:
+    states: VersionedState
+    observations: RevisionObservations
+    changes: dict[int, Changes] = field(default_factory=dict)
+    """The changes of each revision, without bindings."""
+    writers: dict[int, RecordedOp] = field(default_factory=dict)
+    """Revision → the operation that created it and returned its number."""
+    candidates: dict[int, list[RecordedOp]] = field(default_factory=dict)
+    """Revision → the operations that may have created it, if its writer is not known. None of them returned a
+    revision.
+    """
+    may_be_expiry: set[int] = field(default_factory=set)
+    """The revisions in `candidates` that could also be the expiry of leases."""
+    expiries: list[ExpiryRevision] = field(default_factory=list)
+    violations: list[ConsistencyViolation] = field(default_factory=list)
+
+    def report(self, message: str, wrong: RecordedOp | None = None, *others: RecordedOp | None) -> None:
+        """Adds a violation. `wrong` is the offending operation, and `others` are further operations to show with it."""
+        involved = {id(op): op for op in (*others, wrong) if op is not None}
+        self.violations.append(
+            ConsistencyViolation(message, [operation_span(op, op is wrong) for op in involved.values()])
+        )

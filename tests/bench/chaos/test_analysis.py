@@ -1,0 +1,67 @@
+"""The analysis of a run, tested on handmade records."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from bench.chaos.analysis import analyze
+from bench.chaos.nemesis import NemesisEvent
+from bench.chaos.record import DONE, ClientRecord
+from bench.chaos.run import ChaosRun
+from bench.chaos.workload.base import ReadConsistency
+from bench.chaos.workload.reads import ReadOp
+from bench.chaos.workload.writes import PutOp
+from bench.checkers.history import RecordedOp
+from bench.checkers.watches import CHANGE, PROGRESS, WatchFrame, WatchSegment
+from vaultdb.runtime.clock import NS_PER_S
+
+KEY = "register/0"
+
+
+def run_of(read: RecordedOp) -> ChaosRun:
+    """Returns a run with two writes, this read, and enough operations and faults not to be void."""
+    writes = [
+        RecordedOp(number, PutOp(KEY, f"v{number}"), number * 100, number * 100 + 50, revision=number)
+        for number in (1, 2)
+    ]
+    frames = [WatchFrame(PROGRESS, 0)] + [
+        WatchFrame(CHANGE, number, number, number - 1, {KEY: f"v{number}"}, number * 100 + 60) for number in (1, 2)
+    ]
+    record = ClientRecord("http", [*writes, read], segments=[[WatchSegment(None, frames)]])
+    record.outcomes["Read", DONE] = 200
+    events = [NemesisEvent(250, "node0: kill -9 of all its processes (killed-node, 1.0 s)")]
+    return ChaosRun(1, 0, healing_ns=NS_PER_S, revision=2, records=[record], events=events)
+
+
+READ = RecordedOp(3, ReadOp(KEY), 300, 350, "v2", 2)
+
+
+def test_a_clean_run_passes_unless_it_has_too_few_operations() -> None:
+    run = run_of(READ)
+    assert analyze(run).faults == []
+    run.records[0].outcomes["Read", DONE] = 50
+    (message,) = analyze(run).faults
+    assert message == "void: only 50 operations in 1 s"
+
+
+def test_a_stale_read_is_reported_with_the_faults_around_it() -> None:
+    stale = replace(READ, output="v1", revision=1)
+    (message,) = analyze(run_of(stale)).faults
+    assert "it is at revision 1, but 2 had been seen before it began" in message
+    assert "node0: kill -9 of all its processes" in message
+    assert analyze(run_of(replace(stale, command=ReadOp(KEY, ReadConsistency("stale")), age_ns_max=None))).faults == []
+
+
+def test_a_stalled_watcher_is_reported() -> None:
+    run = run_of(READ)
+    run.revision = 3
+    assert analyze(run).faults == ["watcher 0 over http has come to revision 2, not 3"]
+
+
+def test_writes_of_the_nemesis_are_not_violations() -> None:
+    run = run_of(READ)
+    frames = run.records[0].segments[0][0].frames
+    frames.append(WatchFrame(CHANGE, 3, 3, 2, {"nemesis/0": "ballast"}, 400))
+    assert analyze(run).faults == []
+    frames.append(WatchFrame(CHANGE, 4, 4, 3, {"other": "ballast"}, 500))
+    assert "nobody asked for that" in analyze(run).faults[0]
