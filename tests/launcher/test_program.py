@@ -35,9 +35,9 @@ def test_the_list_of_commands_says_what_each_says_itself() -> None:
 
 def test_no_command_is_missing_from_the_list() -> None:
     """Planted: a module whose commands nobody can call."""
-    modules = [
-        path.stem for path in Path(endpoint_cache.__file__).parent.glob("*.py") if "\nCOMMANDS = " in path.read_text()
-    ]
+    package = Path(endpoint_cache.__file__).parent
+    files = [path for path in package.rglob("*.py") if "\nCOMMANDS = " in path.read_text()]
+    modules = [".".join(path.relative_to(package).with_suffix("").parts) for path in files]
     listed = {module for section in SECTIONS.values() for module, _ in section.values()}
     assert listed == set(modules)
 
