@@ -64,7 +64,7 @@ done
     install -D -m 755 -t "$root/DEBIAN" debian/postinst debian/prerm debian/postrm
     install -m 644 debian/conffiles "$root/DEBIAN"
 )
-(cd "$source" && cp -r README.md ARCHITECTURE.md CHANGELOG.md docs examples "$root/usr/share/doc/vaultdb")
+(cd "$source" && cp -r README.md ARCHITECTURE.md CONTRIBUTING.md CHANGELOG.md docs examples "$root/usr/share/doc/vaultdb")
 cp "$source/LICENSE" "$root/usr/share/doc/vaultdb/copyright"
 find "$root/usr/share/doc" -name __pycache__ -prune -exec rm -r {} +
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 PROJECT = Path(__file__).parents[2]
 MANUAL = sorted(str(path.relative_to(PROJECT)) for path in PROJECT.glob("docs/*/*.md"))
-PAGES = ("README.md", "ARCHITECTURE.md", *MANUAL)
+PAGES = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", *MANUAL)
 _FENCE = re.compile(r"^( *)```(\w*)$")
 _INDENTED = re.compile(r"^ {4}\S")
 _HERE = re.compile(r"<<'?(\w+)'?")
