@@ -16,6 +16,7 @@ ELSEWHERE = "vaultdb bench"
 """It takes long, and commands.json has it."""
 PAGES = (
     "docs/developing/client.md",
+    "docs/developing/shell.md",
     "docs/developing/recipes.md",
     "docs/developing/redis.md",
     "docs/developing/protocol.md",
