@@ -24,7 +24,7 @@ def completion(context: click.Context, shell: str) -> None:
     """Print a script for completion in SHELL. It completes commands, options and keys.
 
     \b
-    bash, in ~/.bashrc, and zsh, in ~/.zshrc behind compinit:
+    bash, in ~/.bashrc, and zsh, in ~/.zshrc after compinit:
       eval "$(vaultdb completion bash)"
     fish:
       vaultdb completion fish > ~/.config/fish/completions/vaultdb.fish

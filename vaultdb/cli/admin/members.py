@@ -47,7 +47,7 @@ def members(options: ClusterOptions, as_json: bool, stale: bool) -> None:
 @cluster_options
 @click.argument("name", metavar="NODE")
 def add(options: ClusterOptions, name: str) -> None:
-    """Make a node of the configuration a member. It must be running, without data."""
+    """Add a configured node to the cluster. It must be running, without data."""
     configuration, admin = options.connect()
     expansion.add_node(configuration, find_node(configuration, name).name, admin, click.echo)
 

@@ -21,7 +21,7 @@ from vaultdb.cli.options import ClusterOptions, cluster_options
 def silence(
     options: ClusterOptions, words: tuple[str, ...], everything: bool, reason: str, is_end: bool, as_json: bool
 ) -> None:
-    """Send no alerts about NODE for DURATION (30m, 2h, 1d), or show what is silenced.
+    """Silence alerts about NODE for DURATION (30m, 2h, 1d), or list the silences.
 
     The monitor has to run. When the time is over, it sends alerts for what is still wrong.
     """

@@ -33,9 +33,9 @@ _KEYS_MAX = limits.COMMAND_OPERATIONS_MAX // 2
 @AS_JSON
 @AS_HEX
 def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as_json: bool, as_hex: bool) -> None:
-    """Show the changes of KEY, the last one first, as far as they are kept.
+    """Show the retained changes of KEY, newest first.
 
-    With purge, erase all earlier values of KEY instead, such as a secret that was written by mistake. The present value
+    With purge, erase all earlier values of KEY instead, such as a secret that was written by mistake. The current value
     stays.
 
     Each line has the revision, the local time, the kind of change and the value, separated by tabs. The time is - if it
@@ -115,7 +115,7 @@ def diff(
 @click.option("--to", "moment", type=MOMENT, required=True, metavar="REVISION|TIME", help="The state to return to.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def revert(client: Client[bytes], prefix: str, moment: Moment, yes: bool) -> None:
-    """Give the keys that start with PREFIX the values of an earlier revision, in one atomic step.
+    """Atomically restore the keys that start with PREFIX to an earlier revision.
 
     The changes are shown first, as by `diff`. If one of the keys has changed since then, nothing happens, and the exit
     status is 3.

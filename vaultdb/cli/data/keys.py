@@ -41,7 +41,7 @@ def _read_level(stale: bool) -> Read:
 @AS_HEX
 @click.option("--raw", is_flag=True, help="Print only the bytes, without a newline.")
 @STALE
-@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the value that it had then.")
+@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the value at that point.")
 def get(
     client: Client[bytes], key: str, as_json: bool, as_hex: bool, raw: bool, stale: bool, moment: Moment | None
 ) -> None:
@@ -174,12 +174,12 @@ def _confirm(client: Client[bytes], prefix: str | None, yes: bool) -> None:
 @AS_JSON
 @AS_HEX
 @STALE
-@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the keys that there were then.")
+@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Show the keys at that point.")
 def scan(
     client: Client[bytes], prefix: str | None, start: str, end: str, limit: int | None, reverse: bool, keys_only: bool,
     as_json: bool, as_hex: bool, stale: bool, moment: Moment | None,
 ) -> None:  # fmt: skip
-    """Show keys and values, as of one moment.
+    """Show keys and values, all at one revision.
 
     PREFIX selects the keys that start with it; the default is all keys. In a pipe, each line has a key, a tab and the
     value; with --json, each line is an object.

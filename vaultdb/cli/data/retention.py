@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @click.group("retention", cls=DescribedGroup)
 def retention() -> None:
-    """Set, list and remove the rules about how long the past of keys is kept."""
+    """Set, list and remove the rules for how long history is kept."""
 
 
 @retention.command("set", cls=DataCommand)
@@ -61,7 +61,7 @@ def list_rules(client: Client[bytes], as_json: bool) -> None:
 @data_command
 @click.argument("prefix")
 def remove(client: Client[bytes], prefix: str) -> None:
-    """Remove the rule for PREFIX, and with it what only this rule has kept."""
+    """Remove the rule for PREFIX, and discard the history that only this rule retained."""
     client.remove_retention(prefix)
     click.echo(f"Removed the rule for {_describe_prefix(prefix)}.")
 

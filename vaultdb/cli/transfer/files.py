@@ -131,7 +131,7 @@ def import_file(
 @click.option(
     "--base64", "is_base64", is_flag=True, help="CSV: write all values in base64, for bytes that are not text."
 )
-@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Export the keys that there were then.")
+@click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Export the keys at that point.")
 @click.option("--force", is_flag=True, help="Replace an existing FILE.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def export_file(
