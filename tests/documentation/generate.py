@@ -59,19 +59,19 @@ FORWARDED = {
 """The pages in docs/ that released programs, alert rules and units refer to, each with its new path and sections."""
 
 
-def _link(source: str, name: str) -> str:
+def _link(source: str, text: str, name: str) -> str:
     (page,) = [page for page in MANUAL if page.endswith(f"/{name}")]
-    return f"[{name.removesuffix('.md')}]({os.path.relpath(page, os.path.dirname(source))})"
+    return f"[{text}]({os.path.relpath(page, os.path.dirname(source))})"
 
 
 def routes() -> str:
     """Return docs/developing/http.md with a current table of routes."""
     rows = ["| request | description | access |", "|---|---|---|"]
     for route in ROUTES:
-        link = f" ({_link(HTTP, route.page)})" if route.page else ""
         for method, operation in route.documented.items():
-            access = required_token(operation.right).removeprefix("a token with ").removeprefix("a token for ")
-            rows.append(f"| `{method} {route.path}` | {operation.summary}{link} | {access} |")
+            summary = _link(HTTP, operation.summary, operation.page) if operation.page else operation.summary
+            access = required_token(operation.right).removeprefix("a token with ").replace("a token for", "rights to")
+            rows.append(f"| `{method} {route.path}` | {summary} | {access} |")
     return re.sub(r"^\| request \|.*\| access \|\n(\|.*\n)+", "\n".join(rows) + "\n", text_of(HTTP), flags=re.MULTILINE)
 
 

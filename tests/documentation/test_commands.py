@@ -11,7 +11,7 @@ from tests.documentation.workplace import Workplace
 
 pytestmark = pytest.mark.system
 
-QUICK = ("docs/developing/writes.md",)
+QUICK = ("docs/developing/writes.md", "docs/developing/exactly-once.md")
 """The pages that `make test` runs. They must not need redis-cli, which only `make test-long` installs."""
 
 ELSEWHERE = {
@@ -47,7 +47,6 @@ ELSEWHERE = {
         "system/test_joining_secure_hosts.py",
         "test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed",
     ),
-    "# snapshot and tail": ("system/test_scan_and_watch.py", "test_snapshot_and_tail_reproduce_the_store"),
     "from vaultdb import Client\nfrom vaultdb.client import Key\n": (
         "testing/test_plugin.py",
         "test_the_tests_of_the_documentation_pass",

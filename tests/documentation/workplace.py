@@ -21,7 +21,7 @@ from tests.documentation.pages import PROJECT, Command
 from tests.processes import wait_until
 
 NODES = 5
-PROGRAMS = ("curl", "grep", "mkdir", "mv", "redis-cli", "sh", "tar")
+PROGRAMS = ("curl", "cut", "grep", "mkdir", "mv", "redis-cli", "sh", "tar")
 SUBSTITUTES = {
     "python": f'exec {sys.executable} "$@"',
     "python3": f'exec {sys.executable} "$@"',
@@ -41,6 +41,8 @@ _OFFLINE = re.compile(r" (backup --local|recover) ")
 _ENDLESS = re.compile(
     r"^(python3? launcher\.py|vaultdb)( start( --config \S+)?)?$|curl -N|node --join|examples\.locks|^python - "
 )
+_ASSIGNMENT = re.compile(r"(\w+)=\$\(.*\)")
+"""A command that stores its output in a shell variable, for the commands that follow."""
 _PORT = re.compile(r"\b1([13])00(\d)\b")
 """Of HTTP, and of Redis' protocol."""
 _LAUNCHER_PID, _PROCESS_PID = "4711", "4712"
@@ -60,6 +62,7 @@ class Workplace:
         self._runs = False
         self._under_way: list[subprocess.Popen[str]] = []
         self._drawn: dict[str, str] = {}
+        self._variables: dict[str, str] = {}
         self._make_checkout()
 
     def __enter__(self) -> Self:
@@ -100,6 +103,8 @@ class Workplace:
         line, comment = _without_comment(command.text)
         self._prepare(line)
         text = self._here(line)
+        if assignment := _ASSIGNMENT.fullmatch(line):
+            text += f' && printf %s "${assignment[1]}"'
         if _ENDLESS.search(line):
             said = self._begin(text)
             assert said, f"{command}\nends and says nothing"
@@ -115,6 +120,9 @@ class Workplace:
             )
             assert done.returncode == 0, f"{command}\nexit status {done.returncode}: {done.stdout}{done.stderr}"
             said = done.stdout
+        if assignment:
+            assert said, f"{command}\nsets an empty variable"
+            self._variables[assignment[1]] = said
         if command.answer:
             shown = command.answer.replace(f": {_TYPED}\n", ": ")
             is_right = answers.is_shown(shown, said, exactly=line.startswith("curl"))
@@ -158,6 +166,7 @@ class Workplace:
     def _environment(self) -> dict[str, str]:
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("VAULTDB_", "MAKE"))}
         mine = {"PATH": str(self.directory / "programs"), "HOME": str(self.directory), "PYTHONUNBUFFERED": "1"}
+        mine |= {"PIP_NO_INDEX": "1", **self._variables}  # a package that a page installs must be installed already
         return {**kept, **mine, "XDG_CACHE_HOME": str(self.cluster.directory / "cache"), "COLUMNS": "200"}
 
     # What a reader has done before.

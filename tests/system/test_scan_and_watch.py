@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import re
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -14,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.cluster import LocalCluster
 from bench.load.sse import SseEvent, SseWatch
+from examples.snapshot_and_tail import Mirror
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import BATCH_OPERATIONS_MAX
@@ -303,13 +303,7 @@ def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_go_on(three: Local
 
 
 def test_snapshot_and_tail_reproduce_the_store(three: LocalCluster) -> None:
-    """Promise: the manual's helper reproduces the store at every revision, without gap or overlap."""
-    source = re.search(
-        r"```python\n(# snapshot and tail.*?)```", (ROOT / "docs/developing/reads.md").read_text("utf-8"), re.DOTALL
-    )
-    assert source is not None
-    helper: dict[str, Any] = {}
-    exec(compile(source[1], "docs/developing/reads.md", "exec"), helper)
+    """Promise: examples/snapshot_and_tail.py reproduces the store at every revision, without gap or overlap."""
     rng = random.Random(3)
     for number in range(300):
         put(three, 0, {f"s/{number}": "begin"})
@@ -321,7 +315,7 @@ def test_snapshot_and_tail_reproduce_the_store(three: LocalCluster) -> None:
 
     with Writer(three, [0, 1, 2], write) as writer:
         wait_until(lambda: len(writer.acknowledged) > 20, "writes")
-        mirror = helper["Mirror"](LOOPBACK, port(three, 1), "s/")
+        mirror = Mirror(LOOPBACK, port(three, 1), "s/")
         states = mirror.follow()
         for seen, _ in enumerate(states):
             if seen == 100:

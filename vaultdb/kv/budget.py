@@ -1,7 +1,8 @@
 """Limits the work of one log entry, whose commands can cost far more than their size suggests.
 
 The limits are part of the state machine and must be deterministic. They count what commands remove and read, never what
-that costs on this replica.
+that costs on this replica. A value that is returned counts twice, and revoking a lease counts as reading its values, up
+to the limit. The first command of an entry always fits.
 """
 
 from __future__ import annotations

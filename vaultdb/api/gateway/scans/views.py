@@ -2,7 +2,7 @@
 
 A view is held by the requests that read it and, between two pages, by a cursor. It is released when nothing holds it.
 Storage itself drops views that were not used for half a minute. After that, or after storage restarts, the cursor has
-expired.
+expired. A view keeps memtables in memory and old files on disk, so views are limited in number and lifetime.
 """
 
 from __future__ import annotations

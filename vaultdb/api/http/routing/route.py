@@ -82,10 +82,6 @@ class Route(NamedTuple):
     """The operations by method. HEAD is implied by GET."""
 
     @property
-    def page(self) -> str:
-        return next((one.page for one in self.operations.values() if one.page), "")
-
-    @property
     def documented(self) -> dict[str, Endpoint]:
         return {method: operation for method, operation in self.operations.items() if operation.summary}
 
