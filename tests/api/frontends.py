@@ -17,6 +17,7 @@ from urllib.parse import unquote_to_bytes
 from tests.api.conversation import READ_BYTES, Client, Conversation, turns
 from tests.api.keys import StoreKeys
 from tests.api.siblings import Store
+from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.backup import Backup
 from vaultdb.api.gateway.counters import ApiCounters
@@ -241,4 +242,4 @@ class HttpFrontend:
             for begin in range(0, len(client.socket.sent), READ_BYTES):
                 if not client.is_closed:
                     conversation.say(client.socket.sent[begin : begin + READ_BYTES])
-            await asyncio.wait_for(client.ended.wait(), 20)
+            await asyncio.wait_for(client.ended.wait(), PATIENCE_S)

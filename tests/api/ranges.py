@@ -30,7 +30,7 @@ from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadResult
 from vaultdb.config import ApiSettings
-from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
 
@@ -244,7 +244,7 @@ def in_world(
 
     async def run() -> None:
         world = World()
-        await asyncio.wait_for(test(world), 30)
+        await asyncio.wait_for(test(world), PATIENCE_S)
         gateway = world.gateway
         assert len(gateway.watches) == 0, "a watch was left behind"
         assert gateway.scans.streams == 0, "a stream was left behind"
@@ -304,7 +304,8 @@ class Watcher:
         return [event.data["revision"] for event in self.changes]
 
     async def until(self, condition: Callable[[], object], what: str = "events") -> None:
-        for _ in range(2_000):
+        deadline_ns = deadline_after_ms(PATIENCE_S * 500)  # before the test's own timeout, for the better message
+        while ms_until(deadline_ns) > 0:
             if condition():
                 return
             await asyncio.sleep(0.002)

@@ -23,7 +23,7 @@ from tests.api.frontends import FakeLoopService, FakeService, Frontend
 from tests.api.links import Node, failure_of, scripted, turn
 from tests.api.server import ApiServer
 from tests.api.siblings import Store
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway import backup as backups
@@ -439,7 +439,7 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
         handler = handler_of(FakeLoopService(service))
         with Conversation(handler.handle) as conversation:
             conversation.say(BACKUP)
-            await asyncio.wait_for(conversation.client.ended.wait(), 20)
+            await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
             return conversation.client.got
 
     head, _, body = asyncio.run(story()).partition(b"\r\n\r\n")
@@ -513,7 +513,7 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
         with Conversation(handler.handle, client=client) as conversation:
             conversation.say(BACKUP)
             for _ in range(8):
-                assert await asyncio.wait_for(client.take(), 20)
+                assert await asyncio.wait_for(client.take(), PATIENCE_S)
         await turns()
         await handler.drain()
 

@@ -14,6 +14,7 @@ from monitor.app import MonitorApp, load_page
 from monitor.collector import Collector
 from monitor.server import PAGE_DIRECTORY
 from tests.monitor.fakes import configuration, status
+from tests.processes import PATIENCE_S
 from vaultdb.health.node_status import parse_status
 from vaultdb.health.observations import NodeObservation
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
@@ -45,7 +46,7 @@ class Reader:
 
     async def event(self) -> tuple[str, dict[str, Any]]:
         """The next event of a stream: its id and data."""
-        message = await asyncio.wait_for(self.messages.get(), 5)
+        message = await asyncio.wait_for(self.messages.get(), PATIENCE_S)
         head, _, data = message["body"].decode().partition("\n")
         return head.removeprefix("id: "), json.loads(data.removeprefix("data: "))
 
@@ -185,6 +186,6 @@ def test_streams_are_bounded_and_released() -> None:
         running[0] = asyncio.create_task(late.run())
         assert (await late.messages.get())["status"] == 200
         stage.app.close()
-        await asyncio.wait_for(asyncio.gather(*running), 5)
+        await asyncio.wait_for(asyncio.gather(*running), PATIENCE_S)
 
     staged(story)

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import cast
 
 from tests.api.auth.test_access import ROOT, Stage
+from tests.processes import PATIENCE_S
 from tests.resp.node import Connection, FakeNode, connections_of
 from tests.resp.wire import encoded, replies_of
 from vaultdb import limits
@@ -29,7 +30,7 @@ def connected(story: Callable[[Connection], Awaitable[None]]) -> None:
 async def ask(connection: Connection, data: bytes, answer: bytes) -> None:
     connection.client.got = b""
     connection.protocol.data_received(data)
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE_S):
         while answer not in connection.client.got:
             await asyncio.sleep(0)
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.api.links import ME, SETTINGS, Node, ScriptedLink, failure_of, scripted, turn
+from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.gateway import writes as writing
 from vaultdb.api.gateway.counters import ApiCounters
@@ -584,7 +585,7 @@ async def test_close_ends_everything(node: Node) -> None:
             await request()
     assert await node.gateway.process_statuses() == (None, None)
     with pytest.raises(Unavailable, match="stopping"):
-        await asyncio.wait_for(node.gateway.ready(), 10)
+        await asyncio.wait_for(node.gateway.ready(), PATIENCE_S)
 
 
 @scripted

@@ -13,6 +13,7 @@ import pytest
 from tests.api.conversation import Conversation, turns
 from tests.api.frontends import FakeLoopService, FakeService
 from tests.api.siblings import Store
+from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server.handler import INFO_REQUESTS_MAX, HttpHandler
@@ -50,7 +51,7 @@ async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
     """The status of the answer."""
     with Conversation(handler.handle) as conversation:
         conversation.say(f"{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
-        await asyncio.wait_for(conversation.client.ended.wait(), 20)
+        await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
         (status,) = conversation.client.statuses
         return status
 
@@ -90,7 +91,7 @@ def test_a_refused_write_does_not_stay_in_memory() -> None:
             noting.append(handler.handle)
             service.refusal = Busy("too much")
             conversation.say(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")
-            await asyncio.wait_for(conversation.client.ended.wait(), 20)
+            await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
             assert conversation.client.statuses == [429]
 
     noting: list[Callable[[HttpRequest], HttpAnswer | None]] = []

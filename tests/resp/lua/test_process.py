@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
@@ -28,7 +29,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
         assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
         scripts.close()
 
-    asyncio.run(asyncio.wait_for(run(), 60))
+    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
 
 
 def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
@@ -52,4 +53,4 @@ def test_a_script_that_ends_its_process_is_not_tried_again() -> None:
         assert "the script was stopped" in stuck.reason
         scripts.close()
 
-    asyncio.run(asyncio.wait_for(run(), 60))
+    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
