@@ -22,6 +22,7 @@ from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, comm
 from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.cli import Setting, cli
 from vaultdb.config import Config, NodeAddress
+from vaultdb.runtime import checkpoint
 from vaultdb.runtime.checkpoint import Manifest
 
 PROGRAM = re.compile(r"^(?:sudo )?(?:python3? launcher\.py|launcher\.py|vaultdb|…) (?=[a-z])")
@@ -203,8 +204,11 @@ def test_every_setting_is_there() -> None:
 
 
 def test_the_manifest_of_a_backup_has_these_fields() -> None:
-    (shown,) = [block.text for block in blocks("docs/operating/backup.md") if block.language == "json"]
-    assert json.loads(shown).keys() == {"format", *(field.name for field in dataclasses.fields(Manifest))}
+    (shown,) = re.findall(r"^ +(\{.*\})$", checkpoint.__doc__ or "", re.MULTILINE | re.DOTALL)
+    assert json.loads(shown.replace(", ...", "")).keys() == {
+        "format",
+        *(field.name for field in dataclasses.fields(Manifest)),
+    }
 
 
 @pytest.mark.parametrize("page", PAGES)

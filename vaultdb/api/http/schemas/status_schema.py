@@ -24,6 +24,11 @@ _FIGURES = described("Counters and gauges by name. The names may change between 
 _UNTIL_JOINED = "The optional fields are missing until the node has founded or joined a cluster."
 _TIMES = described("Latencies by stage.", mapping(ref("Histogram")))
 
+
+def _figures(contents: str) -> Schema:
+    return described(f"{contents} The names may change between releases.", _FIGURES)
+
+
 SCHEMAS: dict[str, Schema] = {
     "Status": record({
         **each("node cluster version", TEXT),
@@ -59,7 +64,8 @@ SCHEMAS: dict[str, Schema] = {
         "leader": described("Negative if no leader is known.", INTEGER),
         **each("term commit_index applied_index last_index stable_index", COUNT),
         **each("flushed_index? last_term? log_base_index? log_segments? log_bytes? uncommitted_bytes?", COUNT),
-        **each("admitted has_lease? disk_full? lost_data?", BOOLEAN),
+        **each("admitted has_lease? disk_full?", BOOLEAN),
+        "lost_data?": described("Whether the others ignore the node because its data was wiped or is old.", BOOLEAN),
         **each("notice awaited_cluster_id? snapshot_failure?", _TEXT_OR_NULL),
         **each("transferring? disk_free_bytes? log_time_ms?", _COUNT_OR_NULL),
         "sync?": record({"typical_ms": NUMBER, "since_ms": _COUNT_OR_NULL}),
@@ -68,8 +74,9 @@ SCHEMAS: dict[str, Schema] = {
         "peers": array(record({
             "id": COUNT,
             "connected": BOOLEAN,
-            **each("disconnected_ms? bad_ms? match_index?", _COUNT_OR_NULL),
-            **each("round_trip_ms? lost_percent?", _NUMBER_OR_NULL),
+            **each("disconnected_ms? bad_ms?", described("How long the link has been down or bad.", _COUNT_OR_NULL)),
+            "match_index?": _COUNT_OR_NULL,
+            **each("round_trip_ms? lost_percent?", described("Measured by the kernel.", _NUMBER_OR_NULL)),
             "state?": _TEXT_OR_NULL,
         })),
         "membership?": ref("Members"),
@@ -80,11 +87,21 @@ SCHEMAS: dict[str, Schema] = {
         "times?": _TIMES,
     })),
     "StorageStatus": record({
-        **each("incarnation applied_index flushed_index revision clock_ms keys_estimate next_due_ms", COUNT),
+        **each("incarnation applied_index flushed_index revision clock_ms keys_estimate", COUNT),
+        "next_due_ms": described("The log time at which the next key, lease or session expires.", COUNT),
         "disk_free_bytes": _COUNT_OR_NULL,
-        **each("keys_exact takes_writes compaction_paused", BOOLEAN),
-        **each("cache rocksdb checkpoints scrub retention scans history counters", _FIGURES),
-        "state_hashes": array(record({"applied_index": COUNT, "digest": TEXT})),
+        "keys_exact": BOOLEAN,
+        "takes_writes": described("False while RocksDB would block or fail a write. Entries wait in the log.", BOOLEAN),
+        "compaction_paused": described("Whether the disk has no room for a compaction.", BOOLEAN),
+        **each("cache checkpoints scrub counters", _FIGURES),
+        "rocksdb": _figures("Sizes, files by level, pending compactions, write stalls and write amplification."),
+        "retention": _figures("The changes that retention rules keep, have removed, or are still copying."),
+        "scans": _figures("The open views of scans, and the memory that they pin."),
+        "history": _figures("The size of the history, and the oldest revision at which a watch can resume."),
+        "state_hashes": described(
+            "Hashes of the data at the first log index of an hour, which is the same on all nodes.",
+            array(record({"applied_index": COUNT, "digest": TEXT})),
+        ),
         "times": _TIMES,
     }),
     "ApiStatus": record({
@@ -95,11 +112,20 @@ SCHEMAS: dict[str, Schema] = {
         "redis": record({"port": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL, **each("connections commands_total", COUNT)}),
         "times": _TIMES,
         "machine": record({
-            "disk_full_in_s": _NUMBER_OR_NULL,
-            "writes": record({"p99_ms": _NUMBER_OR_NULL, "since_ms": _COUNT_OR_NULL}),
-            "certificate": nullable(record({"ends_ms": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL})),
+            "disk_full_in_s": described("The time until the disk is full, or null if it is stable.", _NUMBER_OR_NULL),
+            "writes": described(
+                "The p99 write latency of the last minute, and the time since which it has been too high.",
+                record({"p99_ms": _NUMBER_OR_NULL, "since_ms": _COUNT_OR_NULL}),
+            ),
+            "certificate": described(
+                "When the certificate expires, or why clients reject it.",
+                nullable(record({"ends_ms": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL})),
+            ),
             "tokens": described("The tokens that expire soon.", array(record({"name": TEXT, "ends_ms": COUNT}))),
-            "backup": nullable(record({"dir": TEXT, **each("age_max_ms created_ms", COUNT), "fault": _TEXT_OR_NULL})),
+            "backup": described(
+                "The newest verified backup, or why the directory is unreadable. Null without `backup.target_dir`.",
+                nullable(record({"dir": TEXT, **each("age_max_ms created_ms", COUNT), "fault": _TEXT_OR_NULL})),
+            ),
         }),
     }),
     "ProcessStatus": record({
