@@ -46,7 +46,7 @@ def anchors(page: str) -> set[str]:
     headings = re.findall(
         r"^#+ (.*)$", re.sub(r"^ *```.*?^ *```$", "", text_of(page), flags=re.MULTILINE | re.DOTALL), re.MULTILINE
     )
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {re.sub(r"\]\([^)]*\)|[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md", *(f"docs/{name}" for name in generate.FORWARDED)])
