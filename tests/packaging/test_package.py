@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from bench.harness.network import Network
+from tests.documentation.pages import blocks
 from tests.packaging import machines
 from tests.packaging.machines import Machine
 from tests.processes import wait_until
@@ -250,15 +251,16 @@ def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> 
 
 
 def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path: Path) -> None:
-    """The commands of docs/getting-started/production.md, word for word. `ssh` and `scp` enter the machines'
-    namespaces, and `make` brings the package that was built before.
+    """The commands of docs/getting-started/production.md, and then those of the pages about the monitor and
+    security, word for word. `ssh` and `scp` enter the machines' namespaces, and `make` brings the package that was
+    built before.
     """
     text = (PROJECT / "docs/getting-started/production.md").read_text(encoding="utf-8")
     (lines,) = re.findall(r"^```sh\n(hosts=.*?)^```", text, re.MULTILINE | re.DOTALL)
-    network = Network(4)
+    network = Network(5)
     hosts: list[Machine] = []
     try:
-        for host in range(3):
+        for host in range(4):
             hosts.append(Machine(tmp_path / f"host{host}", f"vault{host}", network, host))
         checkout = tmp_path / "checkout"
         checkout.mkdir()
@@ -268,16 +270,33 @@ def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path:
         write_programs(programs, package, {network.address(host): machine for host, machine in enumerate(hosts)})
         environment = {name: value for name, value in os.environ.items() if not name.startswith("VAULTDB_")}
         environment |= {"HOME": str(tmp_path), "PATH": f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"}
-        with network.inside(3):
-            done = subprocess.run(
-                ["sh", "-ec", lines], cwd=checkout, env=environment, capture_output=True, text=True, timeout=1200
-            )
-        assert done.returncode == 0, done.stdout + done.stderr
-        assert "and a quorum serve" in done.stdout
-        assert '{"revision": ' in done.stdout, "the write with the new token"
-        for node, machine in enumerate(hosts):
+
+        def run(script: str) -> str:
+            with network.inside(4):
+                done = subprocess.run(
+                    ["sh", "-ec", script], cwd=checkout, env=environment, capture_output=True, text=True, timeout=1200
+                )
+            assert done.returncode == 0, script + done.stdout + done.stderr
+            return done.stdout
+
+        output = run(lines)
+        assert "and a quorum serve" in output
+        assert '{"revision": ' in output, "the write with the new token"
+        for node, machine in enumerate(hosts[:3]):
             own = {f"node{node}.{kind}" for kind in ("crt", "key", "peer-key")}
             assert set(os.listdir(machine.path("/etc/vaultdb/keys"))) == {"ca.crt", "peers", *own}
+
+        run("scp dist/vaultdb_*.deb root@10.0.0.4:/tmp; ssh root@10.0.0.4 'apt install -y /tmp/vaultdb_*.deb'")
+        pages = ("docs/operating/monitor.md", "docs/operating/security.md")
+        assert "100.50" in "".join(run(block.text) for page in pages for block in blocks(page))
+        wait_until(lambda: "node3" in run("vaultdb members --config production.toml"), "node3 has joined", LONG_S)
+        run("vaultdb status --wait 120 --config production.toml; vaultdb promote node3 --config production.toml")
+        hosts[0].run("vaultdb", "status", "--config", CONFIGURATION)  # with the monitor's token
+        curl = ("curl", "--fail", "--cacert", "/etc/vaultdb/keys/ca.crt", "-b", "cookies", "-c", "cookies")
+        api = "https://localhost:11100/api"
+        login = json.dumps({"token": (checkout / "scraper.token").read_text().strip()})
+        hosts[0].run(*curl, "--json", login, f"{api}/login")
+        wait_until(lambda: "node3" in hosts[0].run(*curl, f"{api}/state"), "the monitor shows the new node", LONG_S)
     finally:
         for machine in hosts:
             machine.close()

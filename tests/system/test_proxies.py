@@ -21,7 +21,7 @@ from vaultdb.net.tls import Trust
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-PAGE = Path(__file__).parents[2] / "docs/operating/operations.md"
+PAGE = Path(__file__).parents[2] / "docs/operating/proxies.md"
 NGINX = """
 daemon off; master_process off; pid pid; error_log stderr;
 events {{}}

@@ -377,7 +377,7 @@ def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> Non
     """Promise: docs/operating/security.md tells how tokens are made, shown and revoked."""
     (block,) = [block for block in blocks("docs/operating/security.md") if "token create desk7" in block.text]
     told = []
-    for line in block.text.splitlines():
+    for line in block.text.replace(" --config production.toml", "").splitlines():
         arguments = shlex.split(line.replace("scraper.token", str(tmp_path / "scraper.token")))
         told.append(node.cluster.launch(*arguments[1:]).stdout)
     desk = tokens.headers(told[0].strip())
@@ -389,7 +389,8 @@ def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> Non
 
 def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
     (block,) = [block for block in blocks("docs/operating/security.md") if "role set trader" in block.text]
-    told = [node.cluster.launch(*shlex.split(line)[1:]).stdout for line in block.text.splitlines()]
+    lines = block.text.replace(" --config production.toml", "").splitlines()
+    told = [node.cluster.launch(*shlex.split(line)[1:]).stdout for line in lines]
     ann = tokens.headers(told[1].strip())
     may = node.cluster.request(0, "GET", "/auth/self", None, ann).json
     assert (may["role"], may["read"], may["write"]) == ("trader", ["prices/", "limits/"], ["orders/"])
