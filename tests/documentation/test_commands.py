@@ -39,13 +39,14 @@ ELSEWHERE = {
     "vaultdb token create desk7": ("system/test_tokens.py", "test_the_commands_of_the_documentation"),
     "vaultdb role set trader": ("system/test_tokens.py", "test_the_commands_for_roles_of_the_documentation"),
     "$ vaultdb history locks/eod": ("system/test_tokens.py", "test_the_history_of_the_documentation_names_who_wrote"),
-    "vaultdb config keys node5 --host ": (
-        "system/test_joining_secure_hosts.py",
-        "test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed",
-    ),
-    "VAULTDB_TOKEN=vault_": (
-        "system/test_joining_secure_hosts.py",
-        "test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed",
+    **dict.fromkeys(
+        (
+            "vaultdb token create monitor ",
+            "VAULTDB_TOKEN_FILE=desk.token ",
+            "vaultdb config keys node",
+            "vaultdb config keys --new-authority ",
+        ),
+        ("packaging/test_package.py", "test_three_secure_hosts_as_the_documentation_has_it"),
     ),
     "from vaultdb import Client\nfrom vaultdb.client import Key\n": (
         "testing/test_plugin.py",
