@@ -4,7 +4,8 @@
     perf/         benchmarks of throughput, latency and memory
     faults/       campaigns that each inject one kind of fault and check a guarantee
     chaos/        the campaign that injects all kinds of faults at once
-    scorecard/    runs the campaigns, and compares their results with the targets in docs/reliability.md
+    scorecard/    runs the campaigns, and compares their results with the reliability targets
+    publish.py    writes results to the pages in docs/measurements
     checkers/     verify recorded histories: linearizability, watches, leases and locks
     load/         load generators and clients
     harness/      clusters of real nodes, and the means to inject faults; the system tests use it too

@@ -62,6 +62,9 @@ GROUPS = {
     "Fault campaigns": {
         "leader-kills": Benchmark("faults.leader_kills", "kills the leader, and measures the gap in writes"),
         "leader-faults": Benchmark("faults.leader_faults", "pauses, cuts off or stalls the leader (root)"),
+        "failover": Benchmark(
+            "faults.failover", "both of these, in one table with etcd (root)", (*_FAULT_TOOLS, *_OTHER_STORES)
+        ),
         "process-kills": Benchmark("faults.process_kills", "kills single processes, which supervisors restart"),
         "prevote": Benchmark("faults.prevote", "reconnects a follower after a partition, with and without PreVote"),
         "membership": Benchmark("faults.membership", "adds and removes members, and transfers the leadership"),
@@ -82,6 +85,7 @@ GROUPS = {
         "scorecard": Benchmark(
             "scorecard.main", "runs the campaigns against the reliability targets", (*_FAULT_TOOLS, *_OTHER_STORES)
         ),
+        "publish": Benchmark("publish", "measures the tables of a page in docs/measurements again"),
         "checkers": Benchmark("checkers.main", "checks recorded histories for linearizability"),
     },
 }

@@ -12,7 +12,7 @@ whose files are those of a snapshot: it must be refused, or hold the same state.
 value was served, no acknowledged write was lost, no node ended up in any third state, and every refusal named the
 damaged file, or the database that it belongs to, or said that the state is too old.
 
-Planted bugs that this test caught (docs/durability.md): a damaged record that ends the log instead of the process; log
+Planted bugs that this test caught: a damaged record that ends the log instead of the process; log
 checksums that are not compared.
 """
 

@@ -9,7 +9,7 @@ acknowledged faster than a sync takes. A leader whose disk stalls must hand over
 fault the cluster must serve without manual help, every acknowledged write must be there, and all nodes must have the
 same state. The exit status is 0 only then.
 
-Planted bugs that this test caught (docs/durability.md): a failed sync that is retried; a write that is acknowledged
+Planted bugs that this test caught: a failed sync that is retried; a write that is acknowledged
 before its sync; a leader that ignores how long its disk takes. The test needs strace and permission to trace its own
 processes; otherwise it prints the reason and exits with status 77.
 """

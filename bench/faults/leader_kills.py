@@ -40,6 +40,12 @@ class KillCampaign(NamedTuple):
     reader: Reader | None
     lost: list[str]
 
+    @property
+    def has_passed(self) -> bool:
+        """Whether no write was lost, no request was given up, and no read was stale."""
+        reader = self.reader
+        return not self.lost and not self.writer.given_up and not (reader and (reader.given_up or reader.stale))
+
 
 def kill_leaders(cluster: LocalCluster, kills: int, writer: Writer, reader: Reader | None) -> list[LeaderKill]:
     """Kill leaders while the loads run. Returns with all nodes up."""
@@ -87,7 +93,8 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=100.0, help="writes begun per second")
     parser.add_argument("--reads", type=float, default=0.0, help="linearizable reads begun per second")
     arguments = parser.parse_args()
-    results, writer, reader, lost = campaign(arguments.kills, arguments.rate, arguments.reads)
+    found = campaign(arguments.kills, arguments.rate, arguments.reads)
+    results, writer, reader, lost = found
     for what in ("node", "consensus", "all"):
         chosen = [kill for kill in results if what in ("all", kill.what)]
         if chosen:
@@ -102,5 +109,4 @@ def main() -> int:
     )
     if reader:
         print(f"reads    : {len(reader.times):,} answered, {reader.given_up} given up, {reader.stale} STALE")
-    is_good = not lost and not writer.given_up and not (reader and (reader.given_up or reader.stale))
-    return 0 if is_good else 1
+    return 0 if found.has_passed else 1

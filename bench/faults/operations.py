@@ -22,7 +22,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from bench.harness import network
+from bench.harness import network, tables
 from bench.harness.cluster import DEFAULT_PORTS, ROOT, wait_until
 from bench.harness.deployment import Deployment
 from bench.harness.disks import LoopDisk
@@ -65,16 +65,11 @@ class StepResult(NamedTuple):
     lost: int
 
     def __str__(self) -> str:
-        return (
-            f"| {self.step:39} | {self.took_s:5.0f} s | {self.failed:6} | {self.gap_ms:8.0f} ms"
-            f" | {self.slowest_ms:8.0f} ms | {self.lost:5} |"
-        )
+        gap, slowest = f"{self.gap_ms:,.0f}", f"{self.slowest_ms:,.0f}"
+        return tables.row((self.step, f"{self.took_s:.0f}", gap, slowest, self.failed, self.lost))
 
 
-TABLE_HEADER = (
-    f"| {'step':39} | {'took':>7} | failed | longest gap | slowest req | lost  |\n"
-    f"|{'-' * 41}|{'-' * 8}:|{'-' * 7}:|{'-' * 12}:|{'-' * 12}:|{'-' * 6}:|"
-)
+COLUMNS = ("step", "duration, s", "gap, ms", "slowest request, ms", "failed requests", "lost writes")
 
 
 class OperatorRun:
@@ -124,9 +119,9 @@ class OperatorRun:
 
     def upgrade(self) -> None:
         """Upgrade from the released program to this one, downgrade again, and upgrade once more."""
-        released, n = self.cluster.program_of(0), len(self.members)
-        for what, program in (("to this program", ROOT), (f"back to {RELEASED}", released), ("up again", ROOT)):
-            with self.step(f"upgrading {n} hosts: {what}"):
+        released = self.cluster.program_of(0)
+        for what, program in (("Rolling upgrade", ROOT), ("Rolling downgrade", released), ("Second upgrade", ROOT)):
+            with self.step(what):
                 leader = self.cluster.leader(among=self.members)
                 for node in [*(node for node in self.members if node != leader), leader]:
                     self.cluster.terminate(node)
@@ -135,11 +130,11 @@ class OperatorRun:
                     self.cluster.wait_until_healthy(node)
 
     def undisturbed(self) -> None:
-        with self.step("nothing"):
+        with self.step("No change"):
             sleep_ms(OUTAGE_MS)
 
     def rolling_restart(self) -> None:
-        with self.step(f"rolling restart of {len(self.members)} hosts"):
+        with self.step("Rolling restart"):
             for node in self.members:
                 self.cluster.restart_service(node)
                 self.cluster.wait_until_healthy(node)
@@ -148,7 +143,7 @@ class OperatorRun:
         """Cut the power of the leader's host. Its connections go silent without being closed."""
         cluster = self.cluster
         cluster.cli(0, "transfer", "node4")
-        with self.step("the leader's host loses its power"):
+        with self.step("The leader's host loses power"):
             cluster.cut_power(4)
             sleep_ms(OUTAGE_MS)
             cluster.cli(0, "status")
@@ -156,14 +151,14 @@ class OperatorRun:
     def replacement(self) -> None:
         """Replace the dead machine by a new one with an empty disk and the same name."""
         cluster = self.cluster
-        with self.step("its replacement, with another address"):
+        with self.step("Replacing that host"):
             cluster.move(4, SPARE)
             cluster.rebuild(4)
             cluster.wait_until_healthy(0)
 
     def grow(self) -> None:
         cluster, new = self.cluster, range(FOUNDERS, GROWN)
-        with self.step(f"growing to {GROWN}"):
+        with self.step(f"Growing to {GROWN} nodes"):
             cluster.write_configs(GROWN)
             for node in new:
                 cluster.run(node)
@@ -173,7 +168,7 @@ class OperatorRun:
 
     def shrink(self) -> None:
         cluster = self.cluster
-        with self.step(f"shrinking to {KEPT}"):
+        with self.step(f"Shrinking to {KEPT} nodes"):
             leaving = self.members[KEPT:]
             self.use_members(self.members[:KEPT])
             for node in leaving:
@@ -185,7 +180,7 @@ class OperatorRun:
         """Make a backup and restore it on a separate machine, as a cluster of one node."""
         cluster, copy = self.cluster, self.cluster.directory / "backup"
         trial, data = ("--config", str(ROOT / "config" / "single.toml")), ("--data", str(cluster.directory / "trial"))
-        with self.step("backup, verified and restored elsewhere"):
+        with self.step("Backup and test restore"):
             acknowledged = dict(self.writer.acknowledged)
             cluster.cli(0, "backup", str(copy))
             cluster.vaultdb(5, "backup", "verify", str(copy))
@@ -209,7 +204,7 @@ class OperatorRun:
     def invalid_config(self) -> None:
         """Put a mistake into the new configuration file. The first host to get it stays down until it is corrected."""
         cluster, file = self.cluster, self.cluster.config_of(1)
-        with self.step("a wrong configuration file on one host"):
+        with self.step("One invalid configuration file"):
             right = file.read_text(encoding="utf-8")
             file.write_text(right.replace("heartbeat_ms = 100", 'heartbeat_ms = "often"'), encoding="utf-8")
             cluster.restart_service(1)
@@ -223,7 +218,7 @@ class OperatorRun:
     def full_disk(self) -> None:
         cluster = self.cluster
         filling = cluster.disk_of(SMALL_DISK) / "filler"
-        with self.step("a full disk"):
+        with self.step("One full disk"):
             with filling.open("wb") as file:
                 free = os.statvfs(cluster.disk_of(SMALL_DISK))
                 os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - 48 * MIB)
@@ -245,7 +240,7 @@ class OperatorRun:
         cluster, (survivor, *others) = self.cluster, self.members
         machines = cluster.free_machines(self.members)
         failed = self.failed
-        with self.step(f"{len(others)} of {len(self.members)} hosts are lost for good"):
+        with self.step(f"Losing {len(others)} of {len(self.members)} hosts, and `recover`"):
             for node in others:
                 cluster.cut_power(node)
                 if node != others[-1]:
@@ -300,7 +295,7 @@ def run(steps: Sequence[Callable[[OperatorRun], None]], rate: float) -> Operator
         owned.enter_context(cluster)
         cluster.wait_until_healthy(0)
         operator = OperatorRun(cluster, rate)
-        print(TABLE_HEADER)
+        print(tables.table(COLUMNS))
         with contextlib.ExitStack() as load:
             with cluster.on_client_host():  # the load's thread inherits this network namespace
                 load.enter_context(running(*operator.loads))

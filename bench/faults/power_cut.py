@@ -17,7 +17,7 @@ or else it is useless: exit status 0 means that it did. The control cuts only un
 lose the same writes, so none notices. After an election or a restart they often lose different amounts, notice it
 themselves and refuse to serve, so that the harness never gets to read the keys.
 
-Planted bugs that this test caught (docs/durability.md): a log that is not synced; a log that is truncated beyond what
+Planted bugs that this test caught: a log that is not synced; a log that is truncated beyond what
 RocksDB has flushed. It needs root, loop devices, e2fsprogs and, for the control, strace; otherwise it prints the reason
 and exits with status 77. Everything that it starts or mounts ends with it.
 """

@@ -11,7 +11,7 @@ Then the supervision itself is tested. In one case a node's files name pids that
 command may touch. In the other a process is killed whenever it comes up, and the supervisor must give up and report
 why. The exit status is 0 only if all of this went well.
 
-Planted bug that this test caught (docs/durability.md): storage that comes up one entry ahead of its data.
+Planted bug that this test caught: storage that comes up one entry ahead of its data.
 """
 
 from __future__ import annotations

@@ -16,5 +16,5 @@ encrypted.py has two variants for tests of key management, and etcd.py runs etcd
     wall_clock.py               shifts the wall clock of chosen processes
     isolation.py                namespaces that clean up after a campaign
     ports.py, connections.py    free ports; connections to hosts that may be down
-    results.py                  the common options and output of campaigns
+    results.py, tables.py       the common options and output of campaigns; Markdown tables
 """

@@ -17,9 +17,11 @@ from collections.abc import Iterator
 
 import psutil
 
+from bench.harness import tables
 from bench.harness.cluster import LocalCluster
 from vaultdb.runtime.clock import sleep_ms
 
+COLUMNS = ("process", "count", "CPU, % of a core", "memory, MB")
 _SETTLE_MS = 5_000
 _NODES_PERCENT_MAX = 10.0
 _MONITOR_PERCENT_MAX = 3.0
@@ -67,8 +69,8 @@ def main() -> int:
         sleep_ms(1000 * seconds)
         used = {name: 100 * (processor_seconds(parts[name]) - before[name]) / seconds for name in parts}
         memory = {name: sum(process.memory_full_info().pss for process in parts[name]) for name in parts}
-    for name in parts:
-        print(f"{name:20} {len(parts[name]):2} processes  {used[name]:5.2f} % of a core  {memory[name] / 1e6:6.1f} MB")
     total, total_bytes = sum(used[name] for name in pids), sum(memory[name] for name in pids)
-    print(f"{'nodes together':20} {len(nodes):2} processes  {total:5.2f} % of a core  {total_bytes / 1e6:6.1f} MB")
+    rows = [(name, len(parts[name]), f"{used[name]:.1f}", f"{memory[name] / 1e6:.0f}") for name in parts]
+    rows.insert(len(pids), ("all five nodes", len(nodes), f"{total:.1f}", f"{total_bytes / 1e6:.0f}"))
+    print(tables.table(COLUMNS, rows))
     return 0 if total < _NODES_PERCENT_MAX and used[_MONITOR] < _MONITOR_PERCENT_MAX else 1

@@ -25,6 +25,7 @@ from pathlib import Path
 
 import psutil
 
+from bench.harness import tables
 from vaultdb import config, limits
 from vaultdb.config import StorageSettings
 from vaultdb.kv import commands
@@ -36,6 +37,8 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 
+COLUMNS = ("keys stored", "puts/s", "write amplification", "disk, MB", "memory, MB")
+"""The summary table, which has a row for each power of ten and for the last step."""
 STEP_KEYS = 100_000
 LARGE_STEP_KEYS = 1_000_000
 READ_KEYS = 100_000
@@ -82,6 +85,7 @@ def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: in
     noise = os.urandom(value_bytes + limits.MIB)  # random, so that RocksDB cannot compress a block
     print(f"{'keys':>12}{'put/s':>10}{'us':>7}{'us, all':>9}{'amplif.':>9}{'disk MB':>9}{'RSS MB':>8}  files per level")
     first_rate = worst_rate = rate = 0.0
+    summary = []
     for first, end in steps(keys_count):
         started, cpu, cpu_all = time.perf_counter(), time.thread_time(), time.process_time()
         for number in range(first, end, batch_size):
@@ -99,7 +103,10 @@ def load(path: Path, settings: StorageSettings, keys_count: int, value_bytes: in
         cpu_us = (time.thread_time() - cpu) * 1e6 / (end - first)
         cpu_all_us = (time.process_time() - cpu_all) * 1e6 / (end - first)
         print(f"{end:12,}{rate:10,.0f}{cpu_us:7.2f}{cpu_all_us:9.2f}{figures(engine)}", flush=True)
+        if end == keys_count or str(end).rstrip("0") == "1":
+            summary.append((f"{end:,}", f"{rate:,.0f}", *footprint(engine)))
     flusher.close()
+    print(tables.table(COLUMNS, summary))
     print(f"the last rate is {rate / first_rate:.2f} of the first, the worst {worst_rate / first_rate:.2f}")
     for keys_per_read in (1, 100):
         measure_reads(engine, keys_count, keys_per_read)
@@ -118,12 +125,18 @@ def measure_reads(engine: Engine, keys_count: int, keys_per_read: int) -> None:
     print(f"get, {keys_per_read} a read, from RocksDB: {cpu_us:.2f} us of processor time a key")
 
 
+def footprint(engine: Engine) -> tuple[str, str, str]:
+    """Format the write amplification, the size on disk in MB, and the resident memory in MB."""
+    found, resident = engine.statistics(), psutil.Process().memory_info().rss
+    return f"{found['write_amplification']:.2f}", f"{found['sst_bytes'] / 1e6:,.0f}", f"{resident / 1e6:.0f}"
+
+
 def figures(engine: Engine) -> str:
     found = engine.statistics()
     levels = "/".join(str(found[f"level{level}_files"]) for level in range(7))
-    resident = psutil.Process().memory_info().rss / 1e6
+    amplification, disk, resident = footprint(engine)
     stalled = f", stalled {found['write_stall_us'] / 1e6:.1f} s" if found["write_stall_us"] else ""
-    return f"{found['write_amplification']:9.2f}{found['sst_bytes'] / 1e6:9,.0f}{resident:8.0f}  {levels}{stalled}"
+    return f"{amplification:>9}{disk:>9}{resident:>8}  {levels}{stalled}"
 
 
 def measure_start(title: str, path: Path, settings: StorageSettings) -> None:

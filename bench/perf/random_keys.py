@@ -20,17 +20,20 @@ from pathlib import Path
 
 import psutil
 
+from bench.harness import tables
 from bench.harness.cluster import ROOT, LocalCluster
 from bench.load.dialects import RespDialect, redis_command
 from bench.load.player import play_once
 from bench.perf.request_cost import CpuUsage
 
+COLUMNS = ("command", "keys", "requests/s", "api, µs", "consensus, µs", "storage, µs", "memory, MB")
 VALUE = "x" * 100
 WRITTEN_AT_ONCE = 100
 WRITES_EVERY_S = 0.5
 _CONNECTIONS = 16
 """The number of connections to each node."""
 _PIPELINED = 16
+_PROCESSES = ("api", "consensus", "storage")
 _KEYS_AT_ONCE = 500
 
 
@@ -49,7 +52,7 @@ class RandomKeysBenchmark:
         self._cluster, self._keys = cluster, keys
         self._ports = [cluster.ports(node)["native"] for node in range(cluster.nodes)]
         pids = [cluster.pids(node) for node in range(cluster.nodes)]
-        self._pids = {name: [of[name] for of in pids] for name in ("api", "consensus", "storage")}
+        self._pids = {name: [of[name] for of in pids] for name in _PROCESSES}
 
     def load(self) -> None:
         """Write all keys, and read each once at every node to fill its caches."""
@@ -111,13 +114,11 @@ def main() -> int:
     with LocalCluster(options.nodes, settings=settings, program=options.program.resolve()) as cluster:
         measurement = RandomKeysBenchmark(cluster, options.keys)
         measurement.load()
+        print(tables.table(COLUMNS), flush=True)
         for command, requests in (("get", options.requests), ("set", options.requests // 10)):
             found = [measurement.run(command, requests) for _ in range(options.rounds)]
             rate = statistics.median([rate for rate, _ in found])
-            spent = {
-                name: statistics.median([spent[name] for _, spent in found]) for name in ("api", "consensus", "storage")
-            }
-            costs = ", ".join(f"{name} {us:.1f} us" for name, us in spent.items())
-            print(f"{command}: {rate:,.0f}/s of {options.keys:,} keys; processor time of one: {costs}", flush=True)
-            print(f"memory of all nodes (sum of PSS): {measurement.memory_bytes() / 1e6:,.0f} MB", flush=True)
+            costs = [f"{statistics.median(spent[name] for _, spent in found):.1f}" for name in _PROCESSES]
+            title, memory = "stale `GET`" if command == "get" else "`SET`", f"{measurement.memory_bytes() / 1e6:,.0f}"
+            print(tables.row((title, f"{options.keys:,}", f"{rate:,.0f}", *costs, memory)), flush=True)
     return 0

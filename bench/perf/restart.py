@@ -20,6 +20,7 @@ from collections.abc import Callable
 
 import psutil
 
+from bench.harness import tables
 from bench.harness.cluster import LocalCluster
 from vaultdb import config
 from vaultdb.cluster.launcher import control
@@ -27,6 +28,8 @@ from vaultdb.config import Config
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
+COLUMNS = ("start after", "median, ms", "worst, ms")
+"""The summary table, which has the time until the first linearizable read."""
 _NODE = 2
 _IN_ONE_WRITE = 5_000
 _VALUE = "x" * 100
@@ -79,6 +82,7 @@ def main() -> int:
         load(cluster, arguments.keys)
         configuration = config.load(cluster.config_path, environment={})
         print(f"{arguments.keys:,} keys, values of {len(_VALUE)} bytes")
+        summary = []
         for way in ("a clean stop", "kill -9"):
             found = []
             for _ in range(arguments.rounds):
@@ -90,5 +94,8 @@ def main() -> int:
             for name, times in zip(("stale", "linearizable"), zip(*found, strict=True), strict=True):
                 median = statistics.median(times)
                 print(f"after {way:12} first {name:12} read: median {median:5.0f} ms, worst {max(times):5.0f} ms")
+            times = tuple(linearizable for _, linearizable in found)
+            summary.append((way, f"{statistics.median(times):.0f}", f"{max(times):.0f}"))
         cluster.digests()
+    print(tables.table(COLUMNS, summary))
     return 0

@@ -16,10 +16,12 @@ import contextlib
 import os
 import statistics
 import threading
+from itertools import pairwise
 from typing import Any
 
 import psutil
 
+from bench.harness import tables
 from bench.harness.cluster import wait_until
 from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
@@ -27,6 +29,7 @@ from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import KIB, MIB
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
+COLUMNS = ("data", "catch-up time", "write latency before, ms", "during, ms", "after, ms", "longest gap")
 _NODES = 3
 _VALUE_BYTES = 256 * KIB
 _CALM_MS = 8_000
@@ -76,14 +79,12 @@ def fill(cluster: StandaloneCluster, node: int, mib: int) -> None:
 
 
 def latencies(writer: Writer, from_ns: int, to_ns: int) -> str:
-    times = sorted((ended - begun) / NS_PER_MS for begun, ended in writer.times if from_ns <= begun < to_ns)
+    """Format the median and the 99th percentile latency of the writes that began in this period."""
+    times = [(ended - begun) / NS_PER_MS for begun, ended in writer.times if from_ns <= begun < to_ns]
     if len(times) < 2:
         return "too few writes"
     cuts = statistics.quantiles(times, n=100)
-    return (
-        f"{len(times):6,} writes   p50 {cuts[49]:6.1f} ms   p99 {cuts[98]:6.1f} ms   worst {times[-1]:6.0f} ms"
-        f"   longest gap {writer.longest_gap_ms(from_ns, to_ns):5.0f} ms"
-    )
+    return f"{cuts[49]:.1f} / {cuts[98]:.1f}"
 
 
 def common_digest(cluster: StandaloneCluster) -> Figures:
@@ -132,9 +133,9 @@ def transfer(cluster: StandaloneCluster, mib: int, rate: float) -> bool:
     sent = after["counters"]["snapshot_bytes_sent_total"] - before["counters"]["snapshot_bytes_sent_total"]
     offers = after["counters"]["snapshots_offered_total"] - before["counters"]["snapshots_offered_total"]
     is_stable = (after["term"], after["leader"]) == (before["term"], before["leader"])
-    print(f"before   : {latencies(writer, calm_ns, started_ns)}")
-    print(f"during   : {latencies(writer, started_ns, caught_up_ns)}")
-    print(f"after    : {latencies(writer, caught_up_ns, ended_ns)}")
+    periods = [latencies(writer, *period) for period in pairwise((calm_ns, started_ns, caught_up_ns, ended_ns))]
+    catch_up, gap = f"{(caught_up_ns - started_ns) / 1e9:.1f} s", f"{writer.longest_gap_ms(calm_ns, ended_ns):.0f} ms"
+    print(tables.table(COLUMNS, [(f"{mib:,} MiB", catch_up, *periods, gap)]))
     print(
         f"transfer : {sent / MIB:.0f} MiB in {offers} snapshots; from the start of the node to the whole state"
         f" {(received_ns - started_ns) / 1e9:.1f} s, to having caught up {(caught_up_ns - started_ns) / 1e9:.1f} s"

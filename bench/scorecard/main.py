@@ -1,6 +1,6 @@
 """Runs the fault campaigns, and compares their results with the reliability targets.
 
-    python -m bench scorecard [--rows 4 5] [--quick] [--update docs/reliability.md]
+    python -m bench scorecard [--rows 4 5] [--quick] [--update docs/measurements/reliability.md]
 
 Each row of the scorecard runs one or more campaigns, some of them against etcd too; `rows.py` lists them. In full they
 take over 2 hours. With --quick each does less, and without --rows only those that catch the most run, in 10 to 15
@@ -11,7 +11,6 @@ all measured rows meet their targets.
 from __future__ import annotations
 
 import argparse
-import os
 import shlex
 import subprocess
 import sys
@@ -45,7 +44,6 @@ class ScorecardRunner:
 
     def measure(self, row: ScorecardRow) -> Cells:
         """Run the campaigns of a row and return its cells. Raises Unmeasured if one of them gives no result."""
-        load = os.getloadavg()[0]
         print(f"\n{row.number}: {row.what}", flush=True)
         found = self._run_all(row)
         peer = "–"
@@ -55,8 +53,7 @@ class ScorecardRunner:
             except Unmeasured as error:
                 print(f"etcd was not measured: {error}", file=sys.stderr)
         verdict = "met" if not found.faults and row.is_met(found.figures) else "missed"
-        seed = "" if found.seed is None else f"{found.seed}, "
-        return Cells(_shown(row.figure, found), peer, verdict, f"{seed}`{_commit()}`, {load:.1f}")
+        return Cells(_shown(row.figure, found), peer, verdict)
 
     def _run_all(self, row: ScorecardRow, *options: str) -> CampaignResult:
         figures: Counter[str] = Counter()
@@ -79,11 +76,11 @@ class ScorecardRunner:
 
 
 def _shown(text: str, found: CampaignResult) -> str:
-    """Fill the figures into the format string `text`, or report that the campaign broke off before measuring them."""
+    """Fill the figures into the format string `text`, or report that the campaign was aborted before measuring them."""
     try:
         return text.format_map(found.figures)
     except KeyError:
-        return f"broke off: {found.faults[0]}" if found.faults else "broke off"
+        return f"aborted: {found.faults[0]}" if found.faults else "aborted"
 
 
 def _result_of(command: tuple[str, ...], minutes: int) -> CampaignResult:
@@ -106,16 +103,6 @@ def _result_of(command: tuple[str, ...], minutes: int) -> CampaignResult:
             return results.read(file)
         except OSError as error:
             raise Unmeasured(f"it ended with {status} and no result") from error
-
-
-def _commit() -> str:
-    """Return the short hash of HEAD, followed by "+" if there are uncommitted changes.
-
-    Changes in docs/ are ignored, because an earlier run may have updated the page.
-    """
-    head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True)
-    changed = subprocess.run(["git", "diff", "--quiet", "HEAD", "--", ".", ":!docs"], cwd=ROOT, capture_output=True)
-    return head.stdout.strip() + "+" * (changed.returncode == 1) or "no commit"
 
 
 def main() -> int:

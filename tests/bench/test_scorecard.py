@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bench.harness.results import CampaignResult
+from bench.harness.tables import table
 from bench.scorecard import main as scorecard
 from bench.scorecard import page
 from bench.scorecard.page import Cells
@@ -26,13 +27,13 @@ ROW = ScorecardRow(
 
 def test_rows_are_brought_up_to_date_one_by_one(tmp_path: Path) -> None:
     file = tmp_path / "page.md"
-    file.write_text(f"# Page\n\n{page.HEADING}\n## Next\nkept\n", encoding="utf-8")
+    file.write_text(f"# Page\n\n## {page.HEADING}\n\n{table(page.COLUMNS)}\n\n## Next\nkept\n", encoding="utf-8")
     first, second = (row.number for row in ROWS[:2])
-    page.update(file, {first: Cells("0 lost", "1 lost", "met", "5, `abc`, 1.0")})
-    page.update(file, {second: Cells("12 ms", "–", "missed", "`def`, 2.0")})
+    page.update(file, {first: Cells("0 lost", "1 lost", "met")})
+    page.update(file, {second: Cells("12 ms", "–", "missed")})
     found = page.read(file)
-    assert found[first] == Cells("0 lost", "1 lost", "met", "5, `abc`, 1.0")
-    assert found[second] == Cells("12 ms", "–", "missed", "`def`, 2.0")
+    assert found[first] == Cells("0 lost", "1 lost", "met")
+    assert found[second] == Cells("12 ms", "–", "missed")
     assert {cells.figure for number, cells in found.items() if number not in (first, second)} == {page.MISSING}
     assert file.read_text(encoding="utf-8").endswith("\n## Next\nkept\n")
 
@@ -77,7 +78,7 @@ def test_a_figure_that_a_harness_did_not_give_is_not_zero(monkeypatch: pytest.Mo
     """Caught: a sum of figures said 0 for each name that it did not have."""
     monkeypatch.setattr(scorecard, "_result_of", lambda *_: CampaignResult({"cuts": 1}, ["the disk is gone"]))
     cells = scorecard.ScorecardRunner(is_quick=False, seed=None).measure(ROW)
-    assert (cells.figure, cells.verdict) == ("broke off: the disk is gone", "missed")
+    assert (cells.figure, cells.verdict) == ("aborted: the disk is gone", "missed")
 
 
 def test_a_harness_that_dies_is_no_result() -> None:

@@ -1,11 +1,10 @@
-"""The log's format is what its page says, byte for byte."""
+"""The log's format is what the docstring of its module says, byte for byte."""
 
 from __future__ import annotations
 
 import ast
 import itertools
 import random
-import re
 import struct
 from pathlib import Path
 from types import SimpleNamespace
@@ -23,15 +22,13 @@ from vaultdb.raft.messages import Entry, EntryKind
 from vaultdb.raft.state import HardState
 from vaultdb.wire.codec import pack
 
-PAGE = Path(__file__).parents[2] / "docs/internals/log.md"
+SOURCE = Path(__file__).parents[2] / "vaultdb/consensus/log/format.py"
+SPECIFICATION = ast.get_docstring(ast.parse(SOURCE.read_bytes())) or ""
 
 
-SPECIFICATION = ast.get_docstring(ast.parse(PAGE.parents[1].joinpath("vaultdb/consensus/log/format.py").read_bytes()))
-
-
-def worked_example(page: str = SPECIFICATION or "") -> bytes:
-    """The bytes that the format page shows."""
-    rows = re.split("Worked example|## The end", page)[1].splitlines()
+def worked_example() -> bytes:
+    """Return the bytes that the specification shows."""
+    rows = SPECIFICATION.split("Worked example")[1].splitlines()
     digits = "".join(row.split("      ")[0] for row in rows if row.startswith("    "))
     return bytes.fromhex(digits.replace(" ", ""))
 
@@ -42,11 +39,11 @@ def decode_example(record: bytes) -> tuple[int, memoryview] | None:
 
 
 def test_worked_example_is_what_the_code_writes() -> None:
-    """Golden bytes: whoever changes the format must change the page and the version."""
+    """Golden bytes: a change of the format needs a new specification and version."""
     record, locations = fmt.encode_write(
         HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"hi")], b"ok", segment=1, start=100
     )
-    assert record == worked_example() == worked_example(PAGE.read_text(encoding="utf-8"))
+    assert record == worked_example()
     assert locations == [fmt.Location(2, EntryKind.COMMAND, 100 + len(record) - 4, 2, fmt.crc_of(b"hi"))]
 
 
@@ -158,7 +155,7 @@ GOLDEN_HEADER = bytes.fromhex(
 )
 
 
-def test_a_header_is_what_the_page_says() -> None:
+def test_a_header_is_what_the_specification_says() -> None:
     """Golden bytes of a segment's header, its membership included."""
     record = fmt.encode_record(fmt.SEGMENT, pack(tuple(HEADER)), HEADER.number, 0)
     assert record.hex() == GOLDEN_HEADER.hex()

@@ -9,6 +9,18 @@ log, not when it is committed (paper §6), and is rolled back if the log is trun
 
 The functions raise ChangeRefused for an invalid change. `changes.py` decides when a leader may begin one: the previous
 change is committed, the leader has committed in its term, and a quorum would remain.
+
+>>> three = Membership(voters=(0, 1, 2))
+>>> simple(three, [Change(ChangeKind.LEARNER, 3)]).learners
+(3,)
+>>> changes = [Change(ChangeKind.VOTER, 3), Change(ChangeKind.LEARNER, 0)]
+>>> voters_changed(three, changes)
+2
+>>> joint = enter_joint(three, changes)
+>>> joint.voters, joint.outgoing, joint.learners_next, joint.voter_sets
+((1, 2, 3), (0, 1, 2), (0,), ((1, 2, 3), (0, 1, 2)))
+>>> leave_joint(joint)
+Membership(voters=(1, 2, 3), outgoing=(), learners=(0,), learners_next=(), auto_leave=False, context='')
 """
 
 from __future__ import annotations

@@ -25,7 +25,14 @@ from vaultdb.raft.state import HardState, LogReader, RaftConfig, Ready, Restored
 class RaftNode:
     """One member of a Raft group. It is single-threaded, and no method blocks or does I/O, except through `reader`.
 
-    Before `step`, the driver must deliver the ticks that have passed, so that timeouts reflect the real elapsed time.
+    The driver must:
+
+    1. Deliver the ticks that have passed before it calls `step`, by a clock that it read after the messages arrived.
+       Otherwise time from before a heartbeat would count towards the promise that answers it. The length of a tick and
+       `election_ticks_min` should be roughly the same on every node.
+    2. Call `clock` before `ready`, and process each Ready in the order that its docstring gives.
+    3. Pass only decoded messages of limited size to `step`, and only those of members of the same group.
+    4. Bring a snapshot's data to the follower before passing InstallSnapshot to its `step`, or call `snapshot_failed`.
 
     After BrokenInvariant or an error of `reader`, the node must not be used, and the process exits. NotLeader and Busy
     leave the node unchanged.

@@ -7,6 +7,18 @@
 A missing response is ambiguous: the append may be lost, or be waiting for the peer's disk. So before much is resent, an
 empty append checks whether the peer's log matches up to `next_index`. The peer refuses immediately, or accepts once its
 disk has caught up.
+
+>>> peer = Progress(next_index=8)
+>>> peer.acknowledged(7, base_index=0), peer.state.value
+(True, 'replicate')
+>>> peer.sent(last_index=9, size_bytes=100)
+>>> peer.match_index, peer.next_index, peer.inflight_appends, peer.inflight_bytes
+(7, 10, 1, 100)
+>>> peer.is_stale_refusal(7), peer.is_stale_refusal(9)
+(True, False)
+>>> peer.become_probe()
+>>> peer.next_index
+8
 """
 
 from __future__ import annotations

@@ -2,6 +2,19 @@
 
 A simple membership has one set of voters, and a joint one has two, both of which must agree (thesis §4.3). An empty set
 always agrees, so a simple membership may be given as (voters, ()).
+
+>>> majority(5)
+3
+>>> committed_index((0, 1, 2), {0: 7, 1: 5})
+5
+>>> joint_committed_index(((0, 1, 2), (2, 3, 4)), {0: 7, 1: 7, 2: 4, 3: 3})
+3
+>>> vote_result((0, 1, 2), granted={0}, refused={1, 2})
+<VoteResult.LOST: 'lost'>
+>>> joint_vote_result(((0, 1, 2), (2, 3, 4)), {0, 1}, set())
+<VoteResult.PENDING: 'pending'>
+>>> has_quorum(((0, 1, 2), ()), {0, 1})
+True
 """
 
 from __future__ import annotations

@@ -94,19 +94,19 @@ def _slow_disk(cluster: MonitoredCluster, delay_ms: int, pattern: str) -> Iterat
         yield Expectation(leader, f"[Tt]he disk of node{leader} takes {pattern} ms a sync", moves_leader=True)
 
 
-@scenario("an upgrade")
+@scenario("A rolling upgrade")
 def upgrade(cluster: MonitoredCluster) -> Iterator[Expectation]:
     """Upgrade one node after another from the released version, with which the cluster was started."""
     for node in range(cluster.nodes):
         yield from _restarted(cluster, node, lambda node: cluster.install(node, ROOT))
 
 
-@scenario("nothing")
+@scenario("Normal load")
 def quiet(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield Expectation(0, "", within_s=cluster.quiet_s)
 
 
-@scenario("a rolling restart")
+@scenario("A rolling restart")
 def rolling_restart(cluster: MonitoredCluster) -> Iterator[Expectation]:
     for node in range(cluster.nodes):
         yield from _restarted(cluster, node, lambda _node: None)
@@ -123,17 +123,17 @@ def _restarted(cluster: MonitoredCluster, node: int, change: Callable[[int], Non
         yield Expectation(node, f"node{node} is down", observers=())
 
 
-@scenario("the leader's disk takes 300 ms a sync")
+@scenario("The leader's syncs take 300 ms")
 def slow_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield from _slow_disk(cluster, 300, r"3\d\d")
 
 
-@scenario("the leader's disk takes 1 s a sync")
+@scenario("The leader's syncs take 1 s")
 def very_slow_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield from _slow_disk(cluster, 1_000, r"1,?\d\d\d")
 
 
-@scenario("20 % of the packets of the leader's host are lost", allowed=("does not serve",))
+@scenario("The leader loses 20 % of its packets", allowed=("does not serve",))
 def lost_packets(cluster: MonitoredCluster) -> Iterator[Expectation]:
     leader = cluster.leader()
     links = [
@@ -144,7 +144,7 @@ def lost_packets(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.network.heal(*links, percent=20)
 
 
-@scenario("the token of the monitor is revoked")
+@scenario("The monitor's token is revoked")
 def no_token(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.revoke_token()
     place = f"The monitor has no valid token.*{cluster.monitor_token}"
@@ -152,7 +152,7 @@ def no_token(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.give_token()
 
 
-@scenario("a node is frozen", forbidden=("another key",))
+@scenario("A node is frozen", forbidden=("another key",))
 def frozen_node(cluster: MonitoredCluster) -> Iterator[Expectation]:
     node = _follower(cluster)
     pids = cluster.pause(node)
@@ -160,7 +160,7 @@ def frozen_node(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.resume(pids)
 
 
-@scenario("a node is killed every 20 s", allowed=("node. is down", "node. does not answer, although"))
+@scenario("A node is killed every 20 s", allowed=("node. is down", "node. does not answer, although"))
 def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
     node = _follower(cluster)
     for _ in range(_KILLS):
@@ -174,7 +174,7 @@ def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
 
 
 @scenario(
-    "a log is damaged while another node is down",
+    "A log is damaged while another node is down",
     allowed=(
         "node. is down",
         "Only 3 of 5 voters are up",
@@ -198,12 +198,12 @@ def damaged_log(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.wait_until_healthy(node)
 
 
-@scenario("a certificate ends in 5 days")
+@scenario("A certificate expires in 5 days")
 def certificate_ends(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield from _certificate(cluster, 5.01, "ends in 5 days")
 
 
-@scenario("a certificate has ended")
+@scenario("A certificate has expired")
 def certificate_ended(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield from _certificate(cluster, -0.01, "has ended")
 
@@ -219,7 +219,7 @@ def _certificate(cluster: MonitoredCluster, days: float, pattern: str) -> Iterat
         file.write_bytes(content)
 
 
-@scenario("a clock is 30 s ahead")
+@scenario("A clock is 30 s ahead")
 def clock(cluster: MonitoredCluster) -> Iterator[Expectation]:
     node = _follower(cluster)
     cluster.clocks[node].set_ahead(30)
@@ -227,7 +227,7 @@ def clock(cluster: MonitoredCluster) -> Iterator[Expectation]:
     cluster.clocks[node].set_ahead(0)
 
 
-@scenario("a disk will be full in three hours")
+@scenario("A disk will be full in 3 hours")
 def filling_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
     """Expect a forecast for the disk that has been filling since the run began.
 

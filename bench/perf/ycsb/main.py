@@ -1,6 +1,6 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
 
-    python -m bench ycsb [--full] [--update docs/benchmarks.md]
+    python -m bench ycsb [--full] [--update docs/measurements/benchmarks.md]
     python -m bench ycsb --compare d98ede6 [--rounds 5] [--rows PUT] [--kept]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
@@ -24,6 +24,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
+from bench.harness import tables
 from bench.harness.cluster import checkout
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
@@ -154,16 +155,21 @@ def run(bench: YcsbBenchmark, rows: Sequence[YcsbRow]) -> dict[YcsbRow, dict[str
     return found
 
 
-def conditions(
-    systems: Sequence[SystemUnderTest], loaded: Mapping[str, PlayResult], keys: int, seconds: float, rounds: int
-) -> str:
-    rates = ", ".join(f"{name} {KEYS_PER_REQUEST * played.per_second:,.0f}" for name, played in loaded.items())
+def conditions(systems: Sequence[SystemUnderTest], keys: int, seconds: float, rounds: int) -> str:
     return (
         f"{', '.join(f'{system.name} {system.version}' for system in systems)}; Python {platform.python_version()};"
         f" {os.cpu_count()} cores shared by all nodes and clients, fdatasync p50 {sync_p50_ms():.2f} ms; {keys:,} keys"
-        f" with values of 100 bytes; median of {rounds} rounds of {seconds:g} s. Keys loaded a second,"
-        f" {KEYS_PER_REQUEST} in a request: {rates}."
+        f" with values of 100 bytes; median of {rounds} rounds of {seconds:g} s."
     )
+
+
+def load_table(systems: Sequence[SystemUnderTest], loaded: Mapping[str, PlayResult]) -> str:
+    """Return a table of the rates at which the keys were loaded. It also records the versions of etcd and Redis."""
+    rows = []
+    for system in systems:
+        name = system.name if system.program else f"{system.name} {system.version}"
+        rows.append((name, f"{KEYS_PER_REQUEST * loaded[system.name].per_second:,.0f}"))
+    return tables.table(report.LOAD_COLUMNS, rows)
 
 
 def sync_p50_ms() -> float:
@@ -218,18 +224,19 @@ def main() -> int:
         bench = YcsbBenchmark(compile_player(directory), systems, keys, seconds, rounds)
         loaded = bench.load()
         found = run(bench, chosen)
-    description = conditions(systems, loaded, keys, seconds, rounds)
     names = [system.name for system in systems]
-    if arguments.compare:
-        section = f"{description}\n\n{report.comparison(found, names)}"
-    else:
-        section = report.section(found, names, description)
-    print(section)
+    results = report.comparison(found, names) if arguments.compare else report.tables(found, names)
+    output = f"{conditions(systems, keys, seconds, rounds)}\n\n{load_table(systems, loaded)}\n\n{results}"
+    print(output)
     faults = report.faults(found, loaded)
     for fault in faults:
         print(f"WRONG: {fault}", file=sys.stderr)
-    if arguments.update and not faults and len(names) == 3:
-        report.update(arguments.update, section)
+    if arguments.update and not faults:
+        try:
+            tables.update(arguments.update, report.HEADING, output)
+        except ValueError as error:
+            print(f"The page is unchanged: {error}", file=sys.stderr)
+            return 1
         from bench.perf.ycsb import chart  # pygal is only a development dependency
 
         chart.draw(found, names[:2], arguments.update.parent)

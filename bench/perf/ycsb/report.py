@@ -1,29 +1,23 @@
-"""Formats the results of `make bench` as Markdown, with a table for each client setup."""
+"""Formats the results of `make bench` as Markdown, with a table for each system that VaultDB is compared with."""
 
 from __future__ import annotations
 
 import statistics
-import textwrap
 from collections.abc import Mapping, Sequence
-from itertools import groupby
-from pathlib import Path
 from typing import NamedTuple
 
+from bench.harness.tables import table
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb.rows import YcsbRow
 from vaultdb.cli.data.workloads import READ, SCAN
 
-HEADING = "## YCSB's workloads\n"
+HEADING = "YCSB"
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
-_ABOUT = """\
-`make bench`: A is half reads and half updates, B 95 % reads, C reads alone; with `FULL=1` D reads the newest keys, E
-scans up to 100, and F reads a key before it writes it. Some keys are much more popular than others, as YCSB draws
-them, unless a row says "uniform"; "cold" is the first read of each key. Requests go to all five nodes of VaultDB and
-of etcd, whose writes are on disk on a majority before they are acknowledged, and to one Redis, which syncs each write
-to its own disk. Reads are linearizable unless a row says "stale". Times are the median and the 99th percentile.\
-"""
+LOAD_COLUMNS = ("system", "keys loaded/s, 100 per request")
+_PEERS = {"http": "etcd", "redis": "Redis"}
+"""The system that VaultDB is compared with, by protocol."""
 
 
 class YcsbRound(NamedTuple):
@@ -43,24 +37,24 @@ def per_second(rounds: Sequence[YcsbRound]) -> float:
     return statistics.median(one.played.per_second for one in rounds)
 
 
-def section(found: YcsbResults, names: Sequence[str], conditions: str) -> str:
-    about = textwrap.fill(f"{_ABOUT} {conditions}", 120, break_long_words=False, break_on_hyphens=False)
-    chart = f"![Operations a second over HTTP]({CHART})"
-    return f"{HEADING}\n{about}\n\n{chart}\n\n{tables(found, names)}"
+def columns(names: Sequence[str]) -> list[str]:
+    """Return the headings of a table of VaultDB and at most one other system."""
+    figures = [heading for name in names for heading in (f"{name}, ops/s", "read, ms", "write, ms")]
+    return ["clients", "workload", *figures, *["ratio"] * (len(names) > 1)]
 
 
 def tables(found: YcsbResults, names: Sequence[str]) -> str:
     """Return the tables. `names` are those of the systems, with VaultDB first."""
-    lines = []
-    for way, rows in groupby(found, key=lambda row: row.setup):
-        group = list(rows)
-        present = [name for name in names if any(name in found[row] for row in group)]
-        lines += [f"### {way.name}", "", "| |" + "".join(f" {name} /s | reads, ms | writes, ms |" for name in present)]
-        lines[-1] += " ratio |" if len(present) > 1 else ""
-        lines += ["|---" * (lines[-1].count("|") - 1) + "|"]
-        lines += [f"| {row} | {' | '.join(_cells(found[row], present))} |" for row in group]
-        lines.append("")
-    return "\n".join(lines)
+    texts = []
+    for protocol, peer in _PEERS.items():
+        present = [names[0], peer] if peer in names else [names[0]]
+        lines = []
+        for setup in dict.fromkeys(row.setup for row in found if row.setup.protocol == protocol):
+            for number, row in enumerate(row for row in found if row.setup == setup):
+                lines.append(["" if number else setup.name, str(row), *_cells(found[row], present)])
+        if lines:
+            texts.append(table(columns(present), lines))
+    return "\n\n".join(texts)
 
 
 def _cells(by_name: Mapping[str, Sequence[YcsbRound]], names: Sequence[str]) -> list[str]:
@@ -117,12 +111,3 @@ def faults(found: YcsbResults, loaded: Mapping[str, PlayResult]) -> list[str]:
         for one in rounds
         for fault in one.played.faults
     ]
-
-
-def update(page: Path, text: str, title: str = HEADING) -> None:
-    """Replace the section of the page that has this title."""
-    before, heading, rest = page.read_text(encoding="utf-8").partition(title)
-    if not heading:
-        raise ValueError(f"{page} has no section {title.strip()!r}")
-    at = rest.find("\n## ")
-    page.write_text(before + text + (rest[at:] if at >= 0 else ""), encoding="utf-8")

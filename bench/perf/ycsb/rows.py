@@ -27,9 +27,9 @@ HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
 HTTP_FEW = ClientSetup("HTTP, 32 connections", "http", 32)
 HTTP_MANY = ClientSetup("HTTP, 128 connections", "http", 128)
 HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
-REDIS = ClientSetup("Redis' protocol, 64 connections", "redis", 64)
-REDIS_PIPELINED = ClientSetup("Redis' protocol, 64 connections, 16 commands pipelined", "redis", 64, pipeline=16)
-CLIENT = ClientSetup("Python clients, 64 calls open", "redis", 64, by_client=True)
+REDIS = ClientSetup("Redis, 64 connections", "redis", 64)
+REDIS_PIPELINED = ClientSetup("Redis, 64 pipelines of 16", "redis", 64, pipeline=16)
+CLIENT = ClientSetup("Python, 64 calls in flight", "redis", 64, by_client=True)
 
 
 class YcsbRow(NamedTuple):
@@ -55,6 +55,8 @@ ROWS = (
     YcsbRow(HTTP, "C", "stale"),
     YcsbRow(HTTP, "C", "log"),
     YcsbRow(HTTP_SINGLE, "A"),
+    YcsbRow(HTTP_SINGLE, PUT),
+    YcsbRow(HTTP_MANY, PUT),
     *(YcsbRow(REDIS, name) for name in "ABC"),
     *(YcsbRow(REDIS_PIPELINED, name) for name in "ABC"),
     YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"),
@@ -67,9 +69,9 @@ ROWS_FULL = (
     *(
         YcsbRow(setup, *what)
         for setup in (HTTP_FEW, HTTP_MANY)
-        for what in (["A"], ["B"], ["C"], ["C", "stale"], [PUT], [POST])
+        for what in (["A"], ["B"], ["C"], ["C", "stale"], [POST])
     ),
-    YcsbRow(HTTP_SINGLE, PUT),
+    YcsbRow(HTTP_FEW, PUT),
     *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(YcsbRow(CLIENT, name) for name in "DEF"),
 )

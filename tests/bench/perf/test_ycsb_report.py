@@ -1,17 +1,19 @@
-"""The tables of `make bench`: right figures, in the right place of the page."""
+"""The tables of `make bench`: right figures in the right columns."""
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from xml.etree import ElementTree
 
-import pytest
-
+from bench.harness import tables
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
-from bench.perf.ycsb import chart, report
+from bench.perf.ycsb import chart, main, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import HTTP, REDIS, ROWS, YcsbRow
+from bench.perf.ycsb.rows import COLD, HTTP, REDIS, ROWS, YcsbRow
+from bench.perf.ycsb.systems import SystemUnderTest
+from bench.publish import PAGES
 from vaultdb.cli.data.workloads import READ, UPDATE
 
 NAMES = ["VaultDB", "etcd", "Redis"]
@@ -25,8 +27,8 @@ def played(reads: int, updates: int = 0, *faults: str) -> YcsbRound:
 
 
 def cells(text: str, row: str) -> list[str]:
-    (line,) = (line for line in text.splitlines() if line.startswith(f"| {row} |"))
-    return [cell.strip() for cell in line.strip("|").split("|")[1:]]
+    (line,) = (line for line in text.splitlines() if f"| {row} |" in line)
+    return [cell.strip() for cell in line.partition(f"| {row} |")[2].split("|")[:-1]]
 
 
 def test_operations_of_all_kinds_are_compared() -> None:
@@ -45,9 +47,9 @@ def test_each_way_has_its_own_peer() -> None:
         YcsbRow(HTTP, "C"): {"VaultDB": [played(2)], "etcd": [played(2)]},
         YcsbRow(REDIS, "C"): {"VaultDB": [played(2)], "Redis": [played(8)]},
     }
-    first, second = (part.splitlines() for part in report.tables(found, NAMES).split("### ")[1:])
-    assert "etcd /s" in first[2]
-    assert "Redis /s" in second[2]
+    first, second = (part.splitlines() for part in report.tables(found, NAMES).split("\n\n"))
+    assert "etcd, ops/s" in first[0]
+    assert "Redis, ops/s" in second[0]
     assert cells("\n".join(second), "C")[-1] == "0.25"
 
 
@@ -66,17 +68,16 @@ def test_faults_name_their_row_and_system() -> None:
     ]
 
 
-def test_a_new_run_takes_the_place_of_the_last(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text(f"# Page\n\n{report.HEADING}\nold\n\n### old, too\n\n## Next\n\nstays\n")
-    for _ in range(2):
-        report.update(page, f"{report.HEADING}\nnew\n")
-    text = page.read_text()
-    assert text.count("\n## ") == 2
-    assert "old" not in text
-    assert text.endswith("\n\n## Next\n\nstays\n")
-    with pytest.raises(ValueError, match="has no section"):
-        report.update(Path(__file__), "")
+def test_the_output_fits_the_page(tmp_path: Path) -> None:
+    page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
+    found = {row: {name: [played(1_000)] for name in NAMES} for row in (COLD, *ROWS)}
+    systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in NAMES]
+    loading = main.load_table(systems, dict.fromkeys(NAMES, played(0, 20).played))
+    tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}")
+    text = page.read_text(encoding="utf-8")
+    assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(found)
+    assert "| etcd 1.0 | 1,000 |" in text
+    assert text.count("\n") == PAGES["benchmarks"].read_text(encoding="utf-8").count("\n"), "the page has the same rows"
 
 
 def test_the_chart_is_an_image(tmp_path: Path) -> None:
