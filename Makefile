@@ -61,14 +61,14 @@ check: $(VENV)/dev.stamp ## run the linter, the formatter's check and the type c
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# See docs/reliability.md. SEED=<number> repeats the faults of an earlier run.
+# See docs/measurements/reliability.md. SEED=<number> repeats the faults of an earlier run.
 SEED ?=
 chaos: $(VENV)/dev.stamp ## run clients and all kinds of faults at once, and check every reply (root)
 	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED))
 
 # FULL=1 runs all workloads on a million keys. COMPARE=<commit> compares with that version instead of etcd and Redis.
-# PAGE=docs/benchmarks.md writes the result there. COMPILED=1 measures the compiled build. ROWS=<pattern> selects rows.
-# KEPT=1 adds a retention rule for all keys.
+# PAGE=docs/measurements/benchmarks.md writes the result there. COMPILED=1 measures the compiled build.
+# ROWS=<pattern> selects rows. KEPT=1 adds a retention rule for all keys.
 FULL ?=
 COMPARE ?=
 PAGE ?=

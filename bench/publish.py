@@ -92,8 +92,11 @@ def main() -> int:
         parser.error(f"the sections with a table and a command are: {', '.join(measured) or 'none'}")
     load = os.getloadavg()[0]
     failed = [heading for heading in chosen if not rewrite(page, heading, measured[heading])]
-    if not failed and set(chosen) == measured.keys():
-        page.write_text(MACHINE.sub(machine(load), page.read_text(encoding="utf-8"), count=1), encoding="utf-8")
+    text = page.read_text(encoding="utf-8")
+    # A scorecard that has missed a target fails, but has new figures.
+    outdated = [heading for heading in failed if tables.sections(text)[heading] == sections[heading]]
+    if not outdated and set(chosen) == measured.keys():
+        page.write_text(MACHINE.sub(machine(load), text, count=1), encoding="utf-8")
     else:
         print(f"The page's line about the machine is unchanged. This run was on:\n{machine(load)}", end="")
     return 1 if failed else 0

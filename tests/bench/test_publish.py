@@ -91,6 +91,19 @@ def test_a_failed_section_stays_and_the_others_are_measured(
     assert page.read_text(encoding="utf-8") == PAGE.replace("|---|\n| 0 |\n", "|---|\n| 7 |\n")
 
 
+def test_a_scorecard_with_a_missed_target_counts_as_measured(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(arguments: list[str]) -> str:
+        if arguments == ["scorecard", "--update", str(page)]:
+            tables.update(page, "Times", benchmark(["time"]))
+            raise subprocess.CalledProcessError(1, "scorecard")
+        return benchmark(arguments)
+
+    page.write_text(PAGE.replace("bench time", "bench scorecard"), encoding="utf-8")
+    monkeypatch.setattr(publish, "run", run)
+    assert publish.main() == 1
+    assert "Machine: new." in page.read_text(encoding="utf-8")
+
+
 def test_other_output_between_rows_does_not_end_a_table() -> None:
     assert tables.find("| a |\n|---|\n| 1 |\nprogress\n| 2 |") == {"| a |": "| 1 |\n| 2 |\n"}
 
