@@ -15,7 +15,9 @@ from vaultdb.api.http.protocol.checks import RequestKind
 from vaultdb.api.model import admin
 from vaultdb.errors import Rejected
 from vaultdb.kv import hashes
+from vaultdb.kv.commands import Txn
 from vaultdb.kv.validation import is_valid_command
+from vaultdb.wire.codec import pack, unpack
 
 _WORDS = (
     *(b"{", b"}", b"[", b"]", b":", b",", b'"', b"\\", b"\\ud800", b"\\u00e9", b"\xef\xbb\xbf", b"\xc3\xa9", b"null"),
@@ -90,10 +92,10 @@ def json_of_operations(body: bytes) -> None:
         quick = _outcome(read, body)
         with mock.patch.object(batches, "_plain", return_value=None):
             assert _outcome(read, body) == quick
-        if isinstance(quick, list):
+        if isinstance(quick, list | Txn):
             _read(body)
             commands = [item[3] for item in quick if item[3]] if read is _items_of else [quick]
-            assert all(map(is_valid_command, commands))
+            assert all(is_valid_command(unpack(pack(command))) for command in commands)
 
 
 _CHANGES = (

@@ -80,11 +80,9 @@ class Reader(Client):
 
 
 async def until(condition: Any) -> None:
-    for _ in range(5_000):
-        if condition():
-            return
+    """Wait for the condition. `in_world` has the time limit."""
+    while not condition():
         await asyncio.sleep(0.001)
-    raise AssertionError("it did not happen")
 
 
 async def end(client: Reader) -> None:
