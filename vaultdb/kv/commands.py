@@ -23,7 +23,6 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
        | [EXPIRE, k, ttl_ms]    since version 4: sets the TTL, or removes it if 0. The value and the revision stay, and
                                 there is no event. Returns 1, or 0 for a missing key
 
-
 The builders check a command before it is proposed, and raise BadRequest or TooLarge with the name of the limit or the
 field. The state machine relies on these limits, but checks the structure of what it decodes again (validation.py).
 """
