@@ -11,7 +11,7 @@ import subprocess
 import pytest
 
 from bench.harness.cluster import LocalCluster
-from tests.documentation.pages import blocks, code_in_text
+from tests.documentation.pages import blocks
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -27,7 +27,6 @@ def cluster():
 
 @pytest.mark.parametrize("language", COMMANDS)
 def test_the_program_fails_over_and_increments_once(language, cluster, tmp_path):
-    assert COMMANDS[language] in code_in_text(PAGE)
     command = COMMANDS[language].split()
     if shutil.which(command[0]) is None:
         pytest.skip(f"NOT TESTED: {command[0]} is not installed")

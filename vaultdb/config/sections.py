@@ -268,7 +268,7 @@ class MonitorSettings:
     poll_ms: Ms = 1_000
     """The interval at which the monitor polls each node."""
     history_dir: FileName = ""
-    """The directory of the monitor's history. The default is `monitor.history` in `data_dir`."""
+    """The directory of the monitor's history. The default is `<data_dir>/monitor.history`."""
     writes: bool = False
     """Whether users may change and delete keys on the monitor's page, as far as their tokens allow."""
     webhook: tuple[WebhookSettings, ...] = ()

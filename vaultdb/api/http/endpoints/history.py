@@ -51,7 +51,7 @@ class HistoryPlan(NamedTuple):
     body_bytes_max: int = 0
 
 
-def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | HistoryPlan:
+def plan_get(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | HistoryPlan:
     """Plan GET and HEAD /key/<key>, for the current or an earlier revision. Like all planners here, it raises
     Rejected.
     """

@@ -151,7 +151,7 @@ _DIFF = {
 }
 
 _KEY_OPERATIONS = (
-    Endpoint("GET", "/key/<key>", history.plan_read, KEYS,
+    Endpoint("GET", "/key/<key>", history.plan_get, KEYS,
         "reads a key as JSON or raw bytes",
         {"price": "100.5"}, query=history.READ_PARAMETERS, types=(JSON, RAW),
         returns="Value", headers=header_schemas.READ),
