@@ -69,8 +69,8 @@ ROWS = (
     ),
     ScorecardRow(
         2,
-        "The checkers get known bugs and histories",
-        "all judged correctly",
+        "The checkers are run on known bugs and histories",
+        "no wrong verdict",
         8,
         (
             CampaignRun("tests.simulation", "--bugs --pinned"),
@@ -135,7 +135,7 @@ ROWS = (
     ScorecardRow(
         7,
         "Leadership transfers, rejoining nodes and quiet periods",
-        f"gap under {ELECTION_TIMEOUT_MS} ms, no needless election",
+        f"99 % of gaps under {ELECTION_TIMEOUT_MS} ms, no needless election",
         15,
         (
             CampaignRun(
@@ -145,7 +145,7 @@ ROWS = (
             ),
             CampaignRun("bench prevote", "--only on --rounds 3 --election-ms 300", quick="--only on --rounds 3"),
         ),
-        "99 % gap of {transfer_gap_ms_p99:.0f} ms in {transfers} transfers, {tries_failed_in_transfers} failed"
+        "{transfer_gap_ms_p99:.0f} ms in {transfers} transfers, {tries_failed_in_transfers} failed"
         " writes, {needless_elections} elections in {calm_minutes:.0f} min, {with_terms_lost} on rejoining",
         lambda found: found["transfer_gap_ms_p99"] < ELECTION_TIMEOUT_MS,
     ),
@@ -220,10 +220,10 @@ ROWS = (
     ScorecardRow(
         15,
         "Malformed input and connection floods on every port",
-        "no effect in 5,000 cases",
+        "no failure in 5,000 cases",
         8,
         (CampaignRun("bench garbage", quick="--cases 1000 --megabytes 20 --connections 500"),),
-        "{wrong} effects in {plain_cases:,} plain and {encrypted_cases:,} encrypted cases",
+        "{wrong} failures in {plain_cases:,} plain and {encrypted_cases:,} encrypted cases",
         lambda found: found["plain_cases"] + found["encrypted_cases"] >= 5_000,
     ),
     ScorecardRow(
