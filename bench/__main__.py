@@ -19,7 +19,7 @@ from typing import NamedTuple, NoReturn
 
 _ROOT = Path(__file__).parents[1]
 _RESTARTED = "BENCH_RESTARTED_IN_VENV"
-"""An environment variable that keeps `_restart_in_venv` from being called twice."""
+"""The environment variable that marks a process as already restarted in `.venv`, so that it is not restarted again."""
 
 _COMPILER = ("cc:gcc",)
 _OTHER_STORES = ("etcd:etcd-server", "redis-server:redis-server")

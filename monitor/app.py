@@ -94,7 +94,8 @@ def load_page(directory: Path) -> dict[str, Asset]:
 
 
 class MonitorApp:
-    """The ASGI application. It runs in the collector's event loop and never modifies the collector.
+    """The ASGI application that serves the monitor's page and API. It shares its event loop with the `Collector`, which
+    holds the results of polling the nodes, and only reads from it.
 
     At most `limits.STREAMS_MAX` event streams are open at a time.
     """
@@ -106,7 +107,9 @@ class MonitorApp:
         logins: LoginSessions | None = None,
         silences: SilenceApi | None = None,
     ) -> None:
-        """`logins` is None if the cluster requires no tokens, so that the page is open to everyone."""
+        """`logins` holds the browser sessions. It is None if the cluster requires no tokens, and the page is then open
+        to everyone.
+        """
         self._silences = silences
         self._logins = logins
         self._collector = collector
@@ -119,12 +122,12 @@ class MonitorApp:
         self._latest: tuple[int, int, bytes] = (-1, -1, b"")
 
     def publish(self) -> None:
-        """Wake all streams, so that they send the collector's new version."""
+        """Wake all event streams, so that they send the latest state to their browsers."""
         self._changed.set()
         self._changed = asyncio.Event()
 
     def close(self) -> None:
-        """End all streams; later ones end after their first message."""
+        """End all open event streams. A stream that is opened afterwards ends after its first message."""
         self._closed = True
         self.publish()
 
@@ -209,7 +212,8 @@ class MonitorApp:
     async def _stream(self, receive: Receive, send: Send, since: int, cookies: bytes) -> None:
         """Send reports as Server-Sent Events until the client disconnects.
 
-        Each client has its own position, so a slow one gets fewer and larger messages, and no queue builds up.
+        Each message has everything since the previous message to this client, so a slow client gets fewer and larger
+        messages, and no queue builds up.
         """
         if self._streams >= limits.STREAMS_MAX:
             raise Unavailable(f"the limit of {limits.STREAMS_MAX} open streams is reached; poll /api/state instead")
@@ -238,8 +242,8 @@ class MonitorApp:
                 await gone
 
     def _message(self, since: int) -> bytes:
-        """Return the event with everything after version `since`. It is cached for other clients at the same
-        position.
+        """Return a Server-Sent Event with all changes after version `since` of the monitor's state. It is cached for
+        other clients that have the same version.
         """
         version = self._collector.version
         if self._latest[:2] != (version, since):
@@ -256,7 +260,9 @@ class MonitorApp:
         return json.dumps(now, separators=(",", ":"), allow_nan=False).encode()
 
     def _since(self, scope: Scope, last_event_id: bytes | None = None) -> int:
-        """Return the version that the client already has, or 0 if it needs the full report."""
+        """Return the version of the monitor's state that the client says it already has, or 0 if it needs the full
+        report.
+        """
         query = parse_qs(scope["query_string"].decode("latin-1"), max_num_fields=8)
         position = last_event_id.decode("latin-1") if last_event_id else query.get("since", [""])[0]
         incarnation, _, digits = position.partition(".")

@@ -61,7 +61,9 @@ class TrackedNode:
     contact_since_ns: int = 0
     status: NodeStatus | None = None
     first_failure_ns: int | None = None
-    """The time of the first failed poll, if that came before the node's first answer."""
+    """The time of the first failed poll of a node that had never answered, or None. The grace period for a starting
+    node counts from it.
+    """
     answered_ns: int | None = None
     failures: int = 0
     writes_per_s: float | None = None
@@ -103,7 +105,9 @@ class TrackedNode:
 
     @property
     def observation(self) -> NodeObservation:
-        """The observation for the health rules. While the node is only LATE, it still has the last status."""
+        """The node's state as input for the health rules. A node that has missed a poll but does not count as down yet
+        keeps its last status.
+        """
         if self.contact is Contact.DOWN and self.latest is not None:
             return replace(self.latest, service=None if self.status is None else self.status.service)
         if self.contact is Contact.UNKNOWN:
@@ -152,8 +156,8 @@ class Collector:
         self.nodes = [TrackedNode(address) for address in config.nodes]
         self.version = 0
         self.nodes_version = 0
-        """The version in which the list of nodes last changed. A client with an older one needs a full report, because
-        the chart columns differ.
+        """The value of `version` when the list of nodes last changed. A client with an older version needs a full
+        report, because the charts have one column per node.
         """
         self.leader: LeaderInfo | None = None
         self.leaderless_since_ns: int | None = None
@@ -177,7 +181,7 @@ class Collector:
         self.last_leader = leader
 
     def add_event(self, event: EventDetails) -> None:
-        """Queue an event for the next version."""
+        """Queue an event. The next `finish_round` adds it to the event log."""
         self._pending_events.append(event)
 
     def record_poll(self, observation: NodeObservation, now_ns: int) -> None:
@@ -217,9 +221,10 @@ class Collector:
         return now_ns - node.first_failure_ns < limits.STARTING_GRACE_MS * NS_PER_MS
 
     def finish_round(self, now_ns: int, wall_ms: int, *, sample: bool) -> None:
-        """Evaluate the cluster's health and create a new version, with a chart sample if `sample` is true.
+        """Evaluate the cluster's health from the latest polls, and increment `version`. With `sample`, also add a point
+        to the charts.
 
-        Call it after each round of polls, and again after late answers.
+        Call it each time all nodes have been polled, and again after late answers.
         """
         self.version += 1
         self._update_membership()
@@ -277,8 +282,8 @@ class Collector:
         self.node_ids = tuple(self._by_id)
 
     def _update_membership(self) -> None:
-        """Apply the membership reported by the leader or, without one, the newest reported. An older one is never
-        applied.
+        """Update the list of nodes from the membership that the leader reports or, if no leader answers, from the
+        newest one that any node reports. A membership older than the current one is ignored.
         """
         reported = [
             (status.leads, (status.term or 0, status.membership.index), status.membership)

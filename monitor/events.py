@@ -12,7 +12,9 @@ from vaultdb.health.node_status import NodeStatus, ProcessInfo
 
 SUPERVISOR = "supervisor"
 FIRST_VERSION = 1
-"""The collector's first version, which is assigned to samples and events restored from the previous run."""
+"""The first version number of the monitor's state. Chart samples and events that are restored from the previous run get
+this version.
+"""
 
 
 class EventLevel(StrEnum):
@@ -24,15 +26,15 @@ class EventLevel(StrEnum):
 
 class EventKind(StrEnum):
     FINDING = "finding"
-    """A health finding has started."""
+    """A health problem has started."""
     RESOLVED = "resolved"
-    """A health finding has been resolved."""
+    """A health problem has been resolved."""
     LEADER = "leader"
     RESTART = "restart"
     ROLE = "role"
     MEMBERS = "members"
     MONITOR = "monitor"
-    """An event about the monitor itself, such as its restart or a silence."""
+    """An event about the monitor itself, such as its restart or the silencing of alerts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +53,7 @@ class MonitorEvent:
     """An entry of the event log. It is stored as JSON, so the field names are part of the monitor's file format."""
 
     version: int
-    """The collector's version in which it first appeared."""
+    """The version of the monitor's state (`Collector.version`) in which the event first appeared."""
     number: int
     at_ms: int
     """The monitor's wall clock when the event was noticed."""
@@ -86,8 +88,8 @@ def changes_between(
 ) -> Iterator[EventDetails]:
     """Yield the events for restarts and role changes of the node `name` between two of its statuses.
 
-    `previous` has the last description with a pid of each process, since a process that is down has no pid. The
-    collector reports new leaders itself.
+    `previous` maps each process name to the last report in which that process was running, and so had a pid. New
+    leaders are not reported here, but by `Collector`.
     """
     yield from _restarts(name, previous, after)
     if before.leads and not after.leads and after.consensus_serves:

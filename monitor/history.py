@@ -57,7 +57,7 @@ class HistoryBucket:
     step_ms: int
     watched_ms: int = 0
     accepted_ms: int = 0
-    """The part of `watched_ms` during which the cluster accepted writes."""
+    """The part of `watched_ms`, the time in which the monitor was polling, during which the cluster accepted writes."""
     means: dict[str, Mean] = field(default_factory=dict)
     """The mean of each chart value. For example, the key "writes_per_s 3" is the write rate of the node with id 3."""
 
@@ -100,8 +100,8 @@ class BucketSeries:
         self.steps: deque[HistoryBucket] = deque(maxlen=kept_ms // step_ms + 1)
 
     def at(self, now_ms: int) -> HistoryBucket:
-        """Return the bucket for `now_ms`, creating it if necessary. Later buckets are dropped, because the clock was
-        set back.
+        """Return the bucket for `now_ms`, creating it if necessary. Any later buckets are dropped, since they can only
+        exist if the clock was set back.
         """
         begin_ms = now_ms - now_ms % self.step_ms
         while self.steps and self.steps[-1].at_ms > begin_ms:
@@ -126,8 +126,8 @@ class AvailabilityWindow(NamedTuple):
 
 class ChartHistory:
     def __init__(self, poll_ms: int) -> None:
-        """`poll_ms` is the polling interval. A gap of more than two intervals plus WATCH_GAP_MS counts as not
-        watched.
+        """`poll_ms` is the polling interval. If two polls are more than two intervals plus WATCH_GAP_MS apart, the time
+        between them is left out of the availability figures.
         """
         self.series = tuple(BucketSeries(step_ms, kept_ms) for step_ms, kept_ms in limits.STEPS_MS)
         self._gap_ms = 2 * poll_ms + limits.WATCH_GAP_MS
@@ -185,8 +185,8 @@ class ChartHistory:
 
 
 def describe_availability(windows: Sequence[AvailabilityWindow]) -> str:
-    """Format the availability as one line. A window is left out if it covers no more watched time than a shorter
-    one.
+    """Format the availability in the last hour, day and week as one line. A period is left out if the monitor has
+    observed no more of it than of the next shorter one.
     """
     shorter = [0, *(window.watched_ms for window in windows)]
     informative = [window for window, before in zip(windows, shorter, strict=False) if window.watched_ms > before]

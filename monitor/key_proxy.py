@@ -175,7 +175,7 @@ def _response(answer: Response) -> PageResponse:
 
 
 def _log_time_ms(answer: Response) -> int:
-    """Return the log time, by which keys expire, from a /status response.
+    """Return the current time of the cluster's replicated clock, by which keys expire, from a /status response.
 
     Raises Unavailable if it is missing, because editing the key would otherwise drop its TTL.
     """

@@ -10,7 +10,9 @@ POLL_MS_MIN = 250
 """The lower bound for `monitor.poll_ms`, which limits the recent history to 3,600 samples."""
 POLL_TIMEOUT_MS_MAX = 900
 SETTLE_MS = 250
-"""The longest wait for all nodes before a round of polls is published. Later answers are published afterwards."""
+"""How long the monitor waits for all nodes to answer a poll before it updates the page. Later answers cause another
+update.
+"""
 EVENTS_MAX = 500
 HOUR_MS = 60 * 60 * 1000
 WEEK_MS = 7 * 24 * HOUR_MS
@@ -18,9 +20,13 @@ WEEK_MS = 7 * 24 * HOUR_MS
 STEPS_MS = ((15_000, 6 * HOUR_MS), (5 * 60_000, WEEK_MS))
 """The (bucket size, retention time) of each series of chart data beyond HISTORY_MS, the finest first."""
 WATCH_GAP_MS = 5_000
-"""A gap between polls counts as not watched if it exceeds two polling intervals by more than this."""
+"""If two polls are further apart than two polling intervals plus this time, the gap is left out of the availability
+figures.
+"""
 WATCHED_ENOUGH = 0.99
-"""If a smaller fraction of an availability window was watched, the page shows the watched time too."""
+"""If the monitor has observed less than this fraction of the last hour, day or week, the page shows the observed time
+next to the availability.
+"""
 STORE_BYTES_MAX = 64 * 1024 * 1024
 """The maximum size of the monitor's SQLite file. Five nodes need about 3 MB."""
 STORE_WAIT_MS = 2_000
@@ -50,15 +56,17 @@ SILENCE_MS_MIN = 60_000
 SILENCE_MS_MAX = WEEK_MS
 REASON_CHARACTERS_MAX = 200
 ALERTS_GATHER_MS = 1_000
-"""Findings that start within this time are sent as one message.
+"""Health problems that start within this time are sent as one alert.
 
-A frozen node takes 8 s to become a finding, and its alert should arrive within 10 s.
+It takes 8 s until a frozen node is recognized as a problem, and the alert should arrive within 10 s.
 """
 ALERTS_GATHER_ENDS_MS = 2_000
-"""The batching delay for resolutions, which are less urgent."""
+"""How long alerts about resolved problems are collected into one message. They are less urgent than alerts about new
+ones.
+"""
 ALERTS_TOGETHER_MS = 6_000
-"""The time after a failure by which all resulting findings have been reported, given their different delays. An alert
-waits this long, so that they share one message.
+"""An alert is held back until its newest problem is this old. One failure can cause several problems that are reported
+with different delays, and they should share one message.
 """
 ALERTS_QUEUED_MAX = 100
 """The most messages that are queued for one receiver. When the queue is full, the oldest is dropped."""

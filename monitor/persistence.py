@@ -1,4 +1,4 @@
-"""Saves the monitor's charts, events and open findings, and restores them after a restart.
+"""Saves the monitor's charts, events and unresolved health problems, and restores them after a restart.
 
 Tokens and login sessions are never saved.
 """
@@ -39,13 +39,15 @@ class LastObservation:
 
 
 class StatePersister:
-    """Restores a new collector from the store, and then saves the collector's changes."""
+    """Loads the monitor's state from its SQLite file into a new `Collector`, and from then on saves every change to
+    that state.
+    """
 
     def __init__(self, store: MonitorStore, collector: Collector, now_ms: int) -> None:
         self._store = store
         self._collector = collector
         self._version = 0
-        """The collector's version up to which everything has been handed to the store."""
+        """The version of the monitor's state up to which all changes have been passed to the store."""
         last = next(iter(store.load(LAST, LastObservation)), None)
         collector.restore(store.load(SAMPLES, ChartSample), None if last is None else last.leader)
         # If the file cannot be opened now, it may be later. Numbering from `now_ms` keeps new events from overwriting
@@ -67,7 +69,7 @@ class StatePersister:
             collector.add_event(EventDetails(EventKind.MONITOR, EventLevel.WARNING, text))
 
     def update(self, now_ms: int) -> None:
-        """Hand the collector's changes to the store. Call it after every evaluation."""
+        """Pass new events, health problems and chart data to the store. Call it after every health evaluation."""
         collector, store = self._collector, self._store
         for event in collector.events.since(self._version):
             store.put(EVENTS, _event_key(event.number), event.at_ms, event)

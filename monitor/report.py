@@ -180,7 +180,9 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
 
 
 def _finding(finding: Finding, wall_ms: int) -> dict[str, Any]:
-    """Return the finding as JSON, plus the parts of its message, which the page formats separately."""
+    """Return a health problem as JSON, with the parts of its message as extra fields, which the page formats
+    separately.
+    """
     parts = {"what": finding.what, "why": finding.why, "effect": finding.effect, "has_duration": finding.has_duration}
     return finding.to_json(wall_ms) | parts
 

@@ -161,7 +161,7 @@ async def _check_token(collector: Collector, token: str) -> bool | None:
 
 
 class _Components(NamedTuple):
-    """The objects that are updated after each round of polls."""
+    """The parts of the monitor that are updated each time the nodes have been polled."""
 
     collector: Collector
     persister: StatePersister
@@ -206,8 +206,8 @@ def _update_clients(
 
 
 async def _poll_round(components: _Components, clients: dict[NodeAddress, StatusClient], *, sample: bool) -> None:
-    """Poll all nodes in parallel. Publish when all have answered or SETTLE_MS has passed, and again after any late
-    polls.
+    """Poll all nodes in parallel, and update the page and the alerts once all have answered or SETTLE_MS has passed. If
+    some polls take longer, update them again when those have ended.
     """
     polls = {asyncio.create_task(_poll(components.collector, client)) for client in clients.values()}
     _, late = await asyncio.wait(polls, timeout=limits.SETTLE_MS / 1000)

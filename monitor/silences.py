@@ -83,7 +83,7 @@ class Silences:
                 self.end(silence.node)
 
     def covers(self, finding: Finding, cluster: ClusterObservation) -> bool:
-        """Return whether alerts about the finding are currently silenced."""
+        """Return whether an active silence (maintenance window) suppresses alerts about this health problem."""
         return "" in self._by_node or any(names <= self._by_node.keys() for names in _affected_nodes(finding, cluster))
 
     def _announce(self, text: str, silence: Silence) -> None:
@@ -92,7 +92,9 @@ class Silences:
 
 
 def _affected_nodes(finding: Finding, cluster: ClusterObservation) -> list[set[str]]:
-    """Return sets of node names. The finding is silenced if all nodes of any one set are."""
+    """Return the groups of nodes that a health problem can be attributed to. Its alerts are suppressed if every node in
+    one of the groups is silenced.
+    """
     if finding.code == availability.QUORUM_AT_RISK:
         missing = {cluster.name_of(node_id) for node_id in cluster.voters - cluster.reachable_voters}
         return [missing] if missing else []

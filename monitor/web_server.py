@@ -14,12 +14,16 @@ from vaultdb.net.tls_listener import TlsListener
 
 
 class WebServer(uvicorn.Server):
-    """A uvicorn server that uses TlsListener for TLS, and leaves signal handling to the SupervisorLink."""
+    """A uvicorn server that accepts TLS connections through VaultDB's own TlsListener. It installs no signal handlers,
+    because the process's link to its supervisor handles signals.
+    """
 
     def __init__(
         self, config: uvicorn.Config, certificates: ServerCertificates | None, plaintext_reply: Callable[[], bytes]
     ) -> None:
-        """TLS is off if `certificates` is None. `plaintext_reply` is passed on to TlsListener."""
+        """TLS is off if `certificates` is None. `plaintext_reply` returns the response for a client that sends plain
+        HTTP to the TLS port.
+        """
         super().__init__(config)
         self.certificates = certificates
         self.tls_listeners: list[TlsListener] = []

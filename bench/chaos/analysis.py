@@ -62,7 +62,7 @@ _CONTEXT_NS = 5 * NS_PER_S
 
 
 def _events_around(violation: ConsistencyViolation, events: Sequence[NemesisEvent]) -> str:
-    """Formats the nemesis events from five seconds before the violation until its end."""
+    """Formats the faults that were injected or undone from five seconds before the violation until its end."""
     if not violation.spans:
         return ""
     start_ns = min(span.start_ns for span in violation.spans)
@@ -75,7 +75,9 @@ def _events_around(violation: ConsistencyViolation, events: Sequence[NemesisEven
 
 
 def void_reasons(run: ChaosRun) -> list[str]:
-    """Returns a message for each minimum rate that the run missed. Any of them makes the run void."""
+    """Returns a message for each minimum rate of operations or faults that the run missed. Such a run proves too
+    little, and fails as "void".
+    """
     seconds = (run.healing_ns - run.start_ns) / NS_PER_S
     done: Counter[str] = Counter()
     for record in run.records:

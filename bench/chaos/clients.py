@@ -71,7 +71,7 @@ class ClientProcess:
         self._receive(_FINISH_S)
 
     def record(self, revision: int) -> ClientRecord:
-        """Returns the process's record once its watcher has reached `revision` or has timed out."""
+        """Returns the history that the process recorded, once its watcher has reached `revision` or has timed out."""
         self._connection.send(revision)
         record: ClientRecord = self._receive(_CATCH_UP_S + _FINISH_S)
         return record
@@ -101,7 +101,7 @@ class _ClientWorker:
         self._record = ClientRecord(spec.transport)
         self._stopping = asyncio.Event()
         self._final_revision: int | None = None
-        """The revision that watchers must reach."""
+        """The revision that the watcher must reach before it stops, or None until the parent process has sent it."""
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()

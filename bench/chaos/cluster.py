@@ -27,8 +27,8 @@ SETTINGS = {
     "storage.cache_bytes": "1048576",
     "api.cache_bytes": "1048576",
 }
-"""The log is truncated early, so that a node needs a snapshot after an outage, and the caches are too small for all
-data.
+"""Settings with tiny limits. The log is truncated early, so that a node needs a snapshot after an outage, and the
+caches are too small to hold all data.
 """
 
 
@@ -36,7 +36,9 @@ class OperatedCluster(MachineCluster):
     """A cluster on separate hosts that a nemesis can inject faults into. Nodes 0 to 4 are the initial members."""
 
     def __init__(self, *, is_new: bool = False, settings: dict[str, str] | None = None) -> None:
-        """The current version creates the cluster if `is_new` is true, and the released version otherwise."""
+        """If `is_new` is true, the cluster is created by the code in this checkout. Otherwise an earlier release
+        creates it, and the nodes are then upgraded.
+        """
         super().__init__(settings=SETTINGS | (settings or {}))
         self.is_new = is_new
         self.operator = ChaosOperator(self)
@@ -46,8 +48,10 @@ class OperatedCluster(MachineCluster):
         """
 
     def start(self) -> None:
-        """Creates the cluster. If the released version creates it, the members are then upgraded. They do not use newer
-        formats in that case, so they can be downgraded again.
+        """Creates the cluster and waits until it serves.
+
+        Unless `is_new` is true, an earlier release creates it and the members are then upgraded. They keep using that
+        release's data formats, so they can be downgraded again.
         """
         if self.is_new:
             super().start()

@@ -71,7 +71,9 @@ PLANTED_BUGS: Mapping[str, type[_BuggyTransport]] = {
     "native": DoubleIncrements,
     "threads": WrongHistory,
 }
-"""The planted bug of each transport. The bug for "client" is planted after the run, by `drop_watch_event`."""
+"""Maps a transport's name to the wrapper that plants a bug in it. The transport "client" has none: its bug is planted
+after the run, by `drop_watch_event`.
+"""
 _EXPECTED_MESSAGES = {
     "stale reads": "had been seen before it began",
     "increments that are sent twice": "nobody asked for that",

@@ -41,7 +41,7 @@ class ActiveFault(NamedTuple):
     victims: str
     name: str
     nodes: frozenset[int]
-    """The nodes that do not count as healthy."""
+    """The nodes that this fault takes out of service. The set is empty if they are expected to keep serving."""
     context: AbstractContextManager[str]
 
 
@@ -49,7 +49,9 @@ class ChaosNemesis:
     def __init__(
         self, cluster: FaultableCluster, seed: int, *, every_s: float = 4.0, faults: Collection[str] | None = None
     ) -> None:
-        """`faults` are names from `faults.FAULTS`. The default is all of them."""
+        """`faults` names the kinds of faults to inject, by default all in `FAULTS`. `every_s` is the usual time between
+        two faults.
+        """
         self.events: list[NemesisEvent] = []
         """The faults and repairs so far, for timelines and reports."""
         self._cluster = cluster
@@ -59,7 +61,9 @@ class ChaosNemesis:
         self._earlier_failures = {*cluster.unexpected_failures()}
 
     def run(self, seconds: float) -> None:
-        """Follows the plan for this many seconds. Some faults may still be in progress when it returns."""
+        """Injects and undoes faults on the seed's schedule for this many seconds. Some may still be in progress when it
+        returns.
+        """
         start_ns = monotonic_ns()
         for step in self._steps:
             if step.at_s >= seconds:
@@ -131,7 +135,9 @@ class ChaosNemesis:
         self._log_event(f"{active.victims}: {active.name} is over")
 
     def _resolve(self, step: plan.FaultStep, rng: random.Random) -> list[int]:
-        """Returns the nodes that the step's target stands for now."""
+        """Chooses the nodes that a scheduled fault hits, by resolving its target, such as "the leader", in the current
+        cluster.
+        """
         members = sorted(self._cluster.members)
         if step.target == ALL:
             return members

@@ -12,13 +12,13 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 STEPS_PER_ROUND = (3, 8)
-"""The minimum and maximum number of faults in a round."""
+"""The minimum and maximum number of faults in a round, which is a burst of faults followed by a quiet period."""
 QUIET_S = 3.0
-"""The time without faults at the end of each round. It is long enough for several elections."""
+"""The quiet time after each burst of faults. It is long enough for several elections."""
 _FOCUSED_KINDS = (1, 2)
 _FOCUSED_CHANCE = 0.4
 _FOCUSED_PACE = 0.5
-"""The factor by which a focused round shortens the time between faults."""
+"""The factor that shortens the time between faults in a focused round, a burst that repeats only one or two kinds."""
 _BREAK_QUORUM_CHANCE = 0.15
 
 
@@ -43,7 +43,9 @@ class FaultStep(NamedTuple):
 
 
 def steps(seed: int, kinds: Sequence[FaultKind], every_s: float) -> Iterator[FaultStep]:
-    """Yields steps without end, in order of time. A longer run starts like a shorter one with the same seed."""
+    """Yields an endless schedule of faults, in order of time. A longer run starts like a shorter one with the same
+    seed.
+    """
     rng = random.Random(seed)
     deck: list[FaultKind] = []
     at_s = 0.0

@@ -32,7 +32,7 @@ class ClientRecord:
     lock_holds: list[LockHold] = field(default_factory=list)
     history_results: list[KeyHistoryResult | DiffResult] = field(default_factory=list)
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
-    """The connections of each watcher."""
+    """The events that each watcher received, as one segment per connection."""
 
     async def invoke(self, transport: OpTransport, request: WorkloadOp, workload: WorkloadState) -> None:
         """Sends a request and records its outcome."""

@@ -30,7 +30,9 @@ _RATE = 300.0
 _CLIENTS = 8
 """The number of clients per transport."""
 _PROBE_CLIENT, _NEMESIS_CLIENT = 900, 901
-"""The client ids of the probe that runs after healing, and of the nemesis."""
+"""The client ids under which the final check of the healed cluster, and the nemesis's own writes, appear in the
+history.
+"""
 _FILLER_PREFIX = "nemesis/"
 """The prefix of the keys that the nemesis writes."""
 
@@ -53,7 +55,7 @@ class ChaosRun:
     seed: int
     start_ns: int
     healing_ns: int = 0
-    """The time at which healing began. No fault was injected later."""
+    """The time at which the run began to undo all faults. No fault was injected later."""
     revision: int = 0
     """The final revision, the same on all members."""
     silent_revisions: int = 0
@@ -82,7 +84,9 @@ class ChaosRun:
         return [RecordedOp(_NEMESIS_CLIENT, write, self.start_ns) for write in writes]
 
     def traces(self) -> list[WatchTrace]:
-        """Returns the events that each watcher received. The checkers fill in the `history` of each trace."""
+        """Returns the events that each watcher received. The `history` of each trace (what was really written) is left
+        empty for the checkers to fill in.
+        """
         return [
             WatchTrace(f"watcher {number} over {record.transport}", "", "", list(segments), {})
             for record in self.records
@@ -91,7 +95,9 @@ class ChaosRun:
 
     @property
     def fault_count(self) -> int:
-        """The number of faults that started. Only the event that starts a fault ends with a duration."""
+        """The number of faults that were injected. Their events are recognized by the duration at the end of the
+        text.
+        """
         return sum(event.text.endswith(" s)") for event in self.events)
 
     def format_events(self) -> str:
@@ -117,7 +123,9 @@ def run(
     store: str = "vaultdb",
     is_control: bool = False,
 ) -> ChaosRun:
-    """Runs load and faults for this many seconds, then heals the cluster. `is_control` plants violations."""
+    """Runs load and faults for this many seconds, then heals the cluster. With `is_control`, bugs are planted in the
+    clients to test that the checkers find them.
+    """
     transports = STORES[store].transports
     with STORES[store].make_cluster(seed) as cluster, ExitStack() as stack:
         chaos_run = ChaosRun(seed, monotonic_ns(), unsupported=() if cluster.is_new else NEED_NEWEST_FORMATS)

@@ -50,8 +50,8 @@ class FaultableCluster(Protocol):
     # Used by the nemesis during a run and at its end.
 
     def tend(self) -> Iterable[str]:
-        """Does the work of a service manager and an operator, and returns a line about each result. Called every
-        second.
+        """Restarts stopped services and follows up on membership changes, as systemd and an operator would. Returns a
+        line of text for each change that ended. The nemesis calls it every second.
         """
         ...
 

@@ -19,7 +19,9 @@ from vaultdb.runtime.clock import monotonic_ns
 
 _RECONNECT_CHANCE = 0.002
 _IDLE_TIMEOUT_S = 12.0
-"""The idle time after which a connection is abandoned. Progress marks arrive more often than this."""
+"""The idle time after which a connection is abandoned. A healthy node sends progress notifications more often than
+this.
+"""
 _POLL_S = 0.5
 
 
@@ -78,7 +80,9 @@ def _frame(push: Sequence[Any]) -> WatchFrame:
 
 
 class ClientRecordingWatcher:
-    """A watcher that uses the Python client. The client resumes by itself, and hides progress marks and `previous`."""
+    """A watcher that uses the Python client. That client reconnects by itself and exposes neither progress
+    notifications nor the `previous` revision of an event, so this class fills in `previous`.
+    """
 
     def __init__(self, transport: OpTransport) -> None:
         assert isinstance(transport, AsyncClientTransport)

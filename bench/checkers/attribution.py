@@ -14,14 +14,14 @@ _SHOWN_MAX = 3
 
 
 class RevisionAttributor:
-    """Replays the revisions in order, and finds the writer of each."""
+    """Replays the revisions in order, and finds the write operation that created each of them."""
 
     def __init__(self, replay: HistoryReplay, operations: Sequence[RecordedOp], watched: Mapping[int, Changes]) -> None:
         self._account = replay
         self._watched = watched
         """The changes of each revision, as watchers received them."""
         self._claims: dict[int, list[RecordedOp]] = defaultdict(list)
-        """Revision → the operations that returned it."""
+        """Maps each revision to the operations whose replies reported it, both reads and writes."""
         upcoming: dict[int, list[RecordedOp]] = defaultdict(list)
         for operation in operations:
             if operation.returned_ns is not None and operation.revision is not None:
@@ -33,7 +33,9 @@ class RevisionAttributor:
         self._pending = _PendingOps(upcoming)
 
     def find(self, max_silent: int) -> None:
-        """Adds every revision to the replay. Up to `max_silent` revisions may have no visible changes."""
+        """Adds every revision, with its changes and the operation that created it, to the replay. Up to `max_silent`
+        revisions may have changed only internal keys, which watchers do not see.
+        """
         replay = self._account
         for revision in range(replay.states.last + 1, max([0, *self._watched, *self._claims]) + 1):
             self._pending.begin(revision)
@@ -47,8 +49,8 @@ class RevisionAttributor:
             replay.changes[revision] = visible(changes)
 
     def _changes(self, revision: int) -> Changes | None:
-        """Returns the changes of this revision, with the bindings of its keys, or None if neither a watch event nor an
-        operation reveals them.
+        """Returns the changes of this revision, including which leases its keys are attached to, or None if neither a
+        watch event nor an operation reveals them.
         """
         watched = self._watched.get(revision)
         latest = self._account.states.latest
@@ -68,8 +70,10 @@ class RevisionAttributor:
     def _report_unexplained(
         self, revision: int, watched: Changes, claims: Sequence[tuple[RecordedOp, object, Changes]]
     ) -> None:
-        """Handles watched changes that no operation explains. The writer may be an operation with a wrong output, which
-        is reported later, or one whose changes differ from the watched ones.
+        """Handles a revision whose changes, as watchers saw them, match no operation in both effect and output.
+
+        If an operation made these changes but had a wrong output, that is reported later. Every other case is reported
+        here.
         """
         for writer, _, changes in claims:
             if visible(changes) == watched:
@@ -95,7 +99,9 @@ class RevisionAttributor:
         self._pending.end(writer.invoked_ns)
 
     def _match_pending(self, revision: int, watched: Changes) -> Changes | None:
-        """Returns the changes of the pending operations that explain the watched changes, or None."""
+        """Looks for operations that returned no revision and would make exactly the `watched` changes. Records them as
+        candidates for having created `revision` and returns their changes, or returns None if there are none.
+        """
         key, value = next(iter(watched.items()))
         candidates: list[RecordedOp] = []
         effect: Changes | None = None
@@ -123,8 +129,8 @@ class RevisionAttributor:
         return removed(watched)
 
     def _leases(self, watched: Changes) -> frozenset[str]:
-        """Returns the leases whose expiry explains the changes. The set is empty unless every change deletes a bound
-        key.
+        """Returns the leases whose expiry would explain the `watched` changes. The set is empty unless every change
+        deletes a key that is attached to a lease.
         """
         state = self._account.states.latest
         leases = {state.get(binding(key)) if value is None else None for key, value in watched.items()}
@@ -132,11 +138,15 @@ class RevisionAttributor:
 
 
 class _PendingOps:
-    """The operations that returned no revision and may have created the next one."""
+    """The operations whose revision is not known, and which may therefore have created the next revision of the
+    replay.
+    """
 
     def __init__(self, upcoming: Mapping[int, Sequence[RecordedOp]]) -> None:
         self._upcoming = upcoming
-        """Highest revision seen before an operation began → the operations."""
+        """The operations that are not pending yet, keyed by the highest revision that any client had seen before they
+        began.
+        """
         self._by_key: dict[str, dict[ModelCommand, dict[int, RecordedOp]]] = defaultdict(dict)
         self._returns: list[tuple[int, int, RecordedOp]] = []
 
@@ -148,7 +158,9 @@ class _PendingOps:
                 heapq.heappush(self._returns, (operation.returned_ns, id(operation), operation))
 
     def end(self, at_ns: int) -> None:
-        """Drops the operations that returned before `at_ns`, when the writer of the current revision was invoked."""
+        """Drops the operations that returned before `at_ns`, the time at which the write that created the current
+        revision was invoked. They cannot have created a later revision.
+        """
         while self._returns and self._returns[0][0] < at_ns:
             _, op_id, operation = heapq.heappop(self._returns)
             for key in operation.command.keys:

@@ -8,8 +8,8 @@ from datetime import datetime
 from typing import Protocol
 
 State = Mapping[str, str]
-"""Key → value. A key that is missing does not exist. A bound key has a second row, `binding(key)`, with the name of its
-lease.
+"""The contents of the store, as a map from key to value. A key that is attached to a lease has a second entry, under
+`binding(key)`, with the name of that lease.
 """
 Changes = Mapping[str, str | None]
 """Key → new value, or None if it is deleted. Empty if the command changed nothing."""
@@ -118,17 +118,21 @@ class DiffResult:
 
 
 def binding(key: str) -> str:
-    """Returns the row that names the lease of `key`. Watches do not report it."""
+    """Returns the internal key under which a `State` stores the name of the lease that `key` is attached to. Watches do
+    not report it.
+    """
     return f"\0{key}"
 
 
 def visible(changes: Changes) -> Changes:
-    """Returns the changes as watches report them, without bindings."""
+    """Returns the changes as watches report them, without the internal entries that attach keys to leases."""
     return {key: value for key, value in changes.items() if not key.startswith("\0")}
 
 
 def put(values: Mapping[str, str], lease: ModelLease | None = None) -> dict[str, str | None]:
-    """Returns the changes of a write that binds its keys to `lease`, or removes their bindings if it is None."""
+    """Returns the changes of a write that sets `values` and attaches the keys to `lease`, or detaches them from any
+    lease if it is None.
+    """
     name = None if lease is None else lease.name
     return {**values, **{binding(key): name for key in values}}
 

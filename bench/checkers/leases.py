@@ -13,7 +13,7 @@ from bench.checkers.history import ModelLease, RecordedOp
 from bench.checkers.replay import HistoryReplay
 
 RESOLUTION_NS = 1_000_000
-"""The store counts time in milliseconds."""
+"""The tolerance for a key that expires early. It is needed because the store counts time in whole milliseconds."""
 
 
 def check(replay: HistoryReplay, operations: Sequence[RecordedOp], late_ns_max: int | None = None) -> None:

@@ -42,7 +42,9 @@ class Verdict(Enum):
 
 
 def partition(history: Iterable[RecordedOp]) -> list[list[RecordedOp]]:
-    """Splits a history into independent partitions: single keys, and groups of keys that operations touch together."""
+    """Splits a history into parts that can be checked independently: the operations on one key, or on a group of keys
+    that multi-key operations connect.
+    """
     parents: dict[str, str] = {}
 
     def root(key: str) -> str:
@@ -63,7 +65,9 @@ def partition(history: Iterable[RecordedOp]) -> list[list[RecordedOp]]:
 
 
 def search(operations: Sequence[RecordedOp], initial: State | None = None, steps_max: int = STEPS_MAX) -> Verdict:
-    """Returns whether one partition is linearizable. The state starts as `initial`, or empty."""
+    """Returns whether `operations`, one part of the result of `partition`, are linearizable. The state starts as
+    `initial`, or empty.
+    """
     return _LinearizationSearch(operations, initial or {}).run(steps_max)
 
 
@@ -97,7 +101,9 @@ class _StateCache:
         self._after: dict[tuple[int, int], int] = {}
 
     def after(self, number: int, operation: RecordedOp) -> int:
-        """Returns the number of the next state, _MISMATCH or _NO_CHANGE."""
+        """Applies `operation` to the state with this number, and returns the number of the resulting state. Returns
+        _MISMATCH if the recorded output does not fit, and _NO_CHANGE if the operation changes nothing.
+        """
         next_number = self._after.get((number, id(operation)))
         if next_number is None:
             next_number = self._after[number, id(operation)] = self._step(number, operation)
@@ -121,21 +127,24 @@ class _Configuration(NamedTuple):
     """A node of the search: the operations that are linearized so far, and the resulting state."""
 
     first: int
-    """The index of the first completed operation that is not linearized yet."""
+    """The index of the first operation that got a reply and is not linearized yet."""
     done: int
-    """A bit set of the linearized completed operations, counted from `first`."""
+    """A bit set of the operations that got a reply and are linearized. Bit 0 stands for the operation at index
+    `first`.
+    """
     used: int
-    """A bit set of the linearized unknown operations."""
+    """A bit set of the operations of unknown outcome that are linearized."""
     state: int
     needs: _Needs
-    """The keys of each unknown operation that was linearized since the last completed one. The next completed operation
-    must touch each of these sets; otherwise the unknown operation could just as well come after it.
+    """The key set of each operation of unknown outcome that was linearized since the last operation with a reply. The
+    next operation with a reply must touch each of these sets; otherwise the unknown one could just as well come after
+    it.
     """
 
 
 class _Frontier(NamedTuple):
-    """Selects the unknown operations to try before the next completed one: those that were invoked by `until_ns` and
-    touch its keys.
+    """Limits which operations of unknown outcome the search tries before the next operation with a reply: those that
+    were invoked by `until_ns` and touch that operation's keys.
     """
 
     until_ns: int
@@ -154,9 +163,13 @@ class _LinearizationSearch:
         self._returns = [operation.returned_ns or 0 for operation in self._completed]
         self._states = _StateCache(initial)
         self._visited: dict[tuple[int, int, int, _Needs], list[int]] = {}
-        """The visited configurations: (first, done, state, needs) → the `used` bit set of each."""
+        """The search nodes visited so far. Those that differ only in `used` share a key, whose value lists their `used`
+        bit sets.
+        """
         self._stack: list[tuple[_Configuration, _Frontier | None]] = [(_Configuration(0, 0, 0, 0, frozenset()), None)]
-        """The configurations to expand. With None, completed operations are tried next, and otherwise unknown ones."""
+        """The search nodes still to expand. A node paired with None is extended by operations that got a reply, and a
+        node paired with a _Frontier by operations of unknown outcome.
+        """
 
     def run(self, steps_max: int) -> Verdict:
         steps = 0
@@ -172,7 +185,9 @@ class _LinearizationSearch:
         return Verdict.NOT_LINEARIZABLE
 
     def _try_completed(self, config: _Configuration) -> bool:
-        """Tries the completed operations that may come next. Returns whether all of them are linearized now."""
+        """Extends `config` by each operation with a reply that may come next. Returns True if all operations with a
+        reply are linearized, which ends the search.
+        """
         first, done, used, state, needs = config
         changing: list[tuple[int, int]] = []
         keys: set[frozenset[str]] = set()
@@ -203,7 +218,7 @@ class _LinearizationSearch:
         return False
 
     def _try_unknown(self, config: _Configuration, frontier: _Frontier) -> int:
-        """Tries the unknown operations that may come next. Returns how many were examined."""
+        """Extends `config` by each operation of unknown outcome that may come next. Returns how many were examined."""
         ready = list(self._unknown.ready(config.used, frontier.until_ns))
         joined = {operation.command.keys for _, operation in ready if len(operation.command.keys) > 1}
         reached = {_connected_keys(keys, joined) for keys in frontier.keys}
@@ -221,8 +236,8 @@ class _LinearizationSearch:
             self._stack.append((config, None))
 
     def _is_new(self, config: _Configuration) -> bool:
-        """Records the configuration and returns True, unless a visited one got equally far with a subset of its unknown
-        operations.
+        """Marks the search node as visited and returns True. Returns False instead if a visited node has got equally
+        far using only a subset of this node's operations of unknown outcome.
         """
         first, done, used, state, needs = config
         same = self._visited.setdefault((first, done, state, needs), [])
@@ -247,7 +262,9 @@ class _UnknownOps:
             last[operation.command] = number
 
     def ready(self, used: int, latest_ns: int) -> Iterator[tuple[int, RecordedOp]]:
-        """Yields the unused operations that may take effect before `latest_ns`."""
+        """Yields the number and the operation for each one that is not in the bit set `used` and was invoked by
+        `latest_ns`. Of several equal operations, only the earliest is yielded.
+        """
         for number, operation in enumerate(self.operations):
             if operation.invoked_ns > latest_ns:
                 return

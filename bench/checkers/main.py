@@ -42,7 +42,7 @@ def verdicts(directory: Path) -> Iterator[tuple[Path, bool]]:
 
 
 def check_file(path: Path) -> Verdict:
-    """Returns the worst verdict on any partition of the history."""
+    """Checks each independent group of keys in the history file, and returns the worst verdict."""
     results = {search(operations) for operations in partition(read(path))}
     return next(
         (verdict for verdict in (Verdict.NOT_LINEARIZABLE, Verdict.UNDECIDED) if verdict in results),
@@ -51,7 +51,9 @@ def check_file(path: Path) -> Verdict:
 
 
 def print_violations(path: Path) -> int:
-    """Prints the violation in each partition of one history. Returns the exit status."""
+    """Prints a counterexample for each independent group of keys whose operations are not linearizable. Returns the
+    exit status.
+    """
     wrong = [ops for ops in partition(read(path)) if search(ops) is Verdict.NOT_LINEARIZABLE]
     for operations in wrong:
         print(render(counterexample(operations), shutil.get_terminal_size((120, 24)).columns), end="\n\n")

@@ -10,10 +10,10 @@ Right = TypeVar("Right", bound=Hashable)
 
 
 def unmatched(choices: Mapping[Left, Sequence[Right]]) -> list[Left]:
-    """Returns the items that are left over when as many as possible get one of their choices, and no two get the same
-    one.
+    """Computes a maximum matching, and returns the items that are left without a partner.
 
-    The algorithm searches augmenting paths breadth first.
+    `choices` maps each item to its possible partners. No two items get the same partner. The algorithm searches
+    augmenting paths breadth first.
     """
     owner: dict[Right, Left] = {}
     taken: dict[Left, Right] = {}

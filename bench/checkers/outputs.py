@@ -87,8 +87,8 @@ class OutputChecker:
         return first, min([replay.states.last, *(revision - 1 for revision in self._lowest[index : index + 1])])
 
     def _fits_any_revision(self, operation: RecordedOp) -> bool:
-        """Returns whether any state in the window of an operation explains its output. The operation returned no
-        revision.
+        """Returns whether the output of an operation that reported no revision is correct at some revision that it can
+        have seen, and the operation changes nothing there.
         """
         states, command = self._account.states, operation.command
         for revision in states.change_points(command.keys, *self._window(operation)):

@@ -25,11 +25,11 @@ class HistoryReplay:
     states: VersionedState
     observations: RevisionObservations
     changes: dict[int, Changes] = field(default_factory=dict)
-    """The changes of each revision, without bindings."""
+    """The keys and values that each revision changed, as a watch would report them."""
     writers: dict[int, RecordedOp] = field(default_factory=dict)
     """Revision → the operation that created it and returned its number."""
     candidates: dict[int, list[RecordedOp]] = field(default_factory=dict)
-    """Revision → the operations that may have created it, if its writer is not known. None of them returned a
+    """For each revision that no reply claims, the operations that may have created it. None of them returned a
     revision.
     """
     may_be_expiry: set[int] = field(default_factory=set)

@@ -11,8 +11,8 @@ from bench.checkers.linearizability import Verdict, search
 from bench.checkers.violations import ConsistencyViolation, operation_span
 
 _STEPS_MAX = 20_000
-"""The step limit of each search. A search that exceeds it proves nothing, so the operations that it left out are
-kept.
+"""The step limit of each linearizability search. A search that exceeds it proves nothing, so the operations that it
+tried to do without stay in the counterexample.
 """
 
 

@@ -41,7 +41,9 @@ class VersionedState:
         return frozenset(self._bound.get(lease, ()))
 
     def bindings(self) -> Iterator[tuple[str, str, int, int]]:
-        """Yields each binding: the key, the lease, its first revision, and the revision that ended it."""
+        """Yields (key, lease, first, end) for each period in which a key was attached to a lease: from revision `first`
+        up to but excluding `end`.
+        """
         for row, (revisions, values) in self._rows.items():
             if row.startswith("\0"):
                 for value, first, end in zip(values, revisions, [*revisions[1:], self.last + 1], strict=True):

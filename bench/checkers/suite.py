@@ -21,8 +21,9 @@ def check_history(
 ) -> list[ConsistencyViolation]:
     """Returns the violations in a history that began with an empty store.
 
-    At least one trace must cover every key (`start` and `end` empty) from the first revision on. The `history` of the
-    traces is filled in here. See `leases.check` for `late_ns_max`, and `revisions.check` for `max_silent`.
+    At least one watcher's trace must cover every key (`start` and `end` empty) from the first revision on. The
+    `history` of the traces is filled in here. `late_ns_max` is how long a key may outlive its lease, or None to skip
+    that check. Up to `max_silent` revisions may have changed only the store's internal keys.
     """
     full_traces = [trace for trace in traces if not trace.start and not trace.end]
     frames = [frame for trace in full_traces for segment in trace.segments for frame in segment.frames]

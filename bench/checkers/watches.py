@@ -55,14 +55,18 @@ class WatchFrame:
 
 @dataclass(slots=True)
 class WatchSegment:
-    """One connection. `position` is the revision after which it resumed, or None if it started with new changes."""
+    """The events that a watcher received on one connection. `position` is the revision after which it asked to resume,
+    or None if it asked for new changes only.
+    """
 
     position: int | None
     frames: list[WatchFrame] = field(default_factory=list)
 
     @property
     def first_position(self) -> int | None:
-        """The position at which the connection actually started, according to its first frame."""
+        """The revision after which the connection actually started, according to its first change or progress event.
+        None if it has no such event.
+        """
         return next((frame.previous for frame in self.frames if frame.kind in (CHANGE, PROGRESS)), None)
 
 
@@ -149,7 +153,9 @@ def reliable(trace: WatchTrace) -> list[PropertyFailure]:
 
 
 def resumable(trace: WatchTrace) -> list[PropertyFailure]:
-    """Checks that the first change on a connection is the first matching one after its position."""
+    """Checks that the first change on each resumed connection is the first change to a watched key after the revision
+    that it resumed from.
+    """
     failures = []
     for segment in trace.segments:
         first = next((frame for frame in segment.frames if frame.kind == CHANGE), None)
@@ -213,7 +219,7 @@ def chained(trace: WatchTrace) -> list[PropertyFailure]:
 
 
 def explicit(trace: WatchTrace) -> list[PropertyFailure]:
-    """Checks that every jump of the watcher's position was announced by a correct `compacted` event."""
+    """Checks that the watcher skipped revisions only after a correct `compacted` event had announced the gap."""
     failures = []
     position: int | None = None
     is_announced = True
@@ -290,7 +296,9 @@ def _spans(trace: WatchTrace, wrong: WatchFrame | None) -> list[TimelineSpan]:
 
 
 def _gapless_ranges(trace: WatchTrace) -> list[tuple[int, int]]:
-    """Returns (starting position, last id) of each range that was watched without an announced gap."""
+    """Returns (after, last) for each range of revisions that the watcher followed without an announced gap. `after` is
+    exclusive and `last` inclusive.
+    """
     ranges: list[tuple[int, int]] = []
     for segment in trace.segments:
         ids = [frame.revision for frame in segment.frames if frame.kind in (CHANGE, PROGRESS)]

@@ -134,8 +134,8 @@ class NodeFlips:
         """The number of refusals that did not name the damaged file."""
 
     def prepare(self) -> None:
-        """Write the keys that are read after each flip, so that every level of the database and the log hold some of
-        them.
+        """Write the keys that are read back after each flipped byte. There are enough of them to end up in the log and
+        in every level of RocksDB.
         """
         for node, key in enumerate(self._fixed):
             reply = self._cluster.put(node % self._cluster.nodes, key, self._fixed[key])

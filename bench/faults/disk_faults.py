@@ -53,7 +53,9 @@ SLOW_FOR_MS = 5_000
 _SETTLE_MS = 1_000
 _READS_MAX = 10
 _BETWEEN_READS_MS = 1_500
-"""The pause between reads. Several are needed because the first one may be served from memory."""
+"""The pause between attempts to provoke a read from disk. Several are needed, because the first may be served from
+memory.
+"""
 _POLL_MS = 10
 
 
@@ -203,8 +205,8 @@ class DiskFaultScenarios:
         return DiskFaultOutcome(injection.exit_code, gap_ms, None if now_leads == leader else gap_ms, faults)
 
     def _injection(self, node: int, call: str, fault: str) -> SyscallFault:
-        """Return a fault for the log writer. It is limited to the newest segment, because the process also writes to
-        sockets and event descriptors.
+        """Return a context manager that injects `fault` into the system call `call` on the node's newest log segment.
+        It is limited to that file, because the consensus process also writes to sockets and event descriptors.
         """
         segments = sorted((self._cluster.directory / f"node{node}" / "log").glob("*.log"))
         return SyscallFault(self._cluster.pids(node)["consensus"], call, fault, path=segments[-1])

@@ -62,7 +62,9 @@ class TradingLoad:
         self.values: list[int] = []
         """The counter value that each increment returned."""
         self.executed: dict[str, list[int]] = {}
-        """Maps each order to the gateways whose transaction executed it."""
+        """Maps each order to the gateways (competing clients) whose transaction executed it. There should be exactly
+        one.
+        """
         self.replayed = 0
         self.violations: list[str] = []
         self.is_done = threading.Event()
@@ -165,7 +167,9 @@ class TradingLoad:
     async def _transition(
         self, client: RetryingClient, gateway: int, order: str, before: str | None, after: str
     ) -> bool:
-        """Move an order from one state to the next. Returns whether this gateway did it."""
+        """Move an order from the state `before` to `after` in a transaction. Return False if the order was not in
+        `before`, as when a competing client was faster.
+        """
         compare = {"key": order, "exists": False} if before is None else {"key": order, "value": before}
         then: list[dict[str, Any]] = [{"put": order, "value": after}]
         if after == "SENT":

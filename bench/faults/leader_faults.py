@@ -39,8 +39,8 @@ from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until, sle
 
 NODES = 5
 HOLD_MS = 5_000
-"""The minimum duration of a fault. It exceeds an election, and the time that a leader stays in office without a
-majority.
+"""The minimum duration of a fault. It is longer than an election takes, and longer than a leader keeps its role without
+hearing from a majority.
 """
 SETTLE_MS = 1_000
 _GIVE_UP_MS = 60_000

@@ -34,7 +34,9 @@ FOUNDERS = 3
 NODES = 5
 SETTINGS = QUICK_RESTARTS
 _KILLED_WITHIN_MS = 60
-"""The usual duration of a joint change. The leader is killed at a random moment within this time."""
+"""The usual duration of a membership change by joint consensus. The leader is killed at a random moment within this
+time.
+"""
 _SETTLE_MS = 500
 """Time after a step that still counts as part of it, since its effects may come a little later."""
 _CALM_MS = 3_000
@@ -135,8 +137,8 @@ class Administrator:
         self.wait_until(lambda: (self.row(node) or {}).get("caught_up"), f"node{node} as a learner that has caught up")
 
     def promote(self, nodes: Sequence[int]) -> None:
-        """Promote the nodes together, which takes a joint change if there are several. Repeats the request if a leader
-        died during it.
+        """Promote the learners to voters in one change, which uses joint consensus if there are several. The request is
+        repeated if the leader dies during it.
         """
 
         def are_voters() -> bool:
@@ -234,7 +236,9 @@ def wipe_removed(admin: Administrator) -> None:
 
 
 def hand_over(admin: Administrator, transfers: int) -> list[float]:
-    """Transfer the leadership from voter to voter in turn. Returns the gap of each transfer."""
+    """Transfer the leadership from voter to voter in turn. Return, for each transfer, the longest time in ms without an
+    acknowledged write.
+    """
     for number in range(transfers):
         voters = admin.voters()
         target = voters[(voters.index(admin.leader()) + 1) % len(voters)]

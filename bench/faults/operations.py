@@ -33,7 +33,7 @@ from vaultdb.limits import MIB
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 RELEASED = "ac90281"
-"""The commit from which nodes are upgraded."""
+"""The commit of the earlier release from which the nodes are upgraded."""
 FOUNDERS = 5
 GROWN = 7
 KEPT = 3
@@ -55,7 +55,7 @@ _SCAN_TIMEOUT_S = 300
 
 
 class StepResult(NamedTuple):
-    """The measurements of one step, which make one row of the printed table."""
+    """The measurements of one operator task, such as a rolling restart. They make one row of the printed table."""
 
     step: str
     took_s: float
@@ -73,7 +73,7 @@ COLUMNS = ("step", "duration, s", "gap, ms", "slowest request, ms", "failed requ
 
 
 class OperatorRun:
-    """Runs the steps under load. Each step leaves the cluster healthy."""
+    """Performs an operator's tasks, one per method, on a cluster under load. Each task leaves the cluster healthy."""
 
     def __init__(self, cluster: Deployment, rate: float) -> None:
         self.cluster = cluster

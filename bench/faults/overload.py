@@ -42,7 +42,7 @@ OVERLOAD = 3
 GOODPUT_MIN = 0.7
 MEMORY_MB_MAX = 256
 GROWTH_MB_MAX = 16
-"""The limit for `MemorySampler.growth_mb`."""
+"""How much the resident memory of any process may grow during the overload, once its buffers have filled."""
 ANSWER_MS_MAX = 4_500
 """The time limit for any reply, which allows for a node's `api.request_timeout_ms`."""
 _REQUESTS = 20_000
@@ -191,8 +191,8 @@ class OverloadOutcome(NamedTuple):
 
     @property
     def recovery_s(self) -> float | None:
-        """The time from the end of the overload until the p99 of a second is back to normal, or None if it
-        never is.
+        """The time from the end of the overload to the first second whose p99 latency is back to normal, or None if
+        there is no such second.
         """
         usual_ms = max(_p99_ms(second) for second in self.before.ended if second)
         for number, second in enumerate(self.after.ended[: int(self.after.seconds)]):

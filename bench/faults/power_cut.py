@@ -191,7 +191,9 @@ class PowerCuts:
 
     @contextlib.contextmanager
     def _fake_syncs(self) -> Iterator[None]:
-        """Make the logs' syncs succeed without doing anything, for the control."""
+        """In a control run, make the logs' syncs succeed without doing anything, to prove that lost writes are
+        detected. Otherwise do nothing.
+        """
         with contextlib.ExitStack() as stack:
             for node in range(self._nodes if self._is_control else 0):
                 pids = self._cluster.pids(node)

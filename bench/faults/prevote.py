@@ -53,7 +53,9 @@ def timings(election_ms: int) -> dict[str, str]:
 def isolate_and_return(
     cluster: StandaloneCluster, writer: Writer, timeout_ms: int, timeouts: int = TIMEOUTS
 ) -> ReturnRound:
-    """Run one round. `timeout_ms` is the longest election timeout. Returns with all nodes in one term."""
+    """Cut a follower off, reconnect it, and measure the effect on writes. `timeout_ms` is the longest election timeout.
+    On return, all nodes are in the same term.
+    """
     leader = cluster.leader()
     term = cluster.full_status(leader)["term"]
     away = (leader + 1) % cluster.nodes
@@ -71,7 +73,9 @@ def isolate_and_return(
 
 
 def campaign(nodes: int, rounds: int, election_ms: int, rate: float, *, pre_vote: bool) -> CampaignResult:
-    """Run the rounds. With PreVote, it is a violation if a follower's return changes the leader or the term."""
+    """Cut off and reconnect a follower `rounds` times. With PreVote, it is a violation if its return changes the leader
+    or the term.
+    """
     settings = {**timings(election_ms), "raft.pre_vote": str(pre_vote).lower()}
     with StandaloneCluster(nodes, settings=settings, is_relayed=True) as cluster:
         writer, found = Writer(cluster, rate), []

@@ -39,7 +39,7 @@ SETTINGS = {
     **QUICK_RESTARTS,
 }
 _RESTARTS_MAX = 5
-"""The number of restarts in the crash loop."""
+"""The number of restarts after which the supervisor must give up on a process that keeps being killed."""
 _SETTLE_MS = (50, 600)
 """The range of the pause between two kills. It may be shorter or longer than a node needs to reapply its log."""
 _POLL_MS = 2

@@ -26,8 +26,8 @@ from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_
 COUNTER = "counter"
 _MARK = "mark:"
 _KEY_CHANGED = "Watched variable changed."
-"""The message of a real conflict. redis-py also raises WatchError for a lost connection, with another message; then the
-transaction may have happened.
+"""The message of the WatchError that redis-py raises when a watched key has really changed. It also raises WatchError,
+with another message, for a lost connection; then the transaction may have been executed.
 """
 _SOCKET_TIMEOUT_S = 10
 
@@ -78,7 +78,7 @@ def count(cluster: LocalCluster, worker: int, is_over: threading.Event) -> Repor
 
 
 def kill_leaders(cluster: LocalCluster, minutes: float, every_s: float) -> int:
-    """Kill leaders, and return how many, with all nodes up."""
+    """Kill and restart the leader every `every_s` seconds. Return the number of kills, once all nodes are up again."""
     ends_ns = monotonic_ns() + int(minutes * 60 * NS_PER_S)
     kills = 0
     while monotonic_ns() < ends_ns:
@@ -93,7 +93,9 @@ def kill_leaders(cluster: LocalCluster, minutes: float, every_s: float) -> int:
 
 
 def faults_of(reported: ReportedOutcomes, marks: set[str], counter: int) -> list[str]:
-    """Return a message for each way in which the stored marks and counter contradict the reported outcomes."""
+    """Return a message for each way in which the stored data contradicts the outcomes that clients saw. `marks` are the
+    unique keys that the executed transactions wrote.
+    """
     found = []
     if lost := reported.done - marks:
         found.append(f"{len(lost)} transactions were reported as done and are not there, such as {min(lost)}")

@@ -177,7 +177,7 @@ class WatcherGroup:
         self.lag_s = 0.0
         """How long the watchers took to finish after the writer was done."""
         self._steps: dict[ResumingWatcher, tuple[int | None, float]] = {}
-        """The last position of each watcher, and when it got there."""
+        """The last revision that each watcher has reached, and when it got there."""
         self.is_over = False
         self._ranges = [RANGES[number % len(RANGES)] for number in range(watchers)]
         nodes = [("127.0.0.1", port) for port in ports]

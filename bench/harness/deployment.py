@@ -22,7 +22,7 @@ _COMMAND_TIMEOUT_S = 300.0
 class Deployment(HostCluster):
     """A cluster that is set up and administered with `vaultdb` commands.
 
-    Node i starts on machine i. Machines without a founder are spares.
+    Node i starts on machine i. The first `founders` machines run the initial members, and the others are spares.
     """
 
     def __init__(

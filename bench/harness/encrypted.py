@@ -49,7 +49,8 @@ class SecureHostCluster(HostCluster):
     """A cluster that is secured with `config init --secure`, and in which each host gets only its own keys.
 
     The directory `host<id>` is a host's /etc/vaultdb. The configuration and keys are created in `admin_dir`, where the
-    CA's key stays. Hosts from `founders` on have only the configuration, until `start_joining`.
+    CA's key stays. The first `founders` hosts are the initial members. The others have only the configuration, until
+    `start_joining`.
     """
 
     def __init__(self, nodes: int = 5, *, founders: int | None = None) -> None:

@@ -31,8 +31,10 @@ class HostCluster(StandaloneCluster):
     """
 
     def __init__(self, nodes: int = 3, *, founders: int | None = None, settings: dict[str, str] | None = None) -> None:
-        """Raises OSError or CalledProcessError if network namespaces are unavailable; see
-        `network.missing_requirement`.
+        """Create a network namespace for each node, and one for the clients. Only the first `founders` nodes (default:
+        all) are initial members.
+
+        Raises OSError or CalledProcessError if network namespaces are unavailable.
         """
         self.network = Network(nodes + 1)
         self._programs: dict[int, Path] = {}
@@ -94,7 +96,9 @@ class HostCluster(StandaloneCluster):
         self.network.close()
 
     def connection(self, node: int, timeout_s: float) -> TimedConnection:
-        """Return a connection, which is opened on the host of the event loop's thread: see `on_client_host`."""
+        """Return a connection to the node. It is opened in the network namespace of the event loop's thread, which
+        `on_client_host` can set.
+        """
         return TimedConnection(*self.http_address(node), timeout_s=timeout_s, trust=self.trust, token=self.token)
 
     def _connect(self, node: int, timeout_s: float) -> http.client.HTTPConnection:

@@ -215,8 +215,8 @@ class MachineCluster(deployment.Deployment):
         shutil.rmtree(self.data_of(node), ignore_errors=True)
 
     def _namespace_prefix(self, node: int) -> list[str]:
-        """Extend the prefix to give each machine a different uptime, as the monotonic clocks of real machines
-        differ.
+        """Return the command prefix for the node's processes. It adds a time namespace with a different uptime for each
+        machine, as the monotonic clocks of real machines differ.
         """
         return [
             *super()._namespace_prefix(node),
@@ -227,8 +227,8 @@ class MachineCluster(deployment.Deployment):
         ]
 
     def _environment(self, node: int) -> dict[str, str]:
-        """Add the machine's wall clock, and enable bytecode caching, without which each start would compile all
-        modules.
+        """Return the environment for the node's processes. It adds the machine's adjustable wall clock, and enables
+        bytecode caching, without which each start would compile all modules.
         """
         clock = self.clocks[self.machine_of(node)].environment
         return {**super()._environment(node), **clock, "PYTHONDONTWRITEBYTECODE": ""}

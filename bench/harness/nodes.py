@@ -40,7 +40,9 @@ class StandaloneCluster(LocalCluster):
         is_relayed: bool = False,
         is_secure: bool = False,
     ) -> None:
-        """With `is_relayed`, the founders reach each other only through relays, which `partitions` can cut."""
+        """The first `founders` nodes (default: all) are the initial members. With `is_relayed`, they reach each other
+        only through TCP relays, which `partitions` can cut.
+        """
         super().__init__(nodes, settings=settings, is_secure=is_secure)
         self.founders = range(nodes if founders is None else founders)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -68,7 +70,7 @@ class StandaloneCluster(LocalCluster):
     # Starting and stopping.
 
     def start(self) -> None:
-        """Start the founders. Return once they serve and every one of them is registered in the log."""
+        """Start the initial members. Return once they serve and every one of them is registered in the Raft log."""
         for node in self.founders:
             self.run(node)
         self.wait_until_up(self.founders)
@@ -127,7 +129,7 @@ class StandaloneCluster(LocalCluster):
         return False
 
     def _is_formed(self) -> bool:
-        """Return whether every founder knows all founders from its log."""
+        """Return whether the Raft log of every initial member records that all initial members have registered."""
         for node in self.founders:
             reply = self.request(node, "GET", "/cluster/members?consistency=stale")
             if reply.status != 200 or not all(row["incarnation"] for row in reply.json["members"]):
@@ -146,7 +148,7 @@ class StandaloneCluster(LocalCluster):
         process.wait(_STOP_TIMEOUT_S)
 
     def restart(self, node: int) -> None:
-        """Start a founder again, and return once it is up."""
+        """Start one of the initial members again, and return once it is up."""
         self.run(node)
         self.wait_until_up([node])
 

@@ -123,7 +123,7 @@ class RelayedConnection:
     def __init__(self, client: socket.socket) -> None:
         self.client = client
         self.server: socket.socket | None = None
-        """The connection to the target node, or None while the link has been cut since the client connected."""
+        """The connection to the target node, or None if it has not been opened yet because the link is cut."""
         self.unsent: dict[socket.socket, bytearray] = {}
         """The unsent data, by the socket that it goes to."""
         self.is_ended = False

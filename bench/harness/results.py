@@ -27,7 +27,7 @@ class CampaignResult:
     """The measurements and violations of one run of a campaign."""
 
     figures: Mapping[str, float]
-    """The measured numbers. Each name includes the unit: `writes_acknowledged`, `gap_ms_max`."""
+    """The measured numbers by name. A name includes its unit, as in `writes_acknowledged` or `gap_ms_max`."""
     faults: Sequence[str] = field(default_factory=list)
     """A message for each violation, and for each reason why the run is invalid. Empty if the run passed."""
     seed: int | None = None

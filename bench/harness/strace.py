@@ -1,6 +1,6 @@
 """Injects disk faults into a running process: strace attaches to it, and makes its system calls fail or take longer.
 
-    with Injection(pid, "fdatasync", "error=EIO:when=1") as injection:
+    with SyscallFault(pid, "fdatasync", "error=EIO:when=1") as injection:
         ...
     injection.exit_code
 

@@ -131,7 +131,9 @@ PEER_ITEMS: tuple[peers.PeerItem, ...] = (
     peers.VersionAnnouncement("0.1.0", [("peers", 3, 0)]),
     peers.PublicKeys(7, [(0, "3p7bfXt9wbTTW2HC7OQ1Nz+DQ8hbeGdNrfx+FG+IK08=")]),
 )
-"""One peer message of each kind, except InstallSnapshot, which is sent only inside an Offer."""
+"""One sample of each kind of message between nodes. InstallSnapshot is missing, because it is only ever sent as part of
+an Offer, the message that announces a snapshot.
+"""
 
 
 def peer_frames(sender: peers.Sender = SENDER) -> list[bytes]:

@@ -25,7 +25,7 @@ _SHOWN_BYTES = 500
 
 
 class TapeRequest(NamedTuple):
-    """One encoded request on a RequestTape."""
+    """One encoded request in the prepared sequence that the load generator replays (`RequestTape`)."""
 
     kind: int
     """A number below 8. Latencies are reported separately for each kind."""
@@ -37,10 +37,10 @@ class TapeRequest(NamedTuple):
 
 
 class TapeCall(NamedTuple):
-    """One call of a Python client on a CallTape."""
+    """One call of a Python client in the prepared sequence that the load generator replays (`CallTape`)."""
 
     number: int
-    """A number below 8. Latencies are reported separately for each number."""
+    """The category under which this call's latency is reported, a number below 8."""
     kind: str
     """The kind of operation, as vaultdb/cli/data/workloads.py names it."""
     key: str
@@ -58,7 +58,7 @@ class Latencies(NamedTuple):
 
 
 class PlayResult(NamedTuple):
-    """The measurements from playing a tape once."""
+    """The measurements from one run of the load generator over a prepared sequence of requests."""
 
     kinds: dict[int, Latencies]
     seconds: float
@@ -81,9 +81,9 @@ class Tape(Protocol):
     """A prepared sequence of requests that can be sent at full speed."""
 
     def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:
-        """Play the tape repeatedly for `seconds`, starting at the fraction `begin` of its length.
+        """Send the prepared requests in a loop for `seconds`, starting at the fraction `begin` of the sequence.
 
-        Without `seconds`, play all of it once. Raises OSError if a server does not answer.
+        Without `seconds`, send each request once. Raises OSError if a server does not answer.
         """
         ...
 
@@ -96,7 +96,9 @@ def compile_player(directory: Path) -> Path:
 
 
 class RequestTape:
-    """A tape of encoded requests, played by player.c. It verifies every 251st reply, and checks all for errors."""
+    """A prepared sequence of encoded requests, which the load generator player.c sends. All replies are checked for
+    errors, and every 251st is compared with the expected text.
+    """
 
     def __init__(
         self,
@@ -150,7 +152,8 @@ def play_once(
 ) -> float:
     """Send each request once, at full speed, and return the requests per second. Raises OSError if any fails.
 
-    The arguments are those of RequestTape. The connections are spread over the ports.
+    `protocol` is "http" or "redis". The connections are spread over the ports. Each first sends the command `greeting`,
+    if any, and then has up to `pipeline` requests in flight.
     """
     tape = RequestTape(
         Path(_player_directory().name, "player"),
@@ -168,7 +171,7 @@ def play_once(
 
 @cache
 def _player_directory() -> TemporaryDirectory[str]:
-    """Return a directory with the compiled player, which is deleted when this process exits."""
+    """Return a directory with the compiled load generator (player.c). It is deleted when this process exits."""
     directory = TemporaryDirectory(prefix="vdb")
     atexit.register(directory.cleanup)
     compile_player(Path(directory.name))
@@ -176,10 +179,12 @@ def _player_directory() -> TemporaryDirectory[str]:
 
 
 class CallTape:
-    """A tape of calls of a Python client, played by client_player.py. It verifies every result."""
+    """A prepared sequence of calls of a Python client, which client_player.py makes in a separate process. Every result
+    is verified.
+    """
 
     def __init__(self, calls: Sequence[TapeCall], concurrency: int, vaultdb: Path | None) -> None:
-        """`vaultdb` is the checkout whose client is used. None means redis-py."""
+        """`vaultdb` is the checkout whose Python client makes the calls, or None to use redis-py instead."""
         self._options = ("redis" if vaultdb is None else "vaultdb", concurrency)
         self._environment = os.environ | ({} if vaultdb is None else {"PYTHONPATH": str(vaultdb)})
         self._file = NamedTemporaryFile("w")  # noqa: SIM115

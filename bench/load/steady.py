@@ -22,7 +22,9 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms
 _GIVE_UP_MS = 10_000
 _ATTEMPT_TIMEOUT_S = 3.0
 _FAILOVER_TIMEOUT_S = 2.0
-"""The timeout of an attempt if failed nodes are avoided. It must exceed `api.leader_wait_ms`."""
+"""The timeout of one attempt if `avoids_failed_nodes` is set. It must exceed `api.leader_wait_ms`, the time that a node
+holds a request while there is no leader.
+"""
 _AVOID_S = 1.0
 _BETWEEN_TRIES_S = 0.002
 _CONNECTIONS_MAX = 64

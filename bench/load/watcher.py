@@ -28,8 +28,8 @@ class ResumingWatcher:
     def __init__(
         self, nodes: Sequence[tuple[str, int]], query: str, first: int, leave_share: float, generator: random.Random
     ) -> None:
-        """`nodes` has the host and port of each node. `first` is the index of the one to start with. `leave_share` is
-        the share of frames after which the watcher moves to another node by itself.
+        """`nodes` has the host and port of each node, and `first` is the index of the one to start with. `leave_share`
+        is the probability that the watcher moves to another node after an event, without any failure.
         """
         self.leave_share = leave_share
         self._nodes = nodes
@@ -71,7 +71,9 @@ class ResumingWatcher:
         return False
 
     async def _frames(self, host: str, port: int) -> AsyncGenerator[WatchFrame]:
-        """Yield the frames that a node sends after the position, until the connection ends. Raises OSError."""
+        """Yield the events that a node sends after the last revision seen, until the connection ends. Raises
+        OSError.
+        """
         headers = "" if self.position is None else f"Last-Event-ID: {self.position}\r\n"
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)

@@ -70,7 +70,9 @@ def key_of(number: int) -> bytes:
 
 
 def steps(keys_count: int) -> Iterator[tuple[int, int]]:
-    """Yield (first, end) of the keys between two lines of output."""
+    """Split the key numbers into ranges, after each of which a line of results is printed, and yield (first, end) for
+    each.
+    """
     first = 0
     while first < keys_count:
         size = STEP_KEYS if first < LARGE_STEP_KEYS else LARGE_STEP_KEYS

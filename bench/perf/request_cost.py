@@ -109,10 +109,10 @@ class RequestCostMeter:
         self._idle = {part: usage.per(idle_s) for part, usage in self._idle.items()}
 
     def measure(self, operation: str, requests: int) -> dict[str, CpuUsage]:
-        """Return the cost of one request for each part of the cluster.
+        """Return the cost of one request for each group of processes, such as "leader: api".
 
-        `get stale, first` measures the first read of each key, so it can be measured only once, and with fewer than
-        KEYS requests.
+        The operation `get stale, first` measures the first read of each key, so it can be measured only once, and with
+        fewer than KEYS requests.
         """
         request, answer_end, port, pipeline = OPERATIONS[operation]
         address = (self._cluster.host, self._cluster.ports(self._entry_node)[port])
@@ -134,7 +134,7 @@ class RequestCostMeter:
         return {part: done.minus(self._idle[part], seconds).per(requests) for part, done in usage.items()}
 
     def _measure_during(self, action: Callable[[], None]) -> tuple[dict[str, CpuUsage], float]:
-        """Run `action`. Return the usage of each part of the cluster during it, and its duration in seconds."""
+        """Run `action`. Return the CPU usage of each group of processes during it, and its duration in seconds."""
         before, begun_ns = {part: CpuUsage.of(pids) for part, pids in self._parts.items()}, monotonic_ns()
         action()
         seconds = (monotonic_ns() - begun_ns) / NS_PER_S

@@ -120,7 +120,7 @@ def measure_puts(directory: Path) -> None:
 
 
 class SimulatedDays:
-    """Applies puts at an even pace of log time.
+    """Applies puts with simulated timestamps that advance at an even pace, so that days pass at full speed.
 
     The key, value and time of a put are computed from its revision, so reads can be verified without storing anything.
     """
@@ -159,7 +159,9 @@ class SimulatedDays:
         return (time.thread_time() - started) * 1e6 / READS
 
     def replay(self) -> int:
-        """Compare the whole hours of the last day with what the watch has seen. Returns the number of changes."""
+        """Read the changes of the last day's whole hours from the retained history, and assert that they match those
+        that a watch saw as they happened. Returns the number of changes.
+        """
         self._watch()
         position = self._storage.engine.position()
         first_hour = (position.clock_ms - DAY_MS) // HOUR_MS + 1

@@ -127,7 +127,7 @@ class StorageUnderTest:
             self._receive_report(TIMEOUT_MS)
 
     def measure(self, flags: int, pages: Iterator[int]) -> ScanPass:
-        """Consume all `pages`, which are numbers of keys, and return the measurements."""
+        """Run a scan to its end, and return its time and memory use. `pages` yields the number of keys in each page."""
         before_bytes = most_bytes = self._watched.memory_info().rss
         cpu, started = self._cpu_seconds(), time.perf_counter()
         keys = 0
@@ -141,8 +141,9 @@ class StorageUnderTest:
         return ScanPass(keys, seconds, cpu_seconds, before_bytes, after_bytes, max(most_bytes, after_bytes))
 
     def scan(self, flags: int, overwrite_bytes: int = 0) -> Iterator[int]:
-        """Yield the number of keys in each page of the whole range. The next page is always requested in advance.
-        Checks that all pages are from one view and in order.
+        """Scan all keys, and yield the number of keys in each page. The next page is always requested in advance.
+
+        Checks that all pages come from the same snapshot and are in order.
         """
         start = end = b""
         source = random.Random(2)

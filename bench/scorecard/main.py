@@ -35,7 +35,9 @@ class Unmeasured(Exception):
 
 
 class ScorecardRunner:
-    """Measures rows of the scorecard. A campaign that several rows share is run only once."""
+    """Runs the fault campaigns that measure the reliability targets. A campaign that several targets share is run only
+    once.
+    """
 
     def __init__(self, *, is_quick: bool, seed: int | None) -> None:
         self._is_quick = is_quick
@@ -43,7 +45,9 @@ class ScorecardRunner:
         self._results: dict[tuple[str, ...], CampaignResult] = {}
 
     def measure(self, row: ScorecardRow) -> Cells:
-        """Run the campaigns of a row and return its cells. Raises Unmeasured if one of them gives no result."""
+        """Run the campaigns of one reliability target, and return the results as table cells. Raises Unmeasured if a
+        campaign gives no result.
+        """
         print(f"\n{row.number}: {row.what}", flush=True)
         found = self._run_all(row)
         peer = "–"

@@ -15,7 +15,7 @@ MISSING = "not measured yet"
 
 
 class Cells(NamedTuple):
-    """The cells of a row that describe its last run."""
+    """The table cells that show the latest results for one reliability target."""
 
     figure: str = MISSING
     etcd_figure: str = ""

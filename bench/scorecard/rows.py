@@ -30,11 +30,15 @@ class ScorecardRow(NamedTuple):
     runs: tuple[CampaignRun, ...]
     """The campaigns, which run one after another. Figures of the same name are added up."""
     figure: str
-    """A format string for the figures, and for `wrong`, the number of faults."""
+    """The format string for the result cell. It may name any figure that the campaigns measure, and `wrong`, the number
+    of violations.
+    """
     is_met: Callable[[Figures], bool]
     """Returns whether the figures meet the target. It is called only if no campaign reported a violation."""
     etcd_figure: str | None = None
-    """A format string for the figures of etcd, which the same runs measure with `--store etcd`."""
+    """The format string for etcd's result cell, or None if etcd is not measured. Its figures come from the same
+    campaigns, run with `--store etcd`.
+    """
     is_quick: bool = False
     """Whether the row runs with --quick."""
     section: str = ""

@@ -1,4 +1,6 @@
-"""Decides which findings one receiver is notified of, and batches them into messages. The caller passes in the time."""
+"""Decides which findings (health problems) one receiver is notified of, and batches them into messages. The caller
+passes in the time.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +16,15 @@ from vaultdb.health.tracker import FindingTracker
 from vaultdb.runtime.clock import NS_PER_MS
 
 _PRIVATE_REASONS = (members.PROCESS,)
-"""The codes of findings whose `why` is removed from alerts. A process's exit message may quote a key, which must not
-leave the cluster.
+"""The codes of health problems whose cause (`Finding.why`) is left out of alerts. A process's exit message may quote a
+key, which must not leave the cluster.
 """
 
 
 class AlertBatcher:
-    """Reports each finding to a receiver once when it starts or becomes severe enough, and once when it is resolved."""
+    """Collects the alerts for one receiver. Each health problem is reported once when it starts or becomes severe
+    enough, and once when it is resolved.
+    """
 
     def __init__(self, cluster: str, severity: Severity, log: NotificationLog) -> None:
         """`severity` is the lowest severity that the receiver is notified of."""
@@ -41,8 +45,8 @@ class AlertBatcher:
         now_ms: int,
         is_silenced: Callable[[Finding], bool] = lambda _: False,
     ) -> None:
-        """Queue the findings that have started or been resolved. A silenced one is queued after the silence, if it
-        still applies.
+        """Queue alerts for the health problems that have started or been resolved. A problem that an operator has
+        silenced is queued when the silence ends, if it still exists.
         """
         for finding in tracker.current:
             if finding.severity not in self._severities or self._log.is_notified(finding):
@@ -68,8 +72,8 @@ class AlertBatcher:
             self._due_ns = now_ns + max(least_ms, more_to_come_ms) * NS_PER_MS
 
     def _cancel_resolution(self, finding: Finding) -> bool:
-        """Remove the finding's unsent resolution, and return whether there was one. The receiver then sees no
-        interruption.
+        """Cancel the queued "resolved" alert for a problem that has come back, and return whether there was one. The
+        receiver then sees a single uninterrupted problem.
         """
         ends = self._items[AlertEvent.ENDED]
         self._items[AlertEvent.ENDED] = [item for item in ends if item.finding.subject != finding.subject]
@@ -80,7 +84,7 @@ class AlertBatcher:
         return [] if self._due_ns is None or now_ns < self._due_ns else self.flush(now_ms)
 
     def flush(self, now_ms: int) -> list[AlertMessage]:
-        """Return the pending messages now, without waiting for more findings."""
+        """Return the pending messages now, without waiting for the batching delay."""
         messages = []
         for event, items in self._items.items():
             if items:

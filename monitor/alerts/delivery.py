@@ -22,7 +22,9 @@ class AlertReceiver(Protocol):
     name: str
     severity: Severity
     needs_order: bool
-    """True if a message that has overtaken an older one has to be sent again after it."""
+    """True if the receiver depends on the order of messages. A message that was delivered ahead of an older one is then
+    sent again after it.
+    """
 
     def send(self, message: AlertMessage) -> None:
         """Make one attempt to send the message, within a bounded time. Raises DeliveryFailed."""
@@ -96,7 +98,7 @@ class AlertSender:
         self._current = None
 
     def _send(self, message: AlertMessage) -> None:
-        """Make one attempt, once the receiver's Retry-After has passed. Raises Undelivered."""
+        """Make one attempt, once the receiver's Retry-After has passed. Raises DeliveryFailed."""
         if self._not_before_ms and (wait_ms := self._not_before_ms - self._wall_ms()) > 0:
             self._sleep_ms(min(wait_ms, limits.ALERT_RETRY_AFTER_MS_MAX))  # the clock may have been set back
         self._not_before_ms = 0
@@ -124,8 +126,8 @@ class AlertSender:
     def _send_or_give_up(self, message: AlertMessage) -> None:
         """Try `message` one last time, after a newer message was delivered.
 
-        If it succeeds too, the receiver was merely down. A receiver that needs order then gets the newer message again,
-        because a finding's resolution must not come before its start.
+        If it succeeds too, the receiver was merely down. A receiver that depends on the order then gets the newer
+        message again, because the end of a problem must not be reported before its start.
         """
         try:
             self._send(message)

@@ -63,7 +63,9 @@ def url_of(url: str | None, url_file: str) -> str:
 
 
 def send_request(url: str, content: dict[str, Any] | None = None) -> None:
-    """POST `content` as JSON, or GET without it. Redirects are not followed. Raises Undelivered."""
+    """POST `content` to `url` as JSON, or send a GET if it is None. Redirects are not followed. Raises
+    DeliveryFailed.
+    """
     parts = urlsplit(url)
     trust = tls.Trust() if parts.scheme == "https" else None
     host, port = parts.hostname or "", parts.port or (80 if trust is None else 443)

@@ -24,7 +24,9 @@ _TOO_MANY_RECIPIENTS = 552
 
 
 class MailReceiver:
-    """One recipient. Each has its own transactions and retries, so a full mailbox does not affect the others."""
+    """Sends alerts to one mail address. Each recipient has its own SMTP transactions and retries, so a full mailbox
+    does not affect the others.
+    """
 
     needs_order = False
     """The order of delivery does not matter, because mail programs sort by the Date header."""
@@ -105,8 +107,8 @@ def build_mail(message: AlertMessage, settings: MailSettings) -> EmailMessage:
 
 
 def _confirm(server: smtplib.SMTP, timeout_s: float) -> None:
-    """Wait for the server to accept the content. A timeout is final, because a slow server probably has the mail
-    already.
+    """Wait for the server to accept the mail's content. After a timeout the mail is not retried, because a slow server
+    probably has it already.
     """
     assert server.sock is not None
     server.sock.settimeout(timeout_s)

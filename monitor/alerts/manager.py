@@ -1,4 +1,4 @@
-"""Routes findings to all configured alert receivers. The monitor's event loop calls this module."""
+"""Routes alerts about health problems to all configured receivers. The monitor's event loop calls this module."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ class AlertManager:
     """
 
     def __init__(self, config: Config, store: MonitorStore, tracker: FindingTracker) -> None:
-        """`tracker` must already hold the findings restored from the previous run."""
+        """Start a sender for each configured receiver. `tracker` must already hold the open problems that were restored
+        from the monitor's previous run.
+        """
         self._heartbeat = heartbeat_of(config.monitor)
         self._routes: list[_AlertRoute] = []
         # Release 0.2.0 kept one notification log for all mail recipients, so each of them inherits it.
@@ -57,8 +59,8 @@ class AlertManager:
             self._routes[-1].sender.start()
 
     def update(self, tracker: FindingTracker, now_ns: int, now_ms: int, is_silenced: Callable[[Finding], bool]) -> None:
-        """Queue the changes in `tracker`. Call it after every evaluation, because the tracker lists a resolved finding
-        only once.
+        """Queue alerts for the problems that `tracker` lists as started or resolved. Call it after every health
+        evaluation, because the tracker lists a resolved problem only once.
         """
         for route in self._routes:
             route.batcher.update(tracker, now_ns, now_ms, is_silenced)

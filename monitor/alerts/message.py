@@ -1,4 +1,4 @@
-"""The content of an alert: one or more findings that have started or been resolved."""
+"""The content of an alert: one or more findings (health problems) that have started or been resolved."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ class AlertEvent(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class AlertItem:
-    """One finding of a message."""
+    """One health problem in an alert message."""
 
     finding: Finding
     ended: ResolvedFinding | None = None
-    """The finding's resolution, or None if it still applies."""
+    """The record of how the problem ended, or None if it still exists."""
 
     def line(self, now_ms: int) -> str:
         text = f"{self.finding.severity}: {self.finding.text(now_ms)}" if self.ended is None else self.ended.message
@@ -39,7 +39,7 @@ class AlertItem:
 
 @dataclass(frozen=True, slots=True)
 class AlertMessage:
-    """An alert about findings that started together or were resolved together, the most severe first."""
+    """An alert about health problems that started together or were resolved together, the most severe first."""
 
     event: AlertEvent
     cluster: str

@@ -1,6 +1,7 @@
-"""Records which findings each receiver has been notified of.
+"""Records which findings (health problems) each receiver has been notified of.
 
-The records survive a restart, so that the next run resolves the alerts of this one and sends none twice.
+The records survive a restart of the monitor, so that it still reports the end of earlier problems and sends no alert
+twice.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ KIND = "told"
 
 @dataclass(frozen=True, slots=True)
 class NotificationRecord:
-    """A finding that a receiver was, or is about to be, notified of. It is deleted once the resolution has been sent.
+    """Records that a receiver was, or is about to be, alerted to a health problem. It is deleted once the end of the
+    problem has been reported too.
 
     The field names are part of the monitor's file format.
     """
@@ -35,9 +37,9 @@ class NotificationRecord:
 def load(
     store: MonitorStore, tracker: FindingTracker, successors: Mapping[str, Sequence[str]] | None = None
 ) -> list[NotificationRecord]:
-    """Load the records of all receivers from the previous run.
+    """Load the records of which alerts each receiver got in the monitor's previous run.
 
-    A finding that `tracker` does not know is marked as resolved; it may have ended while the receiver was not
+    A problem that `tracker` does not know is marked as resolved; it may have ended while the receiver was not
     configured. `successors` maps a former receiver to the receivers that take over its records.
     """
     entries = []
@@ -58,17 +60,19 @@ def load(
 
 
 class NotificationLog:
-    """The notification records of one receiver. Only the monitor's event loop may use it."""
+    """Remembers which health problems one receiver has been alerted to. Only the monitor's event loop may use it."""
 
     def __init__(self, receiver: str, store: MonitorStore, entries: Iterable[NotificationRecord] = ()) -> None:
-        """`receiver` is an id that does not depend on the other receivers. `entries` is the result of `load`."""
+        """`receiver` is the receiver's id, which must stay the same when other receivers are added or removed.
+        `entries` are the records of the previous run; those of other receivers are ignored.
+        """
         self._receiver = receiver
         self._store = store
         self._entries = {entry.finding.subject: entry for entry in entries if entry.receiver == receiver}
 
     @property
     def unsent_resolutions(self) -> list[ResolvedFinding]:
-        """The resolved findings whose resolution has not been sent to the receiver yet."""
+        """The problems that have ended, but whose end has not been reported to the receiver yet."""
         return [entry.ended for entry in self._entries.values() if entry.ended is not None]
 
     def is_notified(self, finding: Finding) -> bool:

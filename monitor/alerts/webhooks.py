@@ -57,10 +57,10 @@ def for_slack(message: AlertMessage) -> dict[str, Any]:
 
 
 def for_pagerduty(message: AlertMessage, item: AlertItem, routing_key: str) -> dict[str, Any]:
-    """Return the PagerDuty event for one finding, since PagerDuty resolves each separately.
+    """Return the PagerDuty event for one health problem, since PagerDuty resolves each separately.
 
-    The `dedup_key` depends only on the cluster and the finding's subject, so it is the same after a restart of the
-    monitor.
+    The `dedup_key` depends only on the cluster and on the kind and place of the problem, so it is the same after a
+    restart of the monitor.
     """
     finding = item.finding
     subject = json.dumps([message.cluster, *finding.subject])

@@ -29,7 +29,9 @@ from vaultdb.supervisor import status
 
 _SOURCE = "the members of the cluster"
 _ROUNDS_MAX = 5
-"""The most rounds of probing. Several may be needed, because a node that was down only knows an old membership."""
+"""The maximum number of times that newly learned members are probed. Once may not be enough, because a node that was
+down only knows an old membership.
+"""
 
 
 class CachedMembers(NamedTuple):
@@ -40,7 +42,9 @@ class CachedMembers(NamedTuple):
 
 
 def with_joined(config: Config) -> Config:
-    """Return `config` plus the joined nodes whose `identity.json` is in the data directory."""
+    """Return `config` with the nodes added that joined the cluster later (`node --join`) and have their `identity.json`
+    in the data directory.
+    """
     joined = []
     with contextlib.suppress(OSError):
         for path in sorted(config.data_path.glob("*/identity.json")):

@@ -240,8 +240,8 @@ def _processor() -> Iterator[DoctorCheck]:
 
 
 def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> DoctorCheck:
-    """Return the error for a data directory that cannot be written. It suggests another user only if that user
-    owns it.
+    """Return the error for a data directory that cannot be written. If another user owns the directory and permission
+    was denied, it suggests running the check as that user.
     """
     text = f"{node.data_dir} cannot be written to: {error.strerror}"
     directory = nearest_existing(node.data_dir)
@@ -319,7 +319,9 @@ def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
 
 
 def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator[tuple[tuple[str, ...], DoctorCheck]]:
-    """Yield, for each check of this machine, the codes of its findings and the result to show if there are none."""
+    """Yield a pair for each check of this machine: the codes of the health problems that make it fail, and the result
+    to show if none of them is found.
+    """
     statuses = [observed.status for observed in here if observed.status is not None]
     if not statuses:
         return
@@ -336,7 +338,9 @@ def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator
 
 
 def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
-    """Return the result of the clock check for the case that no difference was found."""
+    """Return the result to show if the health rules found no clock difference. It is a warning if there are other
+    machines, but none of their nodes answered.
+    """
     answering = [view.node for view in others if view.answer is not None]
     if answering or not others:
         message = f"the same on {_names(answering)}" if answering else "all nodes are on this machine"

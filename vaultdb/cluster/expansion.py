@@ -23,14 +23,14 @@ NodeId = int
 
 
 class MembershipChanger(Protocol):
-    """The part of the admin client that an expansion needs: submitting membership changes."""
+    """The part of the admin client that is needed to add nodes to a cluster: submitting membership changes."""
 
     def change(self, *changes: Document) -> Document: ...
 
 
 CHANGE_TIMEOUT_S = 1.0
-"""The timeout of a membership change for callers that must not block for long. If the change succeeds anyway, the next
-step notices.
+"""The timeout of a membership change for callers that must not block for long. If the change succeeds after the
+timeout, the next call of `ClusterExpansion.step` notices.
 """
 STALLED_MS = 120_000
 """`add_node` gives up when the node has made no progress for this long."""
@@ -38,13 +38,15 @@ START_MS = 15_000
 """How long a newly started node may take to report that it is waiting to join."""
 _POLL_MS = 200
 _REFUSALS_BEFORE_WARNING = 20
-"""The number of consecutive refusals after which the operator is notified. A few are normal, for example during an
-election.
+"""The number of consecutive refused membership changes after which the operator is notified. A few are normal, for
+example during an election.
 """
 
 
 class ClusterExpansion:
-    """Adds and promotes waiting nodes. Call `step` repeatedly; each call submits at most one membership change."""
+    """Adds configured nodes that have no data yet to the cluster as learners, and promotes them once they have caught
+    up. Call `step` repeatedly; each call submits at most one membership change.
+    """
 
     def __init__(self, nodes: Iterable[NodeConfig], cluster: MembershipChanger, notify: Callable[[str], None]) -> None:
         """`nodes` are the nodes that may be added. `notify` is called with progress messages for the operator."""
@@ -59,7 +61,7 @@ class ClusterExpansion:
         return bool(self._learners) or any(node.is_waiting_to_join for node in observed.nodes)
 
     def step(self, observed: view.ClusterView) -> None:
-        """Add or promote at most one node, based on a recent view of the cluster."""
+        """Add or promote at most one node. `observed` holds the results of a recent probe of the nodes."""
         members = {member["id"]: member for member in observed.members}
         if not members or len(observed.observation().clusters) > 1:
             return  # it is unclear which cluster to join

@@ -1,4 +1,6 @@
-"""Checks that every member is up, admitted and caught up. Rolling restarts and upgrades wait for this between nodes."""
+"""Checks that every member is up, accepted by its peers and caught up. Rolling restarts and upgrades wait for this
+between nodes.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +27,14 @@ class HealthReport(NamedTuple):
     node_names: list[str]
     """The names of the nodes that were checked."""
     findings: list[Finding]
-    """All findings about those nodes and about the whole cluster."""
+    """All problems that were found with those nodes and with the cluster as a whole."""
     now_ms: int
 
     @property
     def faults(self) -> list[Finding]:
-        """The findings which mean that a member is not up, admitted and caught up, or that its disk is full."""
+        """The problems which mean that a member is not up, accepted by its peers and caught up, or that its disk is
+        full.
+        """
         return [finding for finding in self.findings if is_fault(finding)]
 
     def format(self, findings: Iterable[Finding]) -> list[str]:

@@ -41,7 +41,7 @@ class JoinTarget(Protocol):
 
 @dataclass(frozen=True)
 class JoinedIdentity:
-    """The identity of a joined node, as stored in `identity.json`."""
+    """The identity of a node that was added with `node --join`, as stored in `identity.json`."""
 
     cluster: str
     cluster_id: str
@@ -158,7 +158,9 @@ def _join_first_time(config: Config, name: str, wanted: Mapping[str, Any], clust
 
 
 def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Document, Document]:
-    """Add the member, and return the new members document and the member's row in it."""
+    """Submit the change that adds the member. Return the cluster's new member list, as /cluster/members has it, and the
+    member's entry in that list.
+    """
     try:
         document = _require_cluster_id(cluster.change(change))
     except Unknown as error:

@@ -1,4 +1,6 @@
-"""Finds a cluster's processes on this machine through its status files. `Identity` guards against reused pids."""
+"""Finds a cluster's processes on this machine through its status files. `ProcessIdentity` guards against reused
+pids.
+"""
 
 from __future__ import annotations
 

@@ -69,7 +69,8 @@ class ProbedNode:
             over_http = self.error.observation(self.node.me)
         else:
             over_http = NodeObservation(address=self.node.me, status=self.status, is_down=self.answer is None)
-        is_running = self.answer is not None or over_http.refuses_status  # then an exit in its file is an old one
+        # if it runs, the exit recorded in its status file is from an earlier run
+        is_running = self.answer is not None or over_http.refuses_status
         return replace(
             over_http,
             error=self.failure or over_http.error,
@@ -174,7 +175,9 @@ class ClusterView:
 
     @property
     def members(self) -> list[dict[str, Any]]:
-        """The rows of the membership in `leader_answer`, or an empty list."""
+        """The cluster's members as the leader reports them or, if it did not answer, as one of its followers does. The
+        list is empty if there is no leader.
+        """
         membership = ((self.leader_answer or {}).get("consensus") or {}).get("membership") or {}
         return list(membership.get("members") or [])
 
@@ -234,7 +237,9 @@ def probe_in_parallel(nodes: Sequence[NodeConfig]) -> list[ProbedNode]:
 
 
 def read_cluster_files(config: Config) -> ClusterView:
-    """Read the status files of all nodes. Use it when no node runs here, so that any answer would be a stranger's."""
+    """Read the status files of all nodes, without sending requests. Use it when no node of this cluster runs here,
+    because anything that answered on their ports would belong to another cluster.
+    """
     return ClusterView([read_node_files(config.node(address.id)) for address in config.nodes])
 
 

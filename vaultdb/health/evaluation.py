@@ -37,22 +37,23 @@ FAULT_CODES = frozenset(
         machines.DISK_FULL,
     }
 )
-"""The codes of findings which mean that a node is not up, admitted and caught up, or that its disk is full.
+"""The codes of the health problems which mean that a node is not up, accepted by its peers and caught up, or that its
+disk is full.
 
-While there is such a finding, no other node should be taken down on purpose.
+While there is such a problem, no other node should be taken down on purpose.
 """
 
 
 def is_fault(finding: Finding) -> bool:
-    """Return whether a finding has one of FAULT_CODES, or says that a node cannot be checked because its certificate is
-    rejected.
+    """Return whether a health problem makes it unsafe to take another node down. That is so if its code is in
+    FAULT_CODES, or if a node cannot be checked because its certificate is rejected.
     """
     return finding.code in FAULT_CODES or (finding.code, finding.severity) == (machines.CERTIFICATE, Severity.CRITICAL)
 
 
 def evaluate(cluster: ClusterObservation) -> list[Finding]:
-    """Return all findings, the most severe first. Within a severity, those about the cluster precede those about a
-    node.
+    """Run all health rules, and return the problems that they find, the most severe first. Within a severity, those of
+    the whole cluster precede those of a node.
     """
     found = [finding for rule in _CLUSTER_RULES for finding in rule(cluster)]
     found += [finding for node in cluster.nodes for rule in _NODE_RULES for finding in rule(cluster, node)]
@@ -60,8 +61,8 @@ def evaluate(cluster: ClusterObservation) -> list[Finding]:
 
 
 def evaluate_node(status: NodeStatus, now_ms: int) -> list[Finding]:
-    """Return the findings that follow from one node's status alone. There are none until the node knows the
-    membership.
+    """Return the health problems that can be seen from one node's status alone. The list is empty until the node knows
+    the cluster's members.
     """
     members = () if status.membership is None else status.membership.members
     nodes = [

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 
 class Severity(StrEnum):
-    """How serious a finding is. The members are ordered from the most to the least severe."""
+    """How serious a health problem is, from the most to the least severe."""
 
     CRITICAL = "critical"
     """Clients are refused, or soon will be."""
@@ -28,7 +28,7 @@ class Remedy(NamedTuple):
     command: str = ""
     """The command line, or empty if no command is recommended."""
     host: str = ""
-    """The host on which to run the command, or empty for the machine where the finding is read."""
+    """The host on which to run the command, or empty for the machine of the person who reads the advice."""
 
 
 NO_REMEDY = Remedy()
@@ -52,21 +52,25 @@ class Finding:
     part: str = ""
     """The affected part: a process, a token, or the node at the other end of a link."""
     since_ms: int | None = None
-    """When the problem started, by the observer's wall clock, or None if that is unknown."""
+    """When the problem started, by the wall clock of the program that checks the cluster, or None if that is
+    unknown.
+    """
     order: Remedy = NO_REMEDY
     has_duration: bool = True
     """Whether to show how long the problem has lasted. False if `what` contains a time itself, or is a prediction."""
 
     topic: str = ""
-    """Groups codes that describe the same problem: a node that goes from down to silent has not recovered. Defaults to
-    the code.
+    """A name shared by several codes that describe the same problem, so that a change from one to another, such as from
+    "down" to "not answering", does not count as a recovery. If it is empty, `code` is used.
     """
     witnesses: tuple[str, ...] = ()
-    """The nodes, besides `node`, that must answer before the finding can count as resolved."""
+    """The names of the nodes, besides `node`, that must answer before the problem can count as resolved."""
 
     @property
     def subject(self) -> tuple[str, str, str]:
-        """The key that identifies this finding from one evaluation to the next."""
+        """The key by which the same problem is recognized from one health check to the next: its kind, node and
+        part.
+        """
         return self.topic or self.code, self.node, self.part
 
     def message(self, now_ms: int) -> str:
@@ -107,7 +111,7 @@ def capitalize(text: str) -> str:
 
 
 def minute_stamp(at_ms: int) -> str:
-    """Format a time in UTC to the minute, for use in the name of a token or backup that a remedy creates."""
+    """Format a time in UTC to the minute, for the name of a token or backup in a suggested command."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d-%H%M")
 
 

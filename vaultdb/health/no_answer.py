@@ -40,7 +40,9 @@ class NoAnswer(Unavailable):
 
     @property
     def processes(self) -> list[dict[str, Any]]:
-        """The node's rebuild process in the format of /status, if the error response mentions one."""
+        """A list with the process that rebuilds the node's data, in the format of /status, if the error response
+        mentions a rebuild. Otherwise the list is empty.
+        """
         reason = self._problem.get("rebuild")
         return [{"name": "rebuild", "last_words": reason}] if isinstance(reason, str) else []
 

@@ -48,7 +48,9 @@ TEXT_CHARACTERS_MAX = 500
 _WORDS_MAX = 128
 _ADDRESS_FIELDS = ("id", "name", "host", "http_port", "peer_port", "native_port")
 _FIRST_USE = threading.Lock()
-"""Validators are built on first use, which saves 30 ms in commands that parse no status. That is not thread-safe."""
+"""The lock that is held while parsing. Pydantic builds the validators on first use, which saves 30 ms in commands that
+parse no status but is not thread-safe.
+"""
 
 
 # The field types.
@@ -185,7 +187,9 @@ class MemberInfo(_Lenient):
 
 
 class MembershipInfo(_Lenient):
-    """The members according to one node's log. One invalid member invalidates it all, so that none seems removed."""
+    """The cluster's members according to one node's log. If one member is invalid, the whole list is rejected, because
+    leaving that member out would make it look removed.
+    """
 
     index: Count
     """The index of the log entry that created this membership. A higher one is newer."""
@@ -286,7 +290,7 @@ class MachineInfo(_Lenient):
     """The reason why clients will reject the certificate, or None if it is valid."""
     tokens: Rows[TokenExpiry] = ()
     backups: BackupInfo | None = _at("backup")
-    """None if the node knows of no backup directory."""
+    """The state of the backup directory, or None if the node knows of no such directory."""
 
 
 class _Histogram(_Lenient):
@@ -294,7 +298,9 @@ class _Histogram(_Lenient):
 
 
 def _unchanged(word: object) -> object:
-    """Reject a word of a command line that `Text` would change, because the command would then be wrong."""
+    """Return a word of a command line as it is, or None, which fails validation, if `Text` would shorten or alter it.
+    The command would otherwise be wrong.
+    """
     return word if _clean_text(word) == word else None
 
 
@@ -302,7 +308,9 @@ _Words = Annotated[tuple[Annotated[Text, BeforeValidator(_unchanged)], ...], Fie
 
 
 class _ServiceRecord(_Lenient):
-    """The JSON form of a `Service`."""
+    """How a node is run (its command line, and any systemd unit or container), as /status reports it. It is the JSON
+    form of a `Service`.
+    """
 
     program: Annotated[_Words, Field(min_length=1)]
     options: _Words
@@ -345,7 +353,9 @@ class NodeStatus(_Lenient):
     names_leader: Annotated[bool, BeforeValidator(lambda leader: leader is not None)] = _at("leader", False)
     """True if the status names a leader in its field `leader`."""
     ready: StrictBool | None = None
-    """None if the node's release does not report readiness. Use `not_ready_reason`, which works for all releases."""
+    """Whether the node can answer linearizable reads, or None if its release does not report that. Prefer
+    `not_ready_reason`, which works for all releases.
+    """
     reported_reason: Text | None = _at("not_ready_reason")
     not_ready_ms: Count = 0
     """How long the node has not been ready."""
@@ -359,11 +369,11 @@ class NodeStatus(_Lenient):
     )
     """True if the consensus process has contributed its part of the status."""
     admitted: StrictBool = _at("consensus.admitted", True)
-    """False while the other nodes ignore this one."""
+    """Whether the other nodes accept this one as a member. While it is False, they ignore its messages."""
     notice: Text | None = _at("consensus.notice")
-    """The reason why the node is not admitted."""
+    """The reason why the other nodes ignore this one, or None if they do not."""
     has_lost_data: StrictBool = _at("consensus.lost_data", False)
-    """True if the node is not admitted because its data directory was wiped or replaced by an old copy."""
+    """True if the other nodes ignore this one because its data directory was wiped or replaced by an old copy."""
     awaits_cluster: Annotated[bool, BeforeValidator(bool)] = _at("consensus.awaited_cluster_id", False)
     """True if the node has no data, and waits to be added to a cluster that it has found."""
     transfers: Rows[SnapshotTransfer] = _at("consensus.transfers", ())
@@ -377,7 +387,9 @@ class NodeStatus(_Lenient):
     peers: Rows[PeerLink] = _at("consensus.peers", ())
     foreign: Rows[ForeignNode] = _at("consensus.foreign", ())
     membership: MembershipInfo | None = _at("consensus.membership")
-    """None unless every member has a valid address. The next three fields are available regardless."""
+    """The members with their addresses, or None if any member lacks a valid address. The next three fields are
+    available in that case too.
+    """
     membership_index: Count = _at("consensus.membership.index", 0)
     member_roles: Rows[MemberRole] = _at("consensus.membership.members", ())
     cluster_id: Text | None = _at("consensus.membership.cluster_id")
@@ -413,7 +425,9 @@ class NodeStatus(_Lenient):
 
     @property
     def degraded(self) -> tuple[str, ...]:
-        """The parts that are missing or have a problem, except "reads", which `not_ready_reason` explains better."""
+        """The names of the node's components, such as "storage" or "disk", that are missing or have a problem. "reads"
+        is left out, because `not_ready_reason` explains that better.
+        """
         return tuple(part for part in self.reported_degraded if part != "reads")
 
     @property

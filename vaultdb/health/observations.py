@@ -39,15 +39,19 @@ class NodeObservation:
     refuses_status: bool = False
     """True if the node answered the request for /status with an error."""
     rejects_token: bool = False
-    """True if that error was 401 or 403: the node does not accept the observer's token."""
+    """True if the node answered /status with 401 or 403, because it does not accept the caller's token."""
     certificate_error: str = ""
-    """The reason why the observer rejected the node's TLS certificate, or empty if it did not."""
+    """The reason why the caller rejected the node's TLS certificate, or empty if it did not."""
     is_pending: bool = False
     """True if the node has not answered yet and may still be starting."""
     processes: tuple[ProcessInfo, ...] = ()
-    """The node's processes, if the observer knows them from another source than `status`."""
+    """The node's processes, if they are known from another source than `status`, such as its supervisor's status
+    file.
+    """
     clock_ahead_ms: int = 0
-    """A lower bound on how far the node's wall clock is ahead of the observer's. Negative if it is behind."""
+    """A lower bound on how far the node's wall clock is ahead of that of the program that polled it. Negative if it is
+    behind.
+    """
     service: Service | None = None
     """How the node is run (systemd, container or launcher), if the observer knows that without a status."""
     has_lost_data: bool = False
@@ -80,7 +84,9 @@ def clock_ahead_ms(remote_ms: int | None, sent_ms: int, received_ms: int) -> int
 
 @dataclass(frozen=True)
 class Observer:
-    """The program that checks the nodes: a command, the monitor or a node. Findings use it in messages and remedies."""
+    """The program that checks the nodes: a command, the monitor or a node. Reports of problems refer to it by name, and
+    build their suggested commands from its program and options.
+    """
 
     name: str = "this command"
     program: str = "vaultdb"
@@ -89,18 +95,22 @@ class Observer:
     token_file: str = ""
     """The file from which the observer reads its token."""
     is_command: bool = True
-    """False for a monitor or a node, whose findings are read in another shell or on another machine."""
+    """True for a command that a user has run. False for a monitor or a node, whose reports are read in another shell or
+    on another machine.
+    """
     is_packaged: bool = False
     """True if the observer was installed from the Debian package. The nodes are then assumed to be, too."""
 
     @classmethod
     def for_this_process(cls, name: str, token_file: str = "") -> Observer:
-        """Describe this long-running process. Remedies use the program and options that it was started with."""
+        """Describe this long-running process. Suggested commands will use the program and options that it was started
+        with.
+        """
         program = shlex.join(command_line.absolute_program())
         return cls(name, program, command_line.options(), token_file, is_command=False, is_packaged=is_packaged())
 
     def command(self, *named_leaders: str) -> str:
-        """Return a shell command line that runs VaultDB with the arguments `words` on this cluster."""
+        """Return a shell command line that runs VaultDB on this cluster with the given arguments."""
         return f"{self.program} {shlex.join([*named_leaders, *self.options])}"
 
 
@@ -110,7 +120,7 @@ class ClusterObservation:
 
     nodes: tuple[NodeObservation, ...]
     now_ms: int
-    """The observer's wall clock."""
+    """The time of the observation, by the wall clock of the program that polled the nodes."""
     observer: Observer = Observer()
 
     @cached_property
@@ -247,8 +257,8 @@ class ClusterObservation:
         return self.now_ms - max(reported)[1] if reported else None
 
     def is_reachable(self, node_id: int) -> bool:
-        """Return whether the leader is connected to a node. Without the leader's status, most nodes that answered must
-        be.
+        """Return whether the leader is connected to the node. If the leader's status is not available, return whether
+        most of the nodes that answered are connected to it.
         """
         leader_status = self.leader_status
         reporters = [*self.statuses.values()] if leader_status is None else [leader_status]

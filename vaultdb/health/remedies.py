@@ -1,7 +1,7 @@
-"""Builds the shell commands that findings recommend, each with the host on which to run it.
+"""Builds the shell commands that reports of health problems suggest, each with the host on which to run it.
 
 The right command depends on how the node is run (see `Service`). If no command is known to work there, none is
-recommended.
+suggested.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ _LOG_LINES = "50"
 
 
 def service_of(cluster: ClusterObservation, node: NodeObservation) -> Service | None:
-    """Return how the node is run: as it has reported, or else like the other nodes. Return None if that is unknown."""
+    """Return how the node is run (by systemd, in a container or by the launcher), or None if that is unknown. If the
+    node has not reported it, it is assumed to be run like the other nodes.
+    """
     observer = cluster.observer
     local = Service(program=tuple(shlex.split(observer.program)), options=observer.options)
     service = _reported_service(node)
@@ -37,7 +39,9 @@ def service_of(cluster: ClusterObservation, node: NodeObservation) -> Service | 
 
 
 def _reported_service(node: NodeObservation) -> Service | None:
-    """Return how the node is known to be run, or None."""
+    """Return how the node is run (by systemd, in a container or by the launcher) according to its own report, or None
+    if there is none.
+    """
     return node.service if node.status is None else node.status.service
 
 
@@ -127,8 +131,8 @@ def is_container(cluster: ClusterObservation, node: NodeObservation) -> bool:
 
 
 def logs(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Return the command that shows a node's log. There is none for a node in the foreground, which logs to standard
-    error.
+    """Return the command that shows a node's log. The result is NO_REMEDY for a node that runs in the foreground,
+    because it logs to standard error.
     """
     service = service_of(cluster, node)
     if service is None:
@@ -168,9 +172,9 @@ def in_node_environment(cluster: ClusterObservation, node: NodeObservation, comm
 
 
 def on_machine(cluster: ClusterObservation, node: NodeObservation, command: str) -> Remedy:
-    """Return `command`, an operating system tool, as a remedy for the node's host.
+    """Return a suggestion to run `command`, an operating system tool, on the node's host.
 
-    There is no such remedy for a container: the image lacks these tools, and the container's host is unknown.
+    The result is NO_REMEDY for a node in a container: the image lacks these tools, and the container's host is unknown.
     """
     return Remedy(command, node.host) if (service_of(cluster, node) or PACKAGED).container is None else NO_REMEDY
 

@@ -22,7 +22,9 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
 
 STATUS_BYTES_MAX = 1024 * 1024
 _LOCAL_PAUSE_MS = 100
-"""A timeout that fires more than this much too late shows that this process itself was paused."""
+"""If a request times out more than this much later than it should, this process itself was paused, and the request is
+repeated.
+"""
 _NOT_A_STATUS = "the answer is not a node's status"
 
 
@@ -30,7 +32,7 @@ class StatusClient:
     """Sends requests to one node, with one overall timeout for each. A failed connection is reopened when needed."""
 
     def __init__(self, address: NodeAddress, timeout_ms: int, trust: Trust | None = None, *, token: str = "") -> None:
-        """`trust` is None if the nodes do not use TLS."""
+        """`trust` has the CA certificates with which to verify the node, and is None if the nodes do not use TLS."""
         self._address = address
         self._timeout_ms = timeout_ms
         self._http = AsyncNodeHttpClient(address.host, address.http_port, timeout_s=timeout_ms / 1000, trust=trust)

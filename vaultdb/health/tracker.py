@@ -1,4 +1,6 @@
-"""Tracks findings across evaluations: how long each has lasted, and which have just started or been resolved."""
+"""Tracks findings (health problems) from one check to the next: how long each has lasted, and which have just started
+or been resolved.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ _REPORT_DELAY_MS = {
     members.NOT_SERVING: 5_000,
     members.BEHIND: 5_000,
 }
-"""How long a finding must last before it is reported, by code. Without this delay, every election, restart or slow
+"""How long a problem must last before it is reported, by its code. Without this delay, every election, restart or slow
 reply would be reported.
 """
 _SELF_REPORTED = {
@@ -30,8 +32,8 @@ _SELF_REPORTED = {
     machines.CLOCK_OFF,
     machines.CERTIFICATE,
 }
-"""Findings that a node reports about itself, and that are still shown while it is unresponsive. Its other findings stay
-open without being shown.
+"""The codes of problems that are known from a node's own status, and that are still shown while the node does not
+answer. Its other problems stay unresolved during that time, but are not shown.
 """
 _MEMBER_STATES = (
     {members.DOWN, members.SILENT, members.UNREACHED},
@@ -42,7 +44,9 @@ _MEMBER_STATES = (
     {members.NOT_SERVING},
     {members.BEHIND},
 )
-"""The states of a member, the worst first. The rules report only the first one that applies."""
+"""The codes of the problems that a member can have, grouped and ordered from the worst to the mildest. The health rules
+report only the worst one that applies.
+"""
 _NEED_LEADER = {availability.QUORUM_AT_RISK, members.NOT_SERVING, members.BEHIND, machines.SLOW_WRITES}
 _SUPERSEDES = {
     availability.NO_QUORUM: {availability.NO_LEADER, *_NEED_LEADER},
@@ -50,34 +54,34 @@ _SUPERSEDES = {
     machines.DISK_FULL: {machines.DISK_FILLS},
     **{code: set().union(*_MEMBER_STATES[rank + 1 :]) for rank, codes in enumerate(_MEMBER_STATES) for code in codes},
 }
-"""Maps each code to the milder codes that the rules do not report while it applies to the cluster or to the same
-node.
+"""Maps the code of a problem to the codes of the milder problems that it hides. The health rules do not report those
+while the worse one affects the whole cluster or the same node.
 """
 RESOLVE_DELAY_MS = 5_000
-"""A finding counts as resolved only after it has been absent for this long."""
+"""How long a problem must have been absent before it counts as resolved."""
 
 
 @dataclass(slots=True)
 class _TrackedFinding:
-    """A finding, with the times at which it was first and last seen."""
+    """A health problem, with the times at which it was first and last seen."""
 
     finding: Finding
     since_ms: int
     seen_ms: int
     announced: Finding | None = None
-    """The finding as it was first reported to users, or None if it has not been reported yet."""
+    """The problem as it was first reported to users, or None if it has not been reported yet."""
     is_restored: bool = False
-    """True if the finding was loaded from an earlier run and has not been seen since."""
+    """True if the problem was loaded from an earlier run of the monitor and has not been seen since."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResolvedFinding:
-    """A finding that no longer applies, and how long it lasted."""
+    """A health problem that has ended, and how long it lasted."""
 
     finding: Finding
     lasted_ms: int
     is_least: bool = False
-    """True if `lasted_ms` is only a lower bound, because the finding ended while the monitor was not running."""
+    """True if `lasted_ms` is only a lower bound, because the problem ended while the monitor was not running."""
 
     @property
     def message(self) -> str:
@@ -86,18 +90,21 @@ class ResolvedFinding:
 
 
 class FindingTracker:
-    """Keeps one entry for each finding's subject. All times are from the observer's wall clock."""
+    """Follows health problems from one check to the next, to tell when each starts and ends.
+
+    Problems are identified by `Finding.subject`. All times are from the caller's wall clock.
+    """
 
     def __init__(self) -> None:
         self._tracked: dict[tuple[str, str, str], _TrackedFinding] = {}
         self.current: list[Finding] = []
-        """The findings that apply now and have lasted long enough to be reported, each with `since_ms` set."""
+        """The problems that exist now and have lasted long enough to be reported, each with `since_ms` set."""
         self.started: list[Finding] = []
-        """The findings that the latest `update` reported for the first time."""
+        """The problems that the latest `update` reported for the first time."""
         self.resolved: list[ResolvedFinding] = []
 
     def restore(self, findings: Iterable[Finding], seen_ms: int) -> None:
-        """Load the findings that an earlier run had reported, and last saw at `seen_ms`."""
+        """Load the problems that an earlier run of the monitor had reported, and last saw at `seen_ms`."""
         for finding in findings:
             since_ms = seen_ms if finding.since_ms is None else finding.since_ms
             self._tracked[finding.subject] = _TrackedFinding(finding, since_ms, seen_ms, finding, is_restored=True)
@@ -106,20 +113,22 @@ class FindingTracker:
         return finding.subject in self._tracked
 
     def is_announced(self, finding: Finding) -> bool:
-        """Return whether a current finding has appeared in `started`, now or earlier."""
+        """Return whether a problem in `current` has been reported as new, that is, has appeared in `started` now or
+        earlier.
+        """
         return self._tracked[finding.subject].announced is not None
 
     def update(
         self, found: Collection[Finding], now_ms: int, unresponsive: Collection[str] = (), *, is_complete: bool = True
     ) -> None:
-        """Process the findings of a new evaluation, and set `current`, `started` and `resolved`.
+        """Process the problems that a new health check has `found`, and set `current`, `started` and `resolved`.
 
-        `unresponsive` names the nodes that did not answer. Restored findings are only resolved by an evaluation that
-        `is_complete`.
+        `unresponsive` names the nodes that did not answer. Problems that were restored from an earlier run are only
+        resolved if `is_complete` is true, meaning that no node's first answer is still awaited.
 
-        A finding is not resolved while a worse one supersedes it, or while the nodes that could report it are
-        unresponsive. A new finding does not start until a worse one that preceded it has been resolved, because it is
-        often just a step of the recovery.
+        A problem is not resolved while a worse one hides it, or while the nodes that could report it are unresponsive.
+        A new problem does not start until a worse one that preceded it has been resolved, because it is often just a
+        stage of the recovery.
         """
         self.current, self.started, self.resolved = [], [], []
         subjects = {finding.subject for finding in found}
@@ -166,8 +175,8 @@ def _supersedes(worse: Finding, milder: Finding) -> bool:
 
 
 def _is_masked(finding: Finding, found: Collection[Finding], unresponsive: Collection[str]) -> bool:
-    """Return whether a finding that is missing from `found` may still apply, because the rules could not have
-    seen it.
+    """Return whether a problem that is missing from `found` may still exist, because the health rules could not have
+    seen it. That is so if a worse problem hides it, or if a node that would show it did not answer.
     """
     if any(one.code == availability.NO_TOKEN or _supersedes(one, finding) for one in found):
         return True

@@ -118,7 +118,9 @@ def _size(directory: Path) -> int:
 
 @contextlib.contextmanager
 def _no_progress(_entries: int) -> Iterator[Advance]:
-    """Discard progress updates. `/status` and the health findings already show the node's progress."""
+    """Provide a progress callback that does nothing. `/status` and the health checks already show the node's
+    progress.
+    """
 
     def advance(_more: int) -> None: ...
 

@@ -67,7 +67,9 @@ class Rebuild:
     def __init__(
         self, config: Config, name: str, cluster: RebuildTarget, notify: Notify, check: RemovalCheck | None = None
     ) -> None:
-        """`check` decides whether the node may be removed. The default is `check_possible`."""
+        """`name` is the node to rebuild. `check` raises Unavailable if it must not be removed from the cluster. By
+        default that is so if the others would lose their quorum, or if it leads and the rebuild is not forced.
+        """
         self._config = config
         self._name = name
         self._cluster = cluster
@@ -90,17 +92,20 @@ class Rebuild:
             self._finish(plan, node, progress, discard=discard)
 
     def replace(self) -> None:
-        """Run the steps that precede the node's start. The caller must have stopped the node and hold its data lock.
+        """Run the first half of a rebuild: remove the node from the cluster, move its data aside, and add it again as a
+        learner. The caller must have stopped the node and hold its data lock.
 
-        Raises the same errors as `run`.
+        Raises Unavailable, AlreadyOwned, IoFailed, or any error with which the cluster refuses a change.
         """
         with self._locked():
             plan = self._plan(force=False)
             self._replace(plan, self._node(plan.me, (plan.me,)))
 
     def rejoin(self, progress: Callable[[int], AbstractContextManager[Advance]]) -> None:
-        """Run the steps that follow the node's start, or do nothing if no rebuild is in progress. Raises the same
-        errors as `run`.
+        """Run the second half of a rebuild, once the node has been started: wait until it has caught up, and restore
+        its former role. Does nothing if no rebuild is in progress.
+
+        Raises Unavailable, AlreadyOwned, IoFailed, or any error with which the cluster refuses a change.
         """
         with self._locked():
             plan = self._plan_file.read()
@@ -140,7 +145,9 @@ class Rebuild:
     # The plan.
 
     def _plan(self, *, force: bool) -> RebuildPlan:
-        """Return the plan of an interrupted rebuild. If there is none or it is obsolete, write and return a new one."""
+        """Return the saved state of an interrupted rebuild, from NODE.rebuild.json. If there is none or it is obsolete,
+        check that the node can be removed, and save and return the state for a new rebuild.
+        """
         plan = self._plan_file.read()
         document = self._cluster.members()
         row = find_member(document, self._name)
@@ -172,10 +179,11 @@ class Rebuild:
             self._notify(f"Node {self._cluster.transfer(None)['leader']} leads now, instead of {self._name}.")
 
     def _is_obsolete(self, plan: RebuildPlan, row: Document | None) -> bool:
-        """Return whether the plan was left over from an earlier rebuild that someone finished by hand.
+        """Return whether `plan`, the saved state of a rebuild, was left over from an earlier rebuild that someone
+        finished by hand.
 
-        In that case the cluster knows a newer log of the node than the one in the plan, and it is the newer one that is
-        damaged now.
+        In that case the cluster knows the node by a newer log than the one named in `plan`, and it is the newer log
+        that is damaged now.
         """
         if row is None or row["incarnation"] in ("", plan.incarnation):
             return False
@@ -249,7 +257,7 @@ class Rebuild:
         self._notify(f"Its data is in {aside} now.")
 
     def _wait_until_disconnected(self) -> Document:
-        """Wait until the cluster has no connection to the node, and return the members document.
+        """Wait until the cluster has no connection to the node, and return the member list (/cluster/members).
 
         This proves that the node is not running on another machine. Raises Unavailable after a timeout.
         """
@@ -346,10 +354,10 @@ class Rebuild:
         self._notify(f"{self._name} is a voter.")
 
     def _clean_up(self, aside: Path, *, discard: bool) -> None:
-        """Delete the plan and the lock file and, with `discard`, the damaged data.
+        """Delete the rebuild's state file and lock file and, with `discard`, the damaged data.
 
-        The plan is deleted first: the rest can be done by hand, whereas a leftover plan could be applied to the new
-        data.
+        The state file is deleted first: the rest can be done by hand, whereas a leftover state file could make a later
+        rebuild resume on the new data.
         """
         try:
             self._plan_file.path.unlink()
@@ -369,7 +377,7 @@ class Rebuild:
         return NodeConfig(configuration.with_nodes(self._config, members, _SOURCE), me, joins=True)
 
     def _row(self) -> Document | None:
-        """Return the node's row in the members document, or None while no leader answers.
+        """Return the node's entry in the cluster's member list, or None while no leader answers.
 
         Raises ChangeRefused if the node is no longer a member.
         """

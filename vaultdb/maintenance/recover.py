@@ -33,12 +33,16 @@ from vaultdb.supervisor.ownership import RECOVERY_NAME, DataLock, check_restored
 
 _SOURCE = "recover"
 _STATE = ".state"
-"""The name of the temporary directory for the captured state. It cannot collide with a node's name."""
+"""The name of the temporary directory for the checkpoint of the surviving node's data. It cannot collide with a node's
+name.
+"""
 
 
 @dataclass(frozen=True)
 class RecoveryResult:
-    """The outcome of a recovery. It is also stored as the plan, so the field names are part of that file."""
+    """The outcome of a recovery. It is also saved before the final renames, so that an interrupted recovery can be
+    completed; the field names are part of that file's format.
+    """
 
     node: str
     moved: dict[str, str]
@@ -55,7 +59,7 @@ class RecoveryResult:
 
 @dataclass(frozen=True)
 class Survivor:
-    """Another surviving node, and the end of its log."""
+    """A node that has survived the loss of the majority, other than the one to recover from, and the end of its log."""
 
     name: str
     end: LogEnd
@@ -204,7 +208,7 @@ def finish(config: Config) -> RecoveryResult | None:
         _put_in_place(config, result)
     except OSError as error:
         raise IoFailed(f"{error.filename or plan}: {error.strerror}") from error
-    except (ValueError, TypeError) as error:  # the plan was written durably, so this is damage
+    except (ValueError, TypeError) as error:  # the file was written durably, so this is damage
         raise CorruptData(f"{plan} is no plan of a recovery: {error}") from error
     finally:
         lock.release()
@@ -214,7 +218,9 @@ def finish(config: Config) -> RecoveryResult | None:
 def _build_data_dir(
     config: Config, node: NodeConfig, source: Path, revisions_bump: int, work: Path, *, is_listed: bool
 ) -> RecoveryResult:
-    """Build the node's new data directory inside `work`, and return the plan for putting it in place."""
+    """Build the node's new data directory inside `work`. The result says which old directories must be moved aside to
+    put it in place.
+    """
     state = work / _STATE
     captured = stopped_node.capture(source, state, config.storage)
     manifest = captured.manifest

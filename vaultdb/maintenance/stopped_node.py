@@ -118,7 +118,8 @@ def locked(node_dir: Path) -> Iterator[None]:
 
 
 def capture(node_dir: Path, target: Path, settings: StorageSettings) -> CapturedState:
-    """Create `target`, a sealed checkpoint of the full state of the stopped node in `node_dir`.
+    """Write the full state of the stopped node in `node_dir` to `target`, as a database checkpoint with a manifest of
+    checksums.
 
     Its table files may be hard links to the node's. Temporary files next to `target` are removed at the end. Raises
     CorruptData, WrongRelease or IoFailed.

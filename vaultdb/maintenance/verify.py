@@ -45,8 +45,8 @@ def check_state(directory: Path, manifest: Manifest, on_keys: Callable[[int], No
 
 
 def read_all(directory: Path, manifest: Manifest) -> DatabaseSummary:
-    """Run `check_state` with a progress display. Only this finds damage that happened before the checksums were
-    computed.
+    """Read the backup's whole database, with a progress display, and return a summary of it. Unlike the checksums, this
+    also finds damage that happened before the backup was made.
     """
     estimate = inspection.keys_estimate(directory)
     total = estimate if estimate >= progress.FIRST_REPORT else None  # small estimates are unreliable

@@ -30,7 +30,9 @@ def one_way(scope: FaultScope) -> Iterator[str]:
 
 @fault(TWO, lasts_s=(0.5, 10.0))
 def bridge(scope: FaultScope) -> Iterator[str]:
-    """Splits the cluster into two halves. Only one member reaches both."""
+    """Splits the cluster into two halves that cannot reach each other, except for one member that still reaches
+    both.
+    """
     middle = scope.rng.choice(scope.others)
     half = [node for node in scope.others if node != middle]
     with _cut(scope.cluster, _between(scope.nodes, half)):

@@ -46,7 +46,7 @@ def _writer_pids(scope: FaultScope) -> list[int]:
 
 @fault(LEADER, FOLLOWER, lasts_s=(2.0, 10.0))
 def full_disk(scope: FaultScope) -> Iterator[str]:
-    """Fills the disk, either completely or until only part of the node's reserve is free."""
+    """Fills the disk, either completely or until less is free than the node keeps in reserve (`disk.reserve_bytes`)."""
     left_bytes = scope.rng.choice((0, 8 * MIB))
     disks = [scope.vaultdb.disk_of(scope.vaultdb.machine_of(node)) for node in scope.nodes]
     try:

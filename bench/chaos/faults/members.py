@@ -18,7 +18,9 @@ from vaultdb.limits import KIB
 _REQUEST_TIMEOUT_S = 2.0
 _FILLER_KEYS = 8
 _FILLER_BYTES = 64 * KIB
-"""The size of each filler value. Together the values exceed the log retention limit."""
+"""The size of each value that `left_behind` writes. Together these values are larger than the log that a node
+retains.
+"""
 _RETENTION_PREFIXES = ("", "register/", "register/1")
 _RETENTION_REQUESTS = (
     ("PUT", ""),

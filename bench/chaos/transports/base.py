@@ -29,8 +29,8 @@ _RETRY_DELAY_S, _RETRY_DELAY_S_MAX = 0.05, 0.5
 
 
 class OpResult(NamedTuple):
-    """The result of a request: its output in the form that `step` returns, and the revisions that the reply
-    reported.
+    """The result of a request: its output, in a form that can be compared with the model's (`WorkloadOp.step`), and the
+    revisions that the reply reported.
     """
 
     output: object
@@ -167,8 +167,10 @@ class DirectTransport(OpTransport):
             await asyncio.sleep(_RETRY_DELAY_S)
 
     def _check_retried_batch(self, reply: Any) -> None:
-        """Raises the error of a part of a retried batch, unless that error proves that no earlier attempt executed the
-        part.
+        """Checks the reply to a batch that was retried after an attempt of unknown outcome.
+
+        Raises the error of any operation in it that was rejected only temporarily or has an unknown outcome, because
+        the earlier attempt may have executed that operation.
         """
         for error in self.batch_errors(reply):
             if isinstance(error, Unknown) or error.code in _TRANSIENT_CODES:
@@ -180,4 +182,6 @@ class DirectTransport(OpTransport):
 
 
 _TRANSIENT_CODES = {"unavailable", "busy", "insufficient_storage", "too_much_at_once", "not_leader"}
-"""The codes of errors that reject one attempt, and say nothing about earlier attempts."""
+"""The codes of temporary errors. They mean that this attempt had no effect, but an earlier attempt of the same request
+may have had one.
+"""

@@ -61,7 +61,9 @@ class HttpOpTransport(DirectTransport):
         return reply
 
     def batch_errors(self, reply: HttpOpReply) -> Sequence[VaultError]:
-        """Returns the errors among the results of a batch. The results of a transaction have no status."""
+        """Returns the errors among the results of a batch. A transaction's reply also has results, but they have no
+        status and count as successful.
+        """
         return [parse_error(result) for result in reply.json.get("results", []) if result.get("status", 200) != 200]
 
     async def close(self) -> None:

@@ -17,7 +17,9 @@ REGISTERS = tuple(f"register/{number}" for number in range(5))
 """Every write to these keys has a unique value."""
 COUNTERS = tuple(f"counter/{number}" for number in range(3))
 TEMPORARY = tuple(f"temporary/{number}" for number in range(12))
-"""Like REGISTERS, but with enough keys that leases can end before the next write to the same key."""
+"""The keys for writes with a lease or a time to live. Every write has a unique value, and there are enough keys that a
+lease can end before the next write to the same key.
+"""
 _BOUNDED_MS = 500
 
 
@@ -119,14 +121,14 @@ class WorkloadOp(ABC):
 
     @property
     def parts(self) -> Sequence[WorkloadOp]:
-        """The parts that have separate outcomes. If there are several, the output is a list with an OpResult or a
-        VaultError for each.
+        """The operations in this request that have separate outcomes: those of a batch, or else just the request
+        itself. The output of a batch is a list with an OpResult or a VaultError for each.
         """
         return (self,)
 
     def renews(self, _result: OpResult | None) -> ModelLease | None:
-        """Returns the lease whose time to live this request starts or resets, if any. The result is None if the outcome
-        is unknown.
+        """Returns the lease whose time to live this request starts or resets, or None if there is no such lease. The
+        argument is the request's result, or None if its outcome is unknown.
         """
         return None
 
@@ -155,4 +157,6 @@ class CompositeOp(WorkloadOp):
 
 
 OUTPUT_ERROR_CODES = {"precondition_failed", "out_of_range"}
-"""The codes of errors that count as regular outputs: they depend on the state, and `step` returns them too."""
+"""The codes of errors that count as regular outputs, because they depend on the stored data and the model predicts
+them.
+"""

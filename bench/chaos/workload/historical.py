@@ -15,10 +15,14 @@ from vaultdb.errors import Rejected
 
 TRANSPORTS = ("http", "client", "threads")
 _RECENT_MEAN_AGE, _RECENT_SHARE = 300, 0.8
-"""The mean age of a recent revision, and the share of reads that choose one. The other reads choose any revision."""
+"""How many revisions a read of recent history goes back on average, and the share of historical reads that are of this
+kind. The others choose any revision.
+"""
 _HISTORY_LIMIT = 3
 _NOT_KEPT = "not kept"
-"""A placeholder for a discarded value. A run keeps its whole history, so the checkers report this as a violation."""
+"""Stands for an old value that the store has discarded. A chaos run retains its whole history, so the checkers report
+this as a violation.
+"""
 _HISTORICAL = ReadConsistency("stale")
 """The level of historical reads. It exempts them from real-time order, so they are checked only against their
 revision.

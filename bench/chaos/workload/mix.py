@@ -44,7 +44,9 @@ OPERATIONS = (
 )
 
 NEED_NEWEST_FORMATS = ("Withdraw",)
-"""The operations that a cluster must refuse if it was created by the released version."""
+"""The operations that need the newest data formats. A cluster that was created by an earlier release must refuse
+them.
+"""
 
 _LEASE_REQUEST_CHANCE = 0.5
 

@@ -35,7 +35,7 @@ _WRITE_TIMEOUT_S = 2.0
 
 
 class ReceivedAlert(NamedTuple):
-    """One finding in a message to the webhook."""
+    """One health problem whose start or end the monitor has reported to the webhook."""
 
     at_ns: int
     """The time of arrival, by the monotonic clock."""
@@ -69,7 +69,7 @@ class WebhookReceiver:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def current(self) -> list[str]:
-        """Return the messages of all findings that have begun and not ended."""
+        """Return the messages of all problems that the monitor has reported as begun and not yet as ended."""
         found: dict[tuple[str, str, str], str] = {}
         for alert in list(self.alerts):
             if alert.event == "begun":
@@ -87,8 +87,8 @@ class MonitoredCluster(MachineCluster):
     """A secured cluster with a monitor. The hosts share one directory of keys, from which each node reads its own."""
 
     def __init__(self, *, quiet_s: float, is_released: bool) -> None:
-        """`quiet_s` is the length of the quiet scenario. With `is_released`, the nodes start with the released
-        version.
+        """`quiet_s` is the length of the scenario in which nothing fails and no alert may come. With `is_released`, the
+        nodes start with an earlier release.
         """
         super().__init__(spares=0, disk_bytes=DISK_BYTES, is_secure=True)
         self.quiet_s = quiet_s

@@ -1,4 +1,6 @@
-"""Polls the four places that report findings: `vaultdb health`, `/cluster/health`, the monitor and its webhook."""
+"""Polls the four places that report health problems: `vaultdb health`, `/cluster/health`, the monitor and its
+webhook.
+"""
 
 from __future__ import annotations
 
@@ -23,18 +25,20 @@ _POLLS_MAX = 400
 
 
 class Observation(NamedTuple):
-    """The moment at which an observer began or stopped reporting a message."""
+    """The moment at which a source of health reports, such as the monitor, began or stopped showing a message."""
 
     at_ns: int
-    """When the poll that saw the change was sent. Its end is not used, because a command's duration depends on the
-    machine.
+    """When the poll that saw the change was sent. The time of its answer is not used, because how long a command takes
+    depends on the machine.
     """
     message: str
     """The matching message, or an empty string if the poll waited for the message to disappear."""
 
 
 class Observers:
-    """Polls several observers concurrently for an expected message."""
+    """Polls the places that report health problems (command, HTTP endpoint, monitor and webhook) concurrently for an
+    expected message.
+    """
 
     def __init__(self, cluster: MonitoredCluster) -> None:
         self._cluster = cluster

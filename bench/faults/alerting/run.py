@@ -102,7 +102,7 @@ class ScenarioRunner:
         observations = self._observers.wait(expectation.pattern, by, self._other(expectation), within_s + _GRACE_S)
         row.message = min(
             (one.message for one in observations.values()), key=len, default=row.message
-        )  # the shortest has no suggested command
+        )  # the shortest message is the one without a suggested command
         row.reported_s = row.reported_s or _seconds(observations, begun_ns)
         row.missed += [f"{observer} does not report it" for observer in by if observer not in observations]
         row.missed += [
@@ -143,7 +143,7 @@ class ScenarioRunner:
         return [f"false alarm: {one}" for one in dict.fromkeys(wrong)]
 
     def _settle(self) -> None:
-        """Wait until all findings have ended, so that they are not attributed to the next scenario."""
+        """Wait until the monitor reports no more problems, so that they are not attributed to the next scenario."""
         deadline_ns = deadline_after_ms(1000 * _GRACE_S)
         while ms_until(deadline_ns) > 0:
             messages = [one["sentence"] for one in self._cluster.monitor_state()["findings"]]

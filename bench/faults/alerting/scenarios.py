@@ -30,7 +30,9 @@ history on which its forecast is based.
 """
 FULL_IN_S = 3.3 * 3600
 _RESTARTED_S = 240
-"""The latest time at which the rolling restart ends. The node then collects the history of its disk usage anew."""
+"""The time allowed for the rolling restart, which makes the node with the filling disk start measuring its disk usage
+anew.
+"""
 _NO_LEADER = ("There is no leader", "There is no quorum", "No node ")
 _STARTED_S = 20
 """The time limit for reporting a fault that is only detected when a node starts."""
@@ -41,7 +43,7 @@ _KILLS = 6
 
 
 class Expectation(NamedTuple):
-    """A message that the observers must report while a fault lasts."""
+    """A message that the health command, the monitor and the other `observers` must report while a fault lasts."""
 
     node: int
     """The affected node."""

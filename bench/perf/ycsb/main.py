@@ -51,8 +51,10 @@ _SEED = 42
 
 
 def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
-    """Return a tape of operations, which is repeated from its start. Each connection has an equal part, and reads only
-    those new records that it has written itself. `new` is the number of the first new record.
+    """Return the sequence of operations that the clients repeat for one benchmark case.
+
+    Each connection gets an equal part of it, and reads only those new records that it has inserted itself. `new` is the
+    number of the first new record.
     """
     count = min(keys, KEYS)
     workload, random = WORKLOADS[row.workload], Random(_SEED)
@@ -74,7 +76,7 @@ def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
 
 
 class YcsbBenchmark:
-    """Measures rows on several running systems, each of which is loaded with `keys` records."""
+    """Measures YCSB workloads on several running stores, each of which is loaded with `keys` records."""
 
     def __init__(
         self, player: Path, systems: Sequence[SystemUnderTest], keys: int, seconds: float, rounds: int
@@ -109,7 +111,9 @@ class YcsbBenchmark:
         return RequestTape(self._player, protocol, made, connections=_LOADERS).play(ports)
 
     def measure(self, row: YcsbRow) -> dict[str, list[YcsbRound]]:
-        """Return the rounds of each system that supports the row."""
+        """Measure one benchmark case several times on each store that supports it, and return the measurements by store
+        name.
+        """
         prepared = operations(row, self._keys, self._new)
         self._new += self._keys
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]

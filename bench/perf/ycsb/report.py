@@ -21,7 +21,7 @@ _PEERS = {"http": "etcd", "redis": "Redis"}
 
 
 class YcsbRound(NamedTuple):
-    """One measurement of one row on one system."""
+    """One timed run of one benchmark case on one store."""
 
     played: PlayResult
     cpu_us: float
@@ -29,11 +29,11 @@ class YcsbRound(NamedTuple):
 
 
 YcsbResults = Mapping[YcsbRow, Mapping[str, Sequence[YcsbRound]]]
-"""The rounds by row and system."""
+"""All timed runs, by benchmark case and then by the name of the store."""
 
 
 def per_second(rounds: Sequence[YcsbRound]) -> float:
-    """Return operations per second, as the median of the rounds."""
+    """Return the median throughput of the timed runs, in operations per second."""
     return statistics.median(one.played.per_second for one in rounds)
 
 
@@ -84,7 +84,9 @@ def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
 
 
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:
-    """Return a table that compares the two versions in `names`. Ratios are computed round by round."""
+    """Return a table that compares the two versions in `names`. Each ratio is computed between runs that were measured
+    one after the other.
+    """
     lines = [
         f"| | {names[0]} /s | {names[1]} /s | ratio | of the rounds | processor time | of the rounds |",
         "|---|---|---|---|---|---|---|",

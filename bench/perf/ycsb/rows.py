@@ -16,7 +16,9 @@ class ClientSetup(NamedTuple):
 
     name: str
     protocol: str
-    """The protocol of the store that VaultDB is compared with. VaultDB supports all of them."""
+    """The protocol, "http" or "redis". VaultDB speaks both, and is compared with etcd over HTTP and with Redis over its
+    own protocol.
+    """
     connections: int
     pipeline: int = 1
     by_client: bool = False
@@ -48,7 +50,7 @@ class YcsbRow(NamedTuple):
 
 
 COLD = YcsbRow(HTTP, "C", distribution="once")
-"""The row that is measured first, before any node has cached a record."""
+"""The benchmark case that runs first, before any node has cached a record."""
 ROWS = (
     *(YcsbRow(HTTP, name) for name in "ABC"),
     YcsbRow(HTTP, "C", distribution="uniform"),

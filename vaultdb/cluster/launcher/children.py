@@ -54,7 +54,7 @@ class LaunchedNode:
         self.restart_at_ns: int | None = None
         """When to restart the node after it was killed unexpectedly, or None."""
         self.was_killed = False
-        """True if the latest start was such an automatic restart."""
+        """True if the launcher last started the node automatically, because it had been killed unexpectedly."""
         self._policy = RestartPolicy(node.name, node.config.supervisor)
         self._started_ns = 0
         self._kill_at_ns: int | None = None

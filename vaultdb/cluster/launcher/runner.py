@@ -38,7 +38,9 @@ _TICK_MS = 1_000
 
 
 class ClusterRunner:
-    """Owns the launcher's lock, the cluster's runtime directory, the control socket and every node under it."""
+    """The launcher: runs all nodes of this machine and the monitor as child processes. It owns the lock on the data
+    directory, the runtime directory and the control socket.
+    """
 
     def __init__(
         self,
@@ -143,7 +145,7 @@ class ClusterRunner:
         return False
 
     def _probe_nodes(self) -> view.ClusterView:
-        """Probe all nodes, advance the expansion by one step, and update `_is_settled`."""
+        """Probe all nodes, add or promote at most one node that is waiting to join, and update `_is_settled`."""
         observed = view.probe_cluster(self._config, _START_HTTP_TIMEOUT_S)
         running = {member.node.id for member in self._members if member.pid is not None}
         self._expansion.step(observed)

@@ -19,9 +19,9 @@ from vaultdb.net.tls import CALLER, MONITOR
 _KEYS_MAX = 8
 """How many public keys are kept for each node in the peers file.
 
-Old keys are kept because it is unknown here which one the node was last started with. A key that the membership has
-retired stays invalid even if it is in the file; the membership remembers the latest retired keys of all nodes
-(`RETIRED_MAX` in the roster).
+Old keys are kept because it is unknown here which one the node was last started with. A key that the cluster has
+retired stays invalid even if it is in the file, because the replicated member list remembers the latest retired keys of
+all nodes (up to `RETIRED_MAX`).
 """
 
 
@@ -91,7 +91,8 @@ def public_key_of(config: Config, name: str) -> str:
 
 
 def find_public_key(config: Config, name: str) -> str:
-    """Like `public_key_of`, but on a machine without the secret key, return the newest one in the file of public keys.
+    """Return the node's public key in base64. It is derived from the secret key if this machine has that, and is
+    otherwise the node's newest key in the peers file.
 
     Raises ConfigInvalid.
     """

@@ -19,7 +19,7 @@ RELEASES_DIFFER = "releases_differ"
 
 _NO_SERVICE = "writes and linearizable reads are refused, stale reads continue"
 RELEASES_DIFFER_S = 24 * 3600
-"""Mixed releases are only reported after this time, because a rolling upgrade takes less."""
+"""How long nodes must have run different releases before that is reported. A rolling upgrade takes less time."""
 
 
 def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
@@ -176,7 +176,7 @@ RULES = (no_token, split, states_differ, no_quorum, no_leader, quorum_at_risk, r
 
 
 def _missing_voters(cluster: ClusterObservation) -> list[NodeObservation]:
-    """Return the voters that are unreachable. Those that did not answer the observer either come first."""
+    """Return the voters that the rest of the cluster cannot reach. Those that also gave no status come first."""
     absent = [node for node in cluster.nodes if node.address.id in cluster.voters - cluster.reachable_voters]
     return sorted(absent, key=lambda node: node.status is not None)
 

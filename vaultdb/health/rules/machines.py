@@ -53,8 +53,8 @@ def slow_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
 
 
 def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Report a high p99 write latency. The delay skips slow writes caused by an election, which leave the statistics
-    after a minute.
+    """Report a p99 write latency that has been high for SLOW_WRITES_MS. That delay avoids reporting the slow writes
+    caused by an election, which drop out of the statistics after a minute.
     """
     slow = None if node.status is None else node.status.machine.slow_writes
     if slow is not None and cluster.now_ms - _to_observer_ms(node, slow.since_ms) >= SLOW_WRITES_MS:
@@ -175,7 +175,9 @@ def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
 
 
 def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Report tokens that expire soon. Every node knows all tokens, so each is one finding for the whole cluster."""
+    """Report tokens that expire soon. Every node knows all tokens, so each token is reported once for the whole
+    cluster.
+    """
     ending = {
         token.name: left
         for status in cluster.statuses.values()
@@ -196,8 +198,8 @@ def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def backups(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Report that the newest verified backup is too old or missing. A backup covers the whole cluster, so any node's
-    counts.
+    """Report that the newest verified backup is too old or missing. A backup covers the whole cluster, so the newest
+    one that any node reports is used.
     """
     reported = [
         (info.created_ms, info, node.status.time_ms or 0, node)
@@ -240,7 +242,7 @@ def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
 
 
 def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:
-    """Convert a time from the node's clock to the observer's."""
+    """Convert a time from the node's wall clock to that of the program that polled it."""
     return node_ms - node.clock_ahead_ms
 
 

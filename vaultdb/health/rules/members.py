@@ -45,7 +45,7 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
 
     The other nodes' connections distinguish a dead node from one that only this observer cannot reach.
     """
-    # machines.certificate reports the last case
+    # A rejected certificate is reported by machines.certificate instead.
     if node.status is not None or node.is_pending or node.certificate_error:
         return
     if _rebuild_process(node) is not None:
@@ -87,7 +87,9 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
 
 
 def recovery_remedy(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Return the remedy for a node that does not take part in the cluster."""
+    """Return the command to suggest for a node that does not take part in the cluster: a rebuild if it has lost its
+    data, a look at its log if it is running, and otherwise a restart.
+    """
     if node.has_lost_data or (node.status is not None and node.status.has_lost_data):
         return remedies.rebuild(cluster, node)
     if node.certificate_error or node.refuses_status or (node.status is not None and node.status.consensus_serves):
