@@ -22,6 +22,7 @@ from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.node import read, write, write_all
 from vaultdb.api.model.results import Digest, ReadResult, ReadValues, WriteResult
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.errors import FAILURES, BadRequest, BrokenInvariant, Busy, NotLeader, Rejected, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.kv.failures import MESSAGES
@@ -922,6 +923,27 @@ def test_consensus_can_see_that_clients_read_here() -> None:
         long_ns *= 2
         gateway.sweep(long_ns)
         assert not applied.has_recent_reads(long_ns)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_monitoring", [False, True])
+def test_a_count_for_monitoring_is_no_client_read(is_monitoring: bool) -> None:
+    """A monitor that polls INFO must not stop a node from batching its commits."""
+
+    async def scenario() -> None:
+        applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
+        links = ScriptedLink(), ScriptedLink()
+        gateway = Gateway(
+            asyncio.get_running_loop(), *links, SETTINGS, instance_id=ME, counters=ApiCounters(), applied=applied
+        )
+        long_ns = 1 << 56
+
+        counting = asyncio.ensure_future(gateway.scans.count(ScanSpec(level=STALE, is_monitoring=is_monitoring)))
+        await turn()
+        gateway.sweep(long_ns)
+        counting.cancel()
+        assert applied.has_recent_reads(long_ns) is not is_monitoring
 
     asyncio.run(scenario())
 

@@ -39,6 +39,8 @@ class ScanSpec(NamedTuple):
     """The earlier revision to read, or ipc.NOW for the current state."""
     time_ms: int | None = None
     """A wall-clock time that selects the revision, instead of `revision`."""
+    is_monitoring: bool = False
+    """Whether a count only serves statistics. It is then no client read, so the node may keep batching its commits."""
 
 
 class ScanState(NamedTuple):

@@ -144,7 +144,8 @@ class Scanner:
         """Count the keys in a range. The number is in the reply's `keys`. The scan keeps its slot until storage has
         finished, even if the caller is cancelled.
         """
-        self._before_read()
+        if not spec.is_monitoring:
+            self._before_read()
 
         async def counted() -> tuple[PageReply, ReadIndex]:
             with slot:

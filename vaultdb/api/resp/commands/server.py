@@ -51,7 +51,7 @@ class CachedKeyCount:
     async def _count(self, node: Node) -> None:
         started_ns = monotonic_ns()
         try:
-            page, _ = await node.scans.count(ScanSpec(level=STALE))
+            page, _ = await node.scans.count(ScanSpec(level=STALE, is_monitoring=True))
             self._keys = page.keys
         except VaultError:
             self._keys = None
