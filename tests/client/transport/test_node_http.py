@@ -24,6 +24,7 @@ RESPONSES = {
     b"/silent": b"",
     b"/close/no-length": b"HTTP/1.0 200 OK\r\n\r\nall of it",
     b"/close/cut": b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut",
+    b"/endless-header": b"HTTP/1.1 200 OK\r\nName: " + b"x" * 100_000,
     b"/close/other": b"-ERR unknown command\r\n",
 }
 Send = Callable[..., Response]
@@ -93,6 +94,7 @@ def test_a_response_without_a_length_ends_with_the_connection(server: Server, co
     [
         ("/close/cut", Unknown, "closed the connection"),
         ("/close/other", BadResponse, "does not speak HTTP"),
+        ("/endless-header", BadResponse, "headers of the answer are longer"),
         ("/busy", BadResponse, "longer than 10 bytes"),
     ],
 )

@@ -20,6 +20,9 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 
 Headers = Sequence[tuple[str, str]]
 
+_HEAD_BYTES_MAX = 1 << 16
+"""PlainHttpWire gives up if the headers of a response have not ended after this many bytes."""
+
 
 class BadResponse(Unknown):
     """The response is not valid HTTP, is too long, or does not come from a node."""
@@ -136,11 +139,15 @@ class PlainHttpWire(HttpWire):
         return f"{head}\r\n\r\n".encode() + body
 
     def feed(self, data: bytes) -> None:
-        """Parse received data. Raises BadResponse if it is not HTTP, or if the body is too long."""
+        """Parse received data. Raises BadResponse if it is not HTTP, or if the headers or the body are too long."""
         try:
             super().feed(data)
         except Unknown as error:
             raise BadResponse(str(error)) from error.__cause__
+        if not self._has_headers:
+            self._head_bytes += len(data)
+            if self._head_bytes > _HEAD_BYTES_MAX:
+                raise BadResponse(f"the headers of the answer are longer than {_HEAD_BYTES_MAX} bytes")
         if self._bytes_max is not None and self._body_bytes > self._bytes_max:
             self.keeps_alive = False
             raise BadResponse(f"the answer is longer than {self._bytes_max} bytes")
@@ -152,7 +159,7 @@ class PlainHttpWire(HttpWire):
 
     def begin(self) -> None:
         super().begin()
-        self._body_bytes = 0
+        self._head_bytes = self._body_bytes = 0
 
     def on_body(self, body: bytes) -> None:
         self._chunks.append(body)
