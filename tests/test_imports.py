@@ -26,6 +26,8 @@ ALLOWED: dict[str, set[str]] = {
     "config": {"net.hosts", *BASE},
     "runtime": {"config", *BASE},
     "net": {"config", "runtime", *BASE},
+    "tls": {"net.tls"},  # this and the next are import paths of earlier releases
+    "tokens": {"net.tokens"},
     "raft": BASE,
     "kv": BASE,
     "wire": {"runtime.clock", *BASE},

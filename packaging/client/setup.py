@@ -47,6 +47,7 @@ def modules() -> "list[Path]":
     These two name for type checkers what they load later. Elsewhere, what is only for these is left out.
     """
     found = [Path("vaultdb/__init__.py"), Path("vaultdb/client/__init__.py")]
+    found += [Path("vaultdb/tls.py"), Path("vaultdb/tokens.py")]  # pickles of earlier releases refer to these
     for path in found:  # which grows meanwhile
         tree = ast.parse((SOURCE / path).read_text(encoding="utf-8"))
         if path.name != "__init__.py":

@@ -19,6 +19,7 @@ from bench.harness.cluster import ROOT, LocalCluster
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
 from vaultdb.client import JSON, TEXT, Key
+from vaultdb.net.tls import Trust
 
 pytestmark = pytest.mark.system
 
@@ -67,6 +68,21 @@ def test_a_client_works_in_a_process_that_is_no_fork(address: str) -> None:
     done = subprocess.run([sys.executable, "-c", IN_ANOTHER_PROCESS], input=sent, cwd=ROOT, stdout=subprocess.PIPE)
     assert done.stdout.decode().strip() == """2 {'of': 'a'} 3 {"of":"a"}"""
     assert client.increment("n") == 4
+
+
+PICKLED_BY_3E3D948 = (
+    "ccopy_reg|_reconstructor|p0|(cvaultdb.client.blocking|Client|p1|c__builtin__|object|p2|Ntp3|Rp4|(((lp5|"
+    "(V127.0.0.1|p6|I1|tp7|aNg0|(cvaultdb.tokens|Login|p8|g2|Ntp9|Rp10|(dp11|V_is_found|p12|I00|sVtoken|p13|Vabc|p14|"
+    "sbI00|tp15|(cvaultdb.client.codecs|TEXT|p16|Vlinearizable|p17|F30.0|tp18|tp19|b."
+)
+"""`Client("127.0.0.1:1", codec=TEXT, token="abc")` in protocol 0, with | for each line break."""
+
+
+def test_a_client_that_an_earlier_release_pickled_can_be_loaded() -> None:
+    with pickle.loads(PICKLED_BY_3E3D948.replace("|", "\n").encode()) as client:
+        (addresses, _, token_source, _), (codec, _, _) = client.__getstate__()
+    assert (addresses, token_source.token, codec) == ([("127.0.0.1", 1)], "abc", TEXT)
+    assert pickle.loads(b"cvaultdb.tls\nTrust\n.") is Trust  # a client with TLS refers to this too
 
 
 def test_a_child_takes_nothing_from_its_parent(address: str) -> None:
