@@ -167,7 +167,9 @@ class _AsyncService:
 
 
 def _execute_blocking(service: Service, plan: Plan, body: bytes) -> HttpResponse | BlockingStream:
-    """Execute a request. The first four cases are those in which `Service` differs from `Node`."""
+    """Execute a parsed request on a blocking service, and return its response. The `match` handles the requests for
+    which `Service` has other methods than `Node`; the rest go through the usual dispatcher.
+    """
     match plan:
         case BatchPlan():
             items = batches.parse_items(body, plan.idempotency_key)

@@ -95,7 +95,9 @@ class LocalNode(Gateway):
         return {"level": request.argument, "configured": self._config.config.logging.level}
 
     async def health(self, token: str) -> Fields:
-        """Return the findings for the whole cluster. Raises Busy if too many checks are running."""
+        """Check the health of the whole cluster, and return the problems found. Raises Busy if too many checks are
+        running.
+        """
         with self._health_check_limit:
             return await cluster_health.check_cluster(self._config, await self.status(), token)
 

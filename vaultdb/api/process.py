@@ -45,8 +45,8 @@ it accepts them, and its errors say what it is waiting for.
 STOP_GRACE_MS = 1_000
 """How long requests in flight may take to finish once the process has been asked to stop."""
 STOP_LAST_MS = 200
-"""The additional time for sending the last responses. With STOP_GRACE_MS and two ticks, it fits into this process's
-share of stop_deadline_ms.
+"""The additional time after STOP_GRACE_MS for sending the last responses. Both together, plus two ticks, must fit into
+this process's share of the node's shutdown time, `stop_deadline_ms`.
 """
 
 
@@ -76,7 +76,9 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
 
 
 class ApiProcess:
-    """Owns everything that runs in the loop: the links, the gateway, and the servers of HTTP and Redis' protocol."""
+    """Owns everything that runs in the event loop: the sockets to consensus and storage, the gateway, and the HTTP and
+    Redis servers.
+    """
 
     def __init__(
         self, node: NodeConfig, supervision: SupervisorLink, loop: asyncio.AbstractEventLoop, addresses: list[str]

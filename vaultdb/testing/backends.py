@@ -57,7 +57,7 @@ class InMemoryLink:
 
 
 class InMemoryStorage:
-    """Applies entries, and answers reads."""
+    """Replaces the storage process of a node: it applies log entries to an in-memory database, and answers reads."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, settings: StorageSettings) -> None:
         self._loop = loop
@@ -83,7 +83,9 @@ class InMemoryStorage:
         self._retention_worker = RetentionWorker(engine, lambda: True, clock=lambda: 0)
 
     def apply(self, stamp_ms: int, proposals: list[list[Any]]) -> None:
-        """Apply the next entry, and send its results to the gateway. Recorded time equals log time here."""
+        """Apply the next log entry, and send its results to the gateway. `stamp_ms` is both the time by which keys
+        expire and the time of day that the history records.
+        """
         self._applier.apply(self.machine.applied_index + 1, [pack([stamp_ms, proposals, 0])])
         for instance_id, results in (self._applier.write() or {}).items():
             for part in split_into_messages(results):
@@ -94,7 +96,7 @@ class InMemoryStorage:
     def _finish_retention_work(self, now_ns: int) -> None:
         """Finish the work for retention rules and purges before the next request.
 
-        The work is scheduled by log time, so that no test depends on how long it runs.
+        The work is scheduled by the node's simulated clock, so that no test depends on how long it runs.
         """
         self._retention_worker.advance(now_ns)
         while self._retention_worker.next_ns <= now_ns:
@@ -121,7 +123,9 @@ class InMemoryStorage:
 
 
 class InMemoryConsensus:
-    """A single-member log that stores nothing. Log time moves only through `advance`."""
+    """Replaces the consensus process of a node: it commits every write at once, and stores no log. The clock by which
+    keys expire moves only through `advance`.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, storage: InMemoryStorage, host: str, http_port: int) -> None:
         self.link = InMemoryLink(loop, self._on_message)
@@ -131,7 +135,9 @@ class InMemoryConsensus:
         self._members = {"cluster_id": host, "leader": _NODE_ID, "members": [self.member]}
 
     def advance(self, duration_ms: int) -> None:
-        """Advance log time, and apply as many entries as it takes to expire everything that is due."""
+        """Advance the clock by which keys expire, and apply as many log entries as it takes to expire everything that
+        is due.
+        """
         machine = self._storage.machine
         self.clock_ms += duration_ms
         self._storage.apply(self.clock_ms, [])

@@ -28,8 +28,8 @@ _EVENTS = {
     token_requests.SET_ROLE: "role set",
     token_requests.DELETE_ROLE: "role deleted",
 }
-"""The event names of admin requests that succeeded. Any other request is logged as refused or unknown, with this name
-in the field `order`.
+"""The name of the audit event for each kind of admin request. A request that did not succeed is logged as _REFUSED or
+_UNKNOWN instead, with this name in the field `order`.
 """
 _REFUSED = "order refused"
 _UNKNOWN = "order with unknown outcome"
@@ -47,8 +47,8 @@ class AdminAudit:
         principal: Principal | None,
         address: str,
     ) -> None:
-        """`request` is the body, or the parameters if there is no body. `principal` is None if the node requires no
-        tokens.
+        """`request` is the request's body, or its query string if there is no body. `principal` is the authenticated
+        user, or None if the node requires no tokens.
         """
         self._event = _EVENTS[operation]
         self._fields = {

@@ -40,8 +40,8 @@ from vaultdb.wire.applied_table import AppliedTable
 
 _SCHEME = b"bearer"
 _CERTIFICATE_SCHEME = b"Certificate "
-"""The scheme of the `authorization` header that stands for a client certificate. Only this process can produce the
-signature that follows it.
+"""The scheme of the `authorization` header that this process makes up for a client that has a certificate. The scheme
+is followed by a signature, so that clients cannot forge the header.
 """
 _TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
 _STATUS = b"/status"
@@ -71,7 +71,9 @@ class Authenticator:
     def __init__(
         self, node: Node, contact: LeaderContact, settings: SecuritySettings, applied: AppliedTable | None
     ) -> None:
-        """`node` is the unrestricted node. Each principal uses it through an `AuthorizedNode`."""
+        """`node` is the node without any restriction of rights. `applied` is the table in shared memory that shows
+        whether the stored tokens have changed; without it, they are read again for every request.
+        """
         self._node = node
         self._contact = contact
         self._cut_off_ns = settings.cut_off_ms * NS_PER_MS
@@ -101,8 +103,8 @@ class Authenticator:
         )
 
     def cached_principal(self, headers: Mapping[bytes, bytes]) -> Principal | None:
-        """Return the principal of a cached header whose token is certainly still valid. If this returns None, call
-        `refresh_and_authenticate`.
+        """Return the user whose token is in these headers, if the same `authorization` header was seen before and its
+        token is certainly still valid. Otherwise return None; the caller must then use `refresh_and_authenticate`.
         """
         principal = self._by_header.get(headers.get(b"authorization", b""))
         return principal if principal is not None and self.is_fresh and not principal.is_expired(wall_ms) else None

@@ -145,7 +145,9 @@ class AuthorizedNode(AwaitableKeys):
 
     @property
     def scans(self) -> AuthorizedNode:
-        """This object itself, which also implements the methods that read ranges."""
+        """The interface for reading ranges of keys. It is this object itself, which checks the token's rights to each
+        range.
+        """
         return self
 
     def range_of(self, spec: ScanSpec) -> Range:
@@ -258,7 +260,9 @@ class AuthorizedScan:
 
 
 class AuthorizedWatch:
-    """A watch that ends when its reader's token becomes invalid: with a last event if it is between two changes."""
+    """A watch that ends when its client's token becomes invalid. A last event tells the client why, unless a change has
+    been sent only in part.
+    """
 
     def __init__(self, watch: OpenWatch, is_authorized: Callable[[], Awaitable[bool]], encoder: WatchEncoder) -> None:
         self._watch = watch

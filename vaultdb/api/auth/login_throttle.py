@@ -11,8 +11,8 @@ BURST = 20
 INTERVAL_NS = NS_PER_S
 _SLOTS = 4_096
 _NETWORK_BYTES = 8
-"""The length of the prefix by which IPv6 addresses are counted: a client with one address usually has its whole
-network.
+"""The number of leading bytes that identify an IPv6 client. Failed logins are counted per /64 network, because a client
+usually controls all addresses in it.
 """
 
 
@@ -21,7 +21,9 @@ class LoginThrottle:
 
     def __init__(self) -> None:
         self._drained_ns = [0] * _SLOTS
-        """The time at which each bucket is empty again."""
+        """For each leaky bucket, the monotonic time at which it will be empty, so that its failed logins no longer
+        count.
+        """
 
     def record_failure(self, address: str, now_ns: int) -> bool:
         """Count a failed login and return True. If the address is over its limit, count nothing and return False."""

@@ -15,8 +15,9 @@ from vaultdb.kv.commands import Command
 
 MEMBERS, BACKUP, TOKENS, METRICS, JOIN = "members", "backup", "tokens", "metrics", "join"
 CLUSTER_RIGHTS = (MEMBERS, BACKUP, TOKENS, METRICS, JOIN)
-"""The rights to cluster operations. In this order, they allow: changing members, leader and formats; taking a backup,
-which contains every key; creating and revoking tokens; seeing the state of the nodes; adding one member, once.
+"""The rights to cluster operations. MEMBERS allows changing the members, the leader and the format versions. BACKUP
+allows taking a backup, which contains every key. TOKENS allows creating and revoking tokens. METRICS allows seeing the
+state of the nodes. JOIN allows adding one member, once.
 """
 
 MESSAGE_PREFIX = limits.MESSAGE_PREFIX
@@ -90,8 +91,8 @@ class Rights(NamedTuple):
             raise Forbidden(message).naming(key=key.decode(errors="replace"))
 
     def check_range(self, start: bytes, end: bytes, *, writes: bool = False) -> None:
-        """Check the range from `start` up to but not including `end`, which is b"" for no end. A single rule must allow
-        all of it.
+        """Raise Forbidden unless the token may read, and with `writes` also write, the keys from `start` up to but not
+        including `end`. An `end` of b"" means no end. A single one of the token's prefixes must cover the whole range.
         """
         for access, prefixes in (("read", self.read), ("write", self.write if writes else (b"",))):
             if not any(_prefix_contains(start, end, prefix) for prefix in prefixes):
@@ -157,8 +158,9 @@ creator learns them.
 
 
 def _allows_internal_key(key: bytes, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether `key` is an allowed internal key: a pub/sub message on a channel with one of `prefixes`, or the
-    key for stored replies.
+    """Return whether `key` is an internal key that a token with these prefixes may use. That is true for a pub/sub
+    message whose channel begins with one of them, and for the key through which exactly-once Redis commands store their
+    replies.
     """
     return (
         key.startswith(MESSAGE_PREFIX) and key[len(MESSAGE_PREFIX) :].startswith(prefixes)

@@ -157,7 +157,7 @@ class Backup:
 
 
 class BackupSource(Protocol):
-    """The part of the gateway that backups need."""
+    """The gateway methods that a backup needs: to create a checkpoint of storage, and to look up the cluster's id."""
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo: ...
 

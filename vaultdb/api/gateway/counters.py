@@ -29,7 +29,7 @@ class ApiCounters:
     refused: int = 0
     """The number of HTTP requests that the parser or its limits refused before they reached a route."""
     resent: int = 0
-    """The number of queries that were resent because a sibling process died or did not reply."""
+    """The number of queries that were resent because the consensus or storage process died or did not reply."""
     stray: int = 0
     """The number of messages for an earlier instance of this process, or for requests that had already completed."""
     write_times: Histogram = field(default_factory=Histogram)

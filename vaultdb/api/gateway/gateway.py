@@ -71,7 +71,7 @@ REVISION_KEY = b"\x00watch"
 
 
 class Gateway(AwaitableKeys):
-    """Owns the channels to both sibling processes, and every request in flight.
+    """Passes clients' requests to the node's consensus and storage processes, and tracks every request in flight.
 
     Use it from the event loop's thread only, and call `sweep` about ten times a second.
     """
@@ -98,7 +98,9 @@ class Gateway(AwaitableKeys):
         self.instance_id = instance_id
         self._applied = applied
         self._reads_seen = 0
-        """The value of the read counter at the last sweep, or -1 if there was a scan, watch or history read since."""
+        """The number of key reads as of the last `sweep`, which uses it to tell storage whether clients are reading. A
+        scan, watch or history read sets it to -1, so that it counts as reading too.
+        """
         self._operations_max = limits.API_REQUESTS_MAX
         """The current limit on operations in flight. It drops when writes are slow (`_adapt_limits`)."""
         self._loop = loop
@@ -172,7 +174,9 @@ class Gateway(AwaitableKeys):
         return (await read(self, (REVISION_KEY,), LINEARIZABLE)).revision
 
     async def changes(self, from_revision: int) -> ChangesReply | None:
-        """Fetch the changes from `from_revision` on. See `ChangeReader.fetch`."""
+        """Fetch the store's changes from `from_revision` on, waiting a few seconds if there are none yet. Return None
+        if storage does not reply.
+        """
         self._reads_seen = -1
         return await self.watches.changes.fetch(from_revision)
 
@@ -212,7 +216,9 @@ class Gateway(AwaitableKeys):
             return ProcessStatuses(consensus, await storage)
 
     async def log_time_ms(self) -> int:
-        """Return the log time, or a slightly earlier time. Raises Unavailable."""
+        """Return the log time (the replicated clock by which keys expire), or a slightly earlier time. Raises
+        Unavailable.
+        """
         time_ms = (await self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields) or {}).get(
             "log_time_ms"
         )
@@ -304,7 +310,9 @@ class Gateway(AwaitableKeys):
             raise Unavailable("this node is stopping")
 
     def _before_range_read(self) -> None:
-        """Raise Unavailable if the node has stopped. Otherwise note the read, which the read counter does not show."""
+        """Raise Unavailable if the node has stopped. Otherwise note for `sweep` that a client is reading, because
+        scans, watches and history reads are not counted with the reads of keys.
+        """
         self._check_open()
         self._reads_seen = -1
 
@@ -320,9 +328,11 @@ class Gateway(AwaitableKeys):
         return None
 
     def _adapt_limits(self) -> None:
-        """Scale the limits on operations and bytes in flight to the latency of the last write. If that was twice the
-        target, the limits become half of the current load. Without a leader no write completes, so the limits do not
-        change.
+        """Lower the limits on operations and bytes in flight if the last write took longer than API_WAIT_MS, and
+        otherwise restore them.
+
+        If the write took twice that time, for example, the limits become half of the current load. Without a leader no
+        write completes, so the limits do not change.
         """
         operations, size_bytes = self.operations, self._writes.size_bytes
         wait_ms = self._writes.last_wait_ns // NS_PER_MS
@@ -343,7 +353,9 @@ class Gateway(AwaitableKeys):
     def _query_process(
         self, channel: IpcChannel, kind: int, timeout_ms: int, parse_reply: Callable[..., T]
     ) -> asyncio.Future[T | None]:
-        """Send a query without arguments to a sibling process. The future's result is None if it times out."""
+        """Send a query without arguments to the consensus or storage process. The future's result is None if the query
+        times out.
+        """
         query: IpcQuery[T | None] = IpcQuery(deadline_after_ms(timeout_ms), kind, (), parse_reply, lambda _: None)
         if self.closed:
             query.expire(sent=False)
@@ -352,8 +364,8 @@ class Gateway(AwaitableKeys):
         return query.future
 
     def _on_message(self, frame: bytes) -> None:
-        """Dispatch a message from a sibling process. Raises BrokenInvariant if it is malformed, which can only be a
-        bug.
+        """Dispatch a message from the consensus or storage process. Raises BrokenInvariant if it is malformed, which
+        can only be a bug.
         """
         try:
             kind, instance_id, *fields = unpack(frame)
@@ -378,8 +390,8 @@ class Gateway(AwaitableKeys):
             batch.on_reply(*fields)
 
     def _on_queued(self, number: int, accepted: bool) -> None:
-        """Handle QUEUED. The proposal stays pending, because its RESULTS will follow if it was not accepted as
-        queued.
+        """Handle a QUEUED message, which says whether the leader has accepted a batch of `ack=queued` writes. The batch
+        stays pending, because if it was not accepted, its results follow after the commit.
         """
         proposal = self._consensus.peek(number)
         self._counters.stray += proposal is None
@@ -414,7 +426,7 @@ def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
 
 
 def _decode_rejection(code: str, message: str, retry_after_s: int | None) -> VaultError:
-    """Recreate the error that the sibling process reported in a REJECTED message."""
+    """Recreate the error that the consensus or storage process reported in a REJECTED message."""
     error = Unknown(message) if code == Unknown.code else REJECTIONS.get(code, Unavailable)(message)
     error.retry_after_s = retry_after_s
     return error

@@ -34,7 +34,9 @@ class HistoryClient:
         self._limit = ConcurrencyLimit(QUERIES_MAX, "questions about the past are under way on this node")
 
     async def read(self, spec: HistorySpec) -> HistoryResult:
-        """Execute a VALUE, VERSIONS or DIFFERENCES query. Raises Compacted if the requested state is no longer kept."""
+        """Read an earlier value of a key, the list of its versions, or the differences in a range between two
+        revisions. Raises Compacted if the requested state is no longer kept.
+        """
         with self._limit:
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
@@ -73,8 +75,8 @@ class HistoryClient:
         return spec
 
     async def _revisions_at(self, spec: HistorySpec, time_ms: int) -> range:
-        """Return the revisions at which the keys of `spec` had the same state as at `time_ms`. The first of them was
-        not written after that time.
+        """Return the revisions at which the keys of `spec` had the same state as at the wall-clock time `time_ms`. The
+        first of these revisions was written no later than that time.
         """
         lookup = spec._replace(what=ipc.REVISION_AT_TIME, revision=max(0, time_ms), until=ipc.NOW)
         found, _ = await self._query(lookup)
@@ -160,7 +162,9 @@ def _state_at(spec: HistorySpec, found: HistoryReply) -> Versioned | None:
 
 
 def _check_differences(spec: HistorySpec, found: HistoryReply) -> None:
-    """Raise Compacted if the newer state of a key in the reply to a DIFFERENCES query was purged."""
+    """Raise Compacted if a diff between two revisions is incomplete, because a key's value at the later revision was
+    purged.
+    """
     if purged := [after for _, _, after in found.result.rows if isinstance(after, int)]:
         until = found.revision if spec.until < 0 else spec.until
         raise _compacted(f"what some keys were at revision {until} is no longer kept on this node", max(purged))

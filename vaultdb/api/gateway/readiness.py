@@ -27,8 +27,8 @@ class NotReady(NamedTuple):
     reason: str
     for_ms: int
     rebuild: str | None = None
-    """None if the node has all its data. If it has lost data, this is empty while it is being rebuilt, and otherwise
-    says why it is not rebuilt automatically.
+    """The state of the node's recovery from lost data. It is None if no data was lost, "" while the node is being
+    rebuilt, and otherwise the reason why it is not rebuilt automatically.
     """
 
 
@@ -36,8 +36,8 @@ class Readiness:
     """Probes the node with linearizable reads, and remembers the result. Use it from the event loop only."""
 
     def __init__(self, start_read: Callable[[], asyncio.Future[Any]], failures: Callable[[], int]) -> None:
-        """`start_read` starts a probe, which has its own deadline. `failures` returns how many client reads have failed
-        so far.
+        """`start_read` starts a probe: a linearizable test read with its own deadline. `failures` returns how many
+        client reads have failed so far.
         """
         self._start_read = start_read
         self._failures = failures
@@ -47,14 +47,18 @@ class Readiness:
         self._reason: str | None = "this node has just started"
         self._since_ns = monotonic_ns()
         self.rebuild: Callable[[], str | None] = lambda: None
-        """Returns the value for `NotReady.rebuild`. Called only while the node is not ready."""
+        """A function that reports whether the node is being rebuilt after losing its data, in the form of
+        `NotReady.rebuild`. It is called only while the node is not ready.
+        """
         self.has_result = False
         """Whether any probe has finished yet."""
         self.confirmed_ns = -(1 << 62)
         """The start time of the last successful probe."""
 
     def probe(self) -> asyncio.Future[Any]:
-        """Return the probe in flight, or start one. When it is done, `not_ready` has the result."""
+        """Start a linearizable test read, unless one is in flight, and return its future. When that is done,
+        `not_ready` has the result.
+        """
         if self._running is None:
             self._started_ns = monotonic_ns()
             self._running = self._start_read()

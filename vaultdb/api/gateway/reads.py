@@ -42,17 +42,17 @@ FETCH_RESEND_MS = 1_000
 revision is only resent if storage dies, because storage would keep every copy.
 """
 INDEX_QUERY_WAIT_NS = 2 * NS_PER_MS
-"""The longest time that new reads wait for the index query of earlier reads before they send their own."""
+"""The longest time that new reads wait for an earlier read index query to finish before they send their own."""
 LEASE_RENEWAL_NS = 100 * NS_PER_MS
-"""How often a linearizable read asks consensus even though the lease is valid. Consensus only renews the lease while it
-sees reads.
+"""How often a linearizable read asks consensus even though the leader's lease is valid. Consensus renews that lease
+only while it sees reads.
 """
 READY_KEY = b"\x00ready"
 """A key that is read, and never written, to check that reads work."""
 READY_TIMEOUT_MS = 1_000
 REJECTION_MARGIN_NS = 200 * NS_PER_MS
-"""Consensus gets a deadline this much earlier than the probe's, so that its rejection, which has the reason, arrives in
-time.
+"""Consensus gets a deadline this much earlier than that of a readiness probe, so that its rejection, which has the
+reason, arrives before the probe times out.
 """
 
 _UNCONFIRMED = "no leader confirmed the read in time"
@@ -128,15 +128,18 @@ class ReadBatcher:
         lease: SharedLeaderLease | None,
         flush_soon: Callable[[], None],
     ) -> None:
-        """`flush_soon` schedules a call of `flush` for the end of this iteration. For `applied` and `lease`, see
-        `Gateway`.
+        """`applied` is the table in shared memory that shows which keys storage has changed; it enables the read cache.
+        `lease` lets linearizable reads skip consensus while this node holds the leader's lease. `flush_soon` schedules
+        a call of `flush`.
         """
         self._loop = loop
         self._consensus = consensus
         self._storage = storage
         self._counters = counters
         self._index_resend_ns = (settings.leader_wait_ms + 1_000) * NS_PER_MS
-        """When to resend an index query. By this time, consensus would have rejected it for lack of a leader."""
+        """How long to wait for a read index before asking again. By then, consensus would have rejected the first query
+        if there were no leader.
+        """
         self._applied = applied
         self._cache = None if applied is None or not settings.cache_bytes else ReadCache(applied, settings.cache_bytes)
         self._lease = lease
@@ -147,12 +150,14 @@ class ReadBatcher:
         lease.
         """
         self._local: list[ClientRead] = []
-        """The session and stale reads of this iteration, which only need storage."""
+        """The reads at the levels `session` and `stale` that arrived since the last `flush`. They need no read
+        index.
+        """
         self._waiting: defaultdict[int, list[ClientRead]] = defaultdict(list)
         """The reads that need a read index, by their staleness bound."""
         self._wait_until_ns: dict[int, int] = {}
-        """For each staleness bound, the time until which new reads wait for the index query in flight. So the higher
-        the load, the more reads share a query.
+        """For each staleness bound, the time until which new reads wait for the read index query that is in flight.
+        They then share the next query, so the higher the load, the more reads share one.
         """
         self._retry_is_scheduled = False
         self.in_flight = 0
@@ -163,7 +168,9 @@ class ReadBatcher:
     # Called by front ends, scans and history reads.
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """Return the values if the lease and the cache suffice for this level, and otherwise None."""
+        """Return the values from the cache if they are known to be fresh enough for `level` without asking another
+        process. Otherwise return None.
+        """
         name, _, min_revision = level
         index: int | None = 0
         staleness_ms = None
@@ -231,7 +238,9 @@ class ReadBatcher:
     # Called by the gateway.
 
     def flush(self, deadline_ns: int) -> None:
-        """Send the queries for the reads of this iteration."""
+        """Start the reads that have been submitted: serve them from the cache, or query consensus and storage for
+        them.
+        """
         if self._local:
             reads, self._local = self._local, []
             self._serve(reads, ReadIndex(0, None), deadline_ns)
@@ -244,7 +253,7 @@ class ReadBatcher:
             self._loop.call_later(INDEX_QUERY_WAIT_NS / NS_PER_S, self._flush_waiting)
 
     def abandon(self) -> None:
-        """Fail all waiting reads, and forget all values: the node is stopping."""
+        """Fail all reads that have not been started, and drop the cache, because the node is stopping."""
         self._cache = None
         left = [read for reads in (self._local, *self._waiting.values()) for read in reads]
         self._local, self._waiting = [], defaultdict(list)
@@ -276,7 +285,9 @@ class ReadBatcher:
         self._query_consensus(staleness_ms, deadline_ns, callback, fail)
 
     def _release_waiting(self, staleness_ms: int) -> None:
-        """Let the reads that waited for the finished index query send the next one."""
+        """Called when a read index query has finished. The reads that arrived in the meantime may now send their own
+        query.
+        """
         self._wait_until_ns.pop(staleness_ms, None)
         if staleness_ms in self._waiting:
             self._flush_soon()
@@ -321,8 +332,9 @@ class ReadBatcher:
     def _serve(
         self, reads: Sequence[ClientRead], index: ReadIndex, deadline_ns: int, *, is_retry: bool = False
     ) -> None:
-        """Complete the reads that the cache can serve at `index`, and fetch the missing keys of the others. A retry
-        fetches all keys of a read, so that it cannot be invalidated again.
+        """Complete the reads that the cache can serve at `index`, and fetch the missing keys of the others from
+        storage. With `is_retry`, such a read fetches all its keys, so that a change to a cached key cannot force
+        another retry.
         """
         hits: list[tuple[ClientRead, ReadValues]] = []
         fetches = []
@@ -386,8 +398,8 @@ class ReadBatcher:
         revision: int,
         values: Sequence[Versioned | None],
     ) -> None:
-        """Handle VALUES, which may cover only the first keys if the message was full. Reads that got no values are
-        retried, and so are reads whose cached keys have changed in the meantime.
+        """Handle the values that storage has read. They may cover only the first keys if the message was full. Reads
+        that got no values are retried, and so are reads whose cached keys have changed in the meantime.
         """
         if not applied_index and index.age_ms is None:  # consensus was not asked for an index
             self._fail([fetch.read for fetch in fetches], self.no_state_error)

@@ -47,7 +47,9 @@ class ProposeMessage:
     requests: list[int]
     open_requests: int
     complete: Callable[[list[int], Callable[[], WriteOutcome]], None]
-    """Completes the given requests that are still in flight, each with a new outcome from the factory."""
+    """A function that completes those of the given requests that are still in flight. It calls its second argument to
+    create the outcome of each.
+    """
     started_ns: int
     number: int = 0
     sent_ns: int = 0
@@ -61,8 +63,8 @@ class ProposeMessage:
         return self.open_requests > 0
 
     def on_reply(self, accepted: bool) -> None:
-        """Handle QUEUED. If `accepted` is false the leader's queue was full, and the writes complete with their RESULTS
-        after the commit.
+        """Handle the leader's reply to `ack=queued` writes. If `accepted` is false, the leader's queue was full, and
+        the writes complete after the commit, like ordinary ones.
         """
         if accepted:
             self.complete(self.requests, lambda: WriteResult(0, 0, queued=True))
@@ -152,7 +154,7 @@ class WriteBatcher:
         return None
 
     def flush(self, deadline_ns: int) -> None:
-        """Propose the writes of this iteration."""
+        """Send the writes that have been added since the last call to the consensus process."""
         if self._batch:
             batch, self._batch = self._batch, []
             self._propose(batch, False, deadline_ns)

@@ -32,7 +32,9 @@ for a get). It is a plain tuple for speed, because a batch has up to a thousand.
 """
 BatchItems = list[BatchItem]
 BatchOutcome = WriteResult | Versioned | VaultError | None
-"""The outcome of one operation. That of a get is the value, or None if the key does not exist."""
+"""The outcome of one operation: a WriteResult for a write, the value for a get, None for a get of a missing key, or a
+VaultError if the operation failed.
+"""
 
 
 def batch_item(operation: Op, if_revision: int | None) -> BatchItem:

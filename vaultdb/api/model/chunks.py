@@ -21,7 +21,9 @@ class ChunkSource(Protocol):
 
 
 class OpenBackup(Protocol):
-    """A backup that is being sent as a tar file. `Backup` implements it, and documents the methods."""
+    """A backup that is being sent as a tar file of `size_bytes`. `chunks` reads it with blocking calls, and
+    `chunks_from_thread` without blocking the event loop. The caller must `close` it.
+    """
 
     @property
     def manifest(self) -> Manifest: ...

@@ -36,7 +36,9 @@ class ConsistencyLevel(NamedTuple):
 
     @property
     def needs_consensus(self) -> bool:
-        """Whether consensus must be asked. If not, storage alone answers."""
+        """Whether a read at this level needs a read index from the consensus process. If not, storage alone
+        answers it.
+        """
         return self.name in CONSENSUS_LEVELS
 
 

@@ -96,7 +96,7 @@ class KeyAccess(Protocol):
 
 
 class RangeReader(Protocol):
-    """Reads ranges of keys. `Scanner` implements it, and documents the methods."""
+    """Reads ranges of keys, as pages, streams or counts. `Scanner` implements it, and documents the methods."""
 
     def range_of(self, spec: ScanSpec) -> Range: ...
 
@@ -148,8 +148,8 @@ class Node(KeyAccess, Protocol):
     async def status(self) -> Fields: ...
 
     async def health(self, token: str) -> Fields:
-        """Return the health findings of the whole cluster. `token`, which may be empty, is forwarded to the other
-        members.
+        """Check the health of the whole cluster, and return the problems found. `token`, which may be empty, is
+        forwarded to the other members.
         """
         ...
 
@@ -160,7 +160,7 @@ class Node(KeyAccess, Protocol):
     async def digest(self) -> Digest: ...
 
     async def log_time_ms(self) -> int:
-        """Return the log time, or a slightly earlier time."""
+        """Return the log time (the replicated clock by which keys expire), or a slightly earlier time."""
         ...
 
     async def backup(self, *, is_stale: bool) -> OpenBackup: ...

@@ -96,8 +96,8 @@ def conditional(compares: Sequence[commands.Compare], operation: Op, key: bytes)
 
 
 def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
-    """Convert the result of a `conditional` command to that of its operation alone. `keys` is only exact for a
-    deletion.
+    """Convert the result of a transaction built by `conditional` to the result of its one operation. The number of
+    affected keys in it is exact only for a deletion.
 
     Raises PreconditionFailed, with the key's current revision, if the condition did not hold.
     """

@@ -51,7 +51,9 @@ class ReadResult(NamedTuple):
     staleness_ms: int | None = None
     """The maximum age of the state when the read was admitted, or None if it is unknown."""
     deadline_ms: int = 0
-    """The log time from which the key may expire, or 0 if it does not expire by itself."""
+    """The time from which the key may expire, by the cluster's replicated clock, or 0 if it does not expire by
+    itself.
+    """
     lease: int = 0
     """The lease that the key is bound to, or 0 if there is none."""
 
@@ -105,7 +107,9 @@ class Digest(NamedTuple):
 
 
 class CheckpointInfo(NamedTuple):
-    """A checkpoint of this node's storage: the name of its directory, and the position of its state."""
+    """A checkpoint of this node's storage: the name of its directory, and the log index and revision that it has
+    reached.
+    """
 
     name: str
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used

@@ -9,7 +9,9 @@ LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
 
 
 class TokenRequest(NamedTuple):
-    """One of the operations above, with its arguments."""
+    """A request that lists or changes tokens or roles. `operation` is one of this module's constants, such as
+    CREATE.
+    """
 
     operation: str
     name: str = ""

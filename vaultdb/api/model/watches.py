@@ -24,13 +24,13 @@ class WatchSpec(NamedTuple):
 
 
 ChangeEvent = tuple[int, int, list[bytes | None], Author | None]
-"""One revision: its number, its log time in ms, [key, value or None if deleted, …], and its author if known
-(kv/store.py).
+"""The changes of one revision: its number, its time in ms by the cluster's replicated clock, [key, value or None if
+deleted, …], and its author if known (kv/store.py).
 """
 
 EncodeBody = Callable[[int, list[bytes | None], bool, Author | None], bytes]
-"""Encodes the part of a change that all watches of a channel share. The arguments are the log time, [key, value or
-None, …], whether to omit the values, and the author.
+"""Encodes the part of a change that is the same for all watches of a range. The arguments are the time of the change,
+[key, value or None, …], whether to omit the values, and the author.
 """
 
 
@@ -49,7 +49,7 @@ class WatchEncoder(Protocol):
 
     @property
     def change_body(self) -> EncodeBody:
-        """The function that encodes the part of a change that all watches of a channel share."""
+        """The function that encodes the part of a change that is the same for all watches of a range."""
         ...
 
     def change_head(self, revision: int, previous: int, from_revision: int | None = None, parts: int = 0) -> bytes: ...

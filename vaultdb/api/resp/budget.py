@@ -11,9 +11,11 @@ from collections.abc import Callable
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 COMMANDS_MAX = 500
-"""The budget per iteration, a few milliseconds of work. A larger batch of writes makes each one cheaper."""
+"""The number of Redis commands that may run in one iteration of the event loop, a few milliseconds of work. It is not
+lower because a larger batch of writes makes each one cheaper.
+"""
 SHARED_COMMANDS_MAX = 100
-"""The smaller budget that applies while HTTP is in use."""
+"""The lower limit on Redis commands per iteration of the event loop that applies while HTTP clients are active."""
 _HTTP_ACTIVE_NS = 200 * NS_PER_MS
 """How long HTTP counts as in use after a response."""
 
@@ -43,7 +45,9 @@ class CommandBudget:
         self._commands += commands
 
     def defer(self, callback: Callable[[], None]) -> None:
-        """Call `callback` in a later iteration that has budget left, after the callbacks deferred before it."""
+        """Call `callback` in a later iteration of the event loop, once commands may run again. Callbacks are called in
+        the order in which they were deferred.
+        """
         assert self.is_exhausted, "otherwise no renewal is scheduled that would call it"
         self._deferred.append(callback)
 

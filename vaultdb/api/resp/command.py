@@ -41,7 +41,9 @@ NodeHandler = Callable[[Node, RedisSession, Arguments], Awaitable[Reply]]
 Planner = Callable[[Arguments], CommandPlan | None]
 
 KEYLESS_CALL = CommandCall((), False, lambda: None, None)
-"""The template of calls that use no keys."""
+"""A transaction entry that uses no keys and does nothing. Commands without keys copy it, and set `before` or
+`after`.
+"""
 
 
 @dataclass(slots=True)
@@ -58,7 +60,9 @@ class RedisCommand:
     arity: int = 0
     """The number of words including the name, or -n for at least n. By default it is derived from the usage."""
     subcommands: Subcommands | None = None
-    """If set, these determine the arity, the key positions and the entry in COMMAND DOCS."""
+    """The command's subcommands, if it has any. They then determine its arity, its key positions and its entry in
+    COMMAND DOCS.
+    """
     is_queued: bool = True
     """Whether the command is queued after MULTI. EXEC, DISCARD and a few others are executed immediately."""
     runs_alone: bool = False
@@ -91,7 +95,9 @@ class RedisCommand:
         return arguments[first - 1 : last if last >= 0 else len(arguments) + 1 + last : step]
 
     def bind(self, session: RedisSession, arguments: Arguments) -> CommandCall:
-        """Return the command with its arguments as part of a transaction. Raises CommandError if it cannot be one."""
+        """Bind the command to its arguments, so that it can run in a transaction. Raises CommandError if it is not
+        allowed there.
+        """
         raise NotImplementedError
 
     def for_scripts(self) -> KeyCommand | None:
@@ -117,10 +123,14 @@ class KeyCommand(RedisCommand):
     """A command that atomically reads or changes the keys in its arguments."""
 
     handler: KeyHandler | None = None
-    """May be left out if `plan` never returns None."""
+    """The function that executes the command on a transaction's buffer. It may be None if `plan` can always express the
+    command as a single read or write.
+    """
     _: KW_ONLY
     needs_log_time: bool = False
-    """Whether the handler reads a remaining ttl. A plain read does not provide that, so no plan is derived."""
+    """Whether the handler reads a key's remaining ttl. That needs the cluster's clock, which a plain read does not
+    return, so the command always runs as a transaction.
+    """
 
     def __post_init__(self) -> None:
         RedisCommand.__post_init__(self)
@@ -128,7 +138,7 @@ class KeyCommand(RedisCommand):
             self.plan = partial(self._plan_read, self.handler)
 
     def _plan_read(self, handler: KeyHandler, arguments: Arguments) -> ReadPlan:
-        """Return a plan that reads the command's keys and runs the handler on their values."""
+        """Express a read-only command as one read of its keys, whose reply the handler computes from their values."""
         keys = self.keys_of(arguments)
 
         def make_reply(values: ReadValues) -> Reply:
@@ -164,7 +174,9 @@ class NodeCommand(RedisCommand):
     in_transaction: SessionCommand | KeyCommand | None = None
     """A variant of the command that takes its place within a transaction."""
     runs_before_transaction: bool = False
-    """Whether the command is allowed in MULTI all the same. EXEC then runs its handler ahead of the transaction."""
+    """Whether the command is allowed in MULTI although it cannot be part of the atomic transaction. EXEC runs its
+    handler just before the transaction.
+    """
 
     @classmethod
     def with_variant(cls, handler: NodeHandler, *, in_transaction: SessionCommand | KeyCommand) -> NodeCommand:

@@ -48,8 +48,8 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         authenticator: Authenticator | None = None,
         http_responses: Callable[[], int] = lambda: 0,
     ) -> None:
-        """With an `authenticator`, clients use `node` only within the rights of their token. `http_responses` is passed
-        to `CommandBudget`.
+        """With an `authenticator`, clients use `node` only within the rights of their token. `http_responses` returns
+        the number of HTTP responses so far, so that Redis commands can leave time for active HTTP clients.
         """
         super().__init__(connections_max, timeout_ms)
         self.authenticator = authenticator
@@ -102,8 +102,9 @@ class RedisConnection(asyncio.Protocol):
         """Whether further input is ignored, and the connection closes after the outstanding replies."""
         self._is_read_paused = False
         self._single_get_level: ConsistencyLevel | None = None
-        """The read level for the fast path of a single GET. None disables that path: while a request is in flight,
-        while the connection closes, or if the session's state changes how GET is answered.
+        """The consistency level for the fast path that answers a lone GET without parsing it. It is None when that path
+        must not be used: while a request is in flight, while the connection closes, or if the session's state changes
+        how GET is answered.
         """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -71,13 +71,13 @@ class CommandDispatcher:
         self.is_write_paused = False
         self.commands_processed = 0
         self._node: Node | None = node
-        """The node, restricted to the rights of the connection's token. None until the client has logged in, if it
-        must.
+        """The node, restricted to the rights of the connection's token. It is None while a required login is missing,
+        or the token cannot be checked.
         """
         self._has_refreshed_tokens = False
         """Whether an attempt to refresh the valid tokens has just finished."""
         self._refresh_error = ""
-        """The reason why that attempt failed, or "" if it succeeded."""
+        """The reason why the last attempt to refresh the valid tokens failed, or "" if it succeeded."""
         self._budget = budget
         self._broker = session.subscriber.broker
         self._send = send
@@ -184,8 +184,8 @@ class CommandDispatcher:
         return True
 
     def _dispatch_to_node(self, command: RedisCommand, arguments: Arguments, batch: PipelineBatch) -> bool:
-        """Add a command's plan to the batch, or else start its handler. Return False if it must wait until the batch
-        has been answered. Raises CommandError or Rejected.
+        """Add a command to the batch if it can be expressed as a single read or write, and otherwise start its handler.
+        Return False if it must wait until the batch has been answered. Raises CommandError or Rejected.
         """
         assert self._node is not None, "the command was checked"
         plan = None if command.plan is None else command.plan(arguments)

@@ -23,7 +23,7 @@ WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 
 
 class RedisLogin:
-    """Tracks the principal as which a connection is logged in, by AUTH or by its client certificate."""
+    """Tracks which token a connection is logged in with, by AUTH or by its client certificate."""
 
     def __init__(self, authenticator: Authenticator, address: str, certificate: str = "") -> None:
         """`address` is the client's address. `certificate` is the name in its TLS certificate, or "" if it has none."""
@@ -34,7 +34,7 @@ class RedisLogin:
 
     def authorized_node(self) -> Node | None:
         """Return the node restricted to the connection's rights, or None if it has no valid token. Call this only while
-        the authenticator is fresh.
+        the authenticator's cached tokens are current (`is_fresh`).
         """
         principal = self.principal
         if principal is not None:

@@ -25,7 +25,9 @@ from vaultdb.runtime.logs import logger
 
 COMMANDS_MAX = 500
 KEYS_MAX = 64
-"""The maximum number of keys that one connection reads at a time. With the largest values, they take as many MiB."""
+"""The maximum number of keys that one connection reads at a time. At 1 MiB for the largest value, this bounds the reply
+to 64 MiB.
+"""
 READS_BETWEEN_MAX = 7
 """The maximum number of reads in a batch of writes. They go through the log, where one entry may read 16 MiB, and each
 value counts twice: read and returned.
@@ -38,7 +40,7 @@ assert limits.COMMAND_BYTES_MAX + READS_BETWEEN_MAX * _READ_BYTES_MAX < limits.B
 _WRITE_BYTES_MAX = limits.BATCH_BYTES_MAX - READS_BETWEEN_MAX * _READ_BYTES_MAX
 
 PlannedCommand = tuple[int, RedisCommand, CommandPlan]
-"""The position of a command's reply in its batch, the command, and its plan."""
+"""A command in a batch: the position of its reply, the command, and the read or write that executes it."""
 
 
 class PipelineBatch:
@@ -53,7 +55,9 @@ class PipelineBatch:
         """Whether no more commands may be added."""
         self._session = session
         self._writes_may_follow = True
-        """False after several reads, or after a read that needs no leader: these are faster outside the log."""
+        """Whether writes may still join this batch, which would send its reads through the Raft log. It is False after
+        several reads, or after a read that needs no leader, because those are faster outside the log.
+        """
         self._remaining_bytes = _WRITE_BYTES_MAX
         self._has_idempotency_keys = False
 
@@ -87,7 +91,7 @@ class PipelineBatch:
         return True
 
     def begin(self, node: KeyAccess, callback: Callable[[list[Reply]], None]) -> None:
-        """Send all planned commands to the node. `callback` is called with all replies once they are known."""
+        """Send the batch's reads and writes to the node. `callback` is called with all replies once they are known."""
         self._callback = callback
         if self.writes:
             idempotency_keys = (
@@ -120,8 +124,8 @@ def outcome_reply(
     plan: CommandPlan,
     outcome: ReadValues | WriteOutcome | Exception | None,
 ) -> Reply:
-    """Return the reply to a planned command, given the result or error of its plan. A write also advances the session's
-    revision.
+    """Return a command's reply, given the result or error of the read or write that executed it. A write also advances
+    the session's revision.
     """
     try:
         if isinstance(outcome, Exception):

@@ -18,7 +18,7 @@ TIMEOUT_MS = 1_000
 
 
 async def check_cluster(node: NodeConfig, own_status: Fields, token: str) -> Fields:
-    """Fetch the status of the other members, and return the findings for the whole cluster.
+    """Fetch the status of the other members, and return the problems found in the whole cluster.
 
     `own_status` is the status of this node. `token` is the client's token; it is forwarded so that the client learns no
     more than it could fetch itself. If tokens are required and the client has none, because it used a certificate, only

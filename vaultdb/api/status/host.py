@@ -29,7 +29,9 @@ FORECAST_FACTOR = 20
 tomorrow.
 """
 _HYSTERESIS_FACTOR = 2
-"""An existing forecast is withdrawn only when it exceeds the horizon by this factor, so that it does not flap."""
+"""A forecast of a full disk is withdrawn only when it lies this many times further ahead than a new forecast may, so
+that it does not flap.
+"""
 
 
 class DiskTrend:

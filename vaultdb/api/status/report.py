@@ -90,7 +90,9 @@ def read_supervisor(path: Path) -> Fields:
 
 
 def rebuild_state(path: Path) -> str | None:
-    """Return the value for `NotReady.rebuild`, according to the supervisor's status file."""
+    """Return the state of the node's recovery from lost data, according to the supervisor's status file. It is None if
+    no data was lost, "" during a rebuild, and otherwise the reason why the node is not rebuilt automatically.
+    """
     for process in read_supervisor(path).get("processes", []):
         if process.get("name") == "rebuild":
             return str(process.get("last_words") or "")

@@ -25,11 +25,11 @@ the log index at which it was read. The key and the value follow.
 """
 _HEAD_BYTES = _HEAD.size
 _BINDING = Struct("<QQ")
-"""The deadline and lease that follow the value of a key that expires."""
+"""The layout of the expiry deadline and lease id, which follow the value in the record of a key that expires."""
 _BOUND = 1 << 30
-"""A flag in a record's value size: a _BINDING follows the value."""
+"""A bit in a record's value size. It is set if the key expires, so that a deadline and a lease id follow the value."""
 _MISSING = 1 << 31
-"""The value size in the record of a key that does not exist."""
+"""The special value size that marks a cached key as not existing in the store."""
 _WAYS = 8
 _BYTES_PER_SLOT = 96
 """The index has one slot for this many bytes of capacity. Values of 100 bytes then use two thirds of the slots."""
@@ -46,12 +46,16 @@ class PackedValues:
         self._tags = _memory(sets * _WAYS)
         self._positions = memoryview(_memory(8 * sets * _WAYS)).cast("Q")
         self._candidates = memoryview(_memory(4 * sets)).cast("I")
-        """The checksum of each set's candidate."""
+        """For each set of index slots, the checksum of a key that was recently refused. Only that key may evict another
+        one, the next time it is read.
+        """
         self._random = Random(0)
         self._ring_bytes = max(capacity_bytes - sets * _INDEX_BYTES_PER_SET, 1)
         self._ring = _memory(self._ring_bytes)
         self._oldest = self._next = self._ring_bytes
-        """The oldest position that is still valid, and the position of the next record."""
+        """The positions of the oldest byte that has not been overwritten, and of the next record. A position is an
+        offset among all bytes ever added to the ring buffer.
+        """
 
     @property
     def size_bytes(self) -> int:
@@ -59,8 +63,8 @@ class PackedValues:
         return self._sets * _INDEX_BYTES_PER_SET + min(self._next - self._ring_bytes, self._ring_bytes)
 
     def get(self, key: bytes, checksum: int) -> tuple[int, Versioned | None] | None:
-        """Return the log index at which the key was read and its value (None for a missing key), or None on a cache
-        miss. `checksum` is the key's CRC-32.
+        """Look up a key, whose CRC-32 is `checksum`. Return None if it is not cached. Otherwise return the log index at
+        which it was read, and its value, which is None if the key did not exist.
         """
         slot, at, _, value_bytes, revision, read_at = self._find(key, checksum)
         if slot < 0:
@@ -73,7 +77,9 @@ class PackedValues:
         return read_at, (self._ring[at:end], revision, *_BINDING.unpack_from(self._ring, end))
 
     def put(self, key: bytes, read_at: int, versioned: Versioned | None) -> None:
-        """Cache a value that was read at the log index `read_at`. If it is not admitted, an older entry may remain."""
+        """Cache a value that was read at the log index `read_at`. A full cache may refuse it, and then keeps any older
+        entry for the key.
+        """
         if versioned is None:
             body, value_bytes, revision = key, _MISSING, 0
         else:
@@ -108,8 +114,8 @@ class PackedValues:
         return _NOT_FOUND
 
     def _add(self, slot: int, checksum: int, size_bytes: int) -> int:
-        """Allocate space for a record, and return its slot, or -1 if it is not admitted. `slot` is the key's current
-        slot, or -1.
+        """Allocate space for a record, and return its slot in the index, or -1 if the cache refuses it. `slot` is the
+        slot that the key already has, or -1 if it has none.
         """
         ring_bytes, position = self._ring_bytes, self._next
         if size_bytes > ring_bytes:

@@ -19,12 +19,14 @@ from vaultdb.wire.applied_table import AppliedTable, CacheLookup
 LARGEST_VALUE_FRACTION = 32
 _UNPACKED_FRACTION = 16
 _UNPACKED_BYTES_MAX = 64 * limits.MIB
-"""The memory limit of the unpacked entries. Dropping this much blocks the event loop for about 20 ms."""
+"""The memory limit for cache entries that are kept as Python objects. Freeing this much blocks the event loop for about
+20 ms.
+"""
 _UNPACKED_ENTRY_BYTES = 360
-"""The approximate size of an unpacked entry, not counting its key and value."""
+"""The approximate size of a cache entry that is kept as Python objects, not counting its key and value."""
 _RESET_FACTOR = 32
-"""The unpacked entries are dropped once reads have had to unpack this many times their capacity, so that currently
-popular keys can replace them.
+"""The cache entries that are kept as Python objects are all dropped once the entries that found no room among them add
+up to this many times their capacity. Keys that are popular now can then take their place.
 """
 
 _Entry = tuple[int, Versioned | None, int]
@@ -106,7 +108,9 @@ class ReadCache:
     def lookup_partial(
         self, keys: Sequence[bytes], min_index: int, min_revision: int
     ) -> CacheLookup[Versioned | None] | None:
-        """Like `values`, but return the keys that are cached and the positions of the others. See `AppliedTable`."""
+        """Look up keys of which only some may be cached. The result has the values that are cached and current, and the
+        positions of the other keys. It is None if the cache cannot serve a read at this log index and revision.
+        """
         return self._table.lookup_current(self._entries, keys, min_index, min_revision, False)
 
     def is_valid_at(self, cached: CacheLookup[Versioned | None], keys: Sequence[bytes], index: int) -> bool:

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 BATCH_CALLS_MAX = 64
-"""A batch with this many calls is flushed without waiting for more."""
+"""Once `schedule` has been called this many times, the batch is flushed without waiting for more calls."""
 GATHER_NS = 2 * NS_PER_MS
-"""The longest time that a batch waits for more calls. Without it, slow iterations that each add one call would delay
-the batch for long.
+"""The longest time that a batch waits for more requests. Without this limit, a slow event loop that adds one request in
+each iteration would delay the batch for a long time.
 """
 
 
@@ -22,7 +22,9 @@ class TickBatcher:
         self._loop = loop
         self._flush = flush
         self._calls = self._calls_before = 0
-        """The number of calls since the last flush, now and one iteration earlier."""
+        """The number of `schedule` calls since the last flush, and what that number was one event loop iteration
+        earlier.
+        """
         self._until_ns = 0
 
     def schedule(self) -> None:
@@ -32,8 +34,8 @@ class TickBatcher:
             self._loop.call_soon(self._flush_or_wait)
 
     def _flush_or_wait(self) -> None:
-        """Flush, or wait for another iteration of the loop. While each iteration adds calls, a burst is still arriving,
-        and saving a message helps all nodes more than the wait costs.
+        """Flush the batch, or wait for another iteration of the event loop if the last one added requests. A burst is
+        then still arriving, and sending it in one message saves all nodes more than the wait costs.
         """
         if self._calls_before < self._calls < BATCH_CALLS_MAX and monotonic_ns() < self._until_ns:
             self._calls_before = self._calls

@@ -1,7 +1,7 @@
-"""Sends messages to one sibling process in order, and queues them while that process is down.
+"""Sends messages to the node's consensus or storage process in order, and queues them while that process is down.
 
 A message that was sent to a process that then died may or may not have arrived. Queries (reads, status) are resent
-under a new number. A proposal is never sent twice.
+under a new number. A proposal of writes is never sent twice.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from vaultdb.wire.codec import pack
 WHEN_LOST_ONLY = 1 << 62
 """A value for `resend_after_ns` that never elapses, so the message is only resent if the process dies."""
 _RECONNECT_GRACE_NS = 1_500 * NS_PER_MS
-"""How long a proposal stays pending after its process died. The process may restart, and replies that it had already
-sent may still arrive.
+"""How long a proposed write stays pending after the consensus process has died. The process may restart, and replies
+that it had already sent may still arrive.
 """
 
 
@@ -55,7 +55,7 @@ class PendingMessage(Protocol):
 
 
 class IpcTransport(Protocol):
-    """A connection to a sibling process. `DealerLink` implements it with ZeroMQ."""
+    """A connection to the node's consensus or storage process. `DealerLink` implements it with ZeroMQ."""
 
     def start(
         self, on_message: Callable[[bytes], None], on_writable: Callable[[], None], on_lost: Callable[[], None]
@@ -67,7 +67,9 @@ class IpcTransport(Protocol):
 
 
 class IpcChannel:
-    """Owns the connection to a sibling process, and the messages that wait to be sent or answered."""
+    """Owns the connection to the node's consensus or storage process, and the messages that wait to be sent or
+    answered.
+    """
 
     def __init__(self, link: IpcTransport, instance_id: int, numbers: Iterator[int], counters: ApiCounters) -> None:
         self._link = link

@@ -1,4 +1,4 @@
-"""A ZeroMQ DEALER socket to one sibling process, driven by the event loop.
+"""A ZeroMQ DEALER socket to the node's consensus or storage process, driven by the event loop.
 
 ZMQ_FD is edge-triggered, and any operation on the socket may consume the edge. So EVENTS is checked again after every
 receive and every send, before the event loop may sleep.

@@ -1,4 +1,4 @@
-"""A query to a sibling process that is answered by one message."""
+"""A query to the node's consensus or storage process that is answered by one message."""
 
 from __future__ import annotations
 

@@ -26,14 +26,16 @@ _CURSOR_CHARACTERS_MAX = 16_384
 
 
 class ScanCursor(NamedTuple):
-    """The part of a scan that remains to be read, and the view or earlier revision that it reads."""
+    """The part of a scan that remains to be read, and the storage snapshot ("view") or earlier revision that it
+    reads.
+    """
 
     view: int
-    """The number of the view in storage, or 0 for a scan of an earlier revision."""
+    """The number of the snapshot that storage keeps for the scan, or 0 for a scan of an earlier revision."""
     applied_index: int
     revision: int
-    """Together with `applied_index`, this identifies the state of the view. The view's number does not, because a
-    restarted storage process reuses numbers.
+    """The revision that the scan reads. Together with `applied_index`, it identifies the snapshot. The number in `view`
+    does not, because a restarted storage process reuses numbers.
     """
     start: bytes
     end: bytes
@@ -86,8 +88,8 @@ def from_base64(text: str) -> bytes:
 
 
 def _parse_historical(content: bytes) -> ScanCursor:
-    """Parse a cursor without a view. Anyone can forge one, so each field is validated, and its range must exclude
-    internal keys.
+    """Parse the cursor of a scan of an earlier revision. Anyone can forge such a cursor, so each field is validated,
+    and its range must exclude internal keys.
     """
     match unpack(content):
         case [int(_), 0, int(index), int(revision), bytes(start), bytes(end), int(flags), 0, str(level)] if (

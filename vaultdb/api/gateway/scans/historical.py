@@ -14,8 +14,8 @@ from vaultdb.wire import ipc
 class HistoricalScan:
     """A scan of an earlier revision, with the same interface as `ViewScan`.
 
-    It needs no view, because an earlier state cannot change. Each query may read the whole history, so the scan fetches
-    many rows at once and buffers them.
+    It needs no snapshot in storage, because an earlier state cannot change. Each query may read the whole history, so
+    the scan fetches many rows at once and buffers them.
     """
 
     def __init__(

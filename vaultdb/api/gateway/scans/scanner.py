@@ -1,5 +1,5 @@
-"""Executes range scans: single pages, streams and counts. A scan reads either a view of the current state (views.py) or
-an earlier revision (historical.py).
+"""Executes range scans: single pages, streams and counts. A scan reads either a snapshot of the current state
+(views.py) or an earlier revision (historical.py).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ loop.
 PAGE_BODY_BYTES = 1 * limits.MIB
 """A page ends once its keys and values reach this size, even if it has fewer keys than requested."""
 STREAMS_MAX = 8
-"""The maximum number of concurrent streams and counts on one node."""
+"""The maximum number of streamed scans and key counts that run at once on one node."""
 PAGES_MAX = 24
 """The maximum number of concurrent requests for a page."""
 COUNT_TIMEOUT_MS = 60_000
@@ -121,15 +121,16 @@ class Scanner:
             return ScanStream(self, scan, rows, limit, encoder, resources.pop_all())
 
     async def keys(self, spec: ScanSpec) -> PageReply:
-        """Read up to `limit` keys, without values, from the start of a range or, with `reverse`, from its end. No view
-        is kept. If the reply has `more`, the remaining range begins (or ends) at its `next`.
+        """Read up to `spec.limit` keys, without values, from the start of a range or, with `spec.reverse`, from its
+        end. Storage keeps no snapshot for further pages. If the reply has `more`, the remaining range begins (or ends)
+        at its `next`.
         """
         with self._page_limit:
             fields = (*spec.range, spec.limit, ipc.KEYS_ONLY | ipc.REVERSE * spec.reverse, 0)
             return (await self.views.first_page(spec.level, fields, self.deadline_ns, self.deadline_ns))[0]
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
-        """Yield all rows of a range in batches, from one consistent view."""
+        """Yield all rows of a range in batches, from one consistent snapshot."""
         with self._stream_slot():
             scan = self._begin(spec)
             try:
@@ -141,8 +142,8 @@ class Scanner:
                 raise Unavailable("this node is stopping")
 
     async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]:
-        """Count the keys in a range. The number is in the reply's `keys`. The scan keeps its slot until storage has
-        finished, even if the caller is cancelled.
+        """Count the keys in a range. The number is in the reply's `keys`. The count occupies one of the STREAMS_MAX
+        slots until storage has finished, even if the caller is cancelled.
         """
         if not spec.is_monitoring:
             self._before_read()
@@ -165,7 +166,9 @@ class Scanner:
         self.stopping = True
 
     def cursor_of(self, scan: ViewScan | HistoricalScan) -> str | None:
-        """Return a cursor for the rest of a scan and keep its view, or return None if the scan is complete."""
+        """Return a cursor for the rest of a scan, or None if the scan is complete. The scan's snapshot is kept for the
+        next page.
+        """
         if not scan.more:
             return None
         if scan.cursor.view:
@@ -203,7 +206,9 @@ class ScanStream:
         encoder: ScanEncoder,
         resources: ExitStack,
     ) -> None:
-        """`rows` is the first batch. `resources` holds the view and the slot, and is closed with the stream."""
+        """`rows` is the first batch. `resources` is closed with the stream, which releases the scan's snapshot and its
+        place in the limit on concurrent streams.
+        """
         self.state = _state_of(scan)
         self._encoder = encoder
         self._scans = scans

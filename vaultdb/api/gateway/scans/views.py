@@ -23,20 +23,22 @@ from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
 CURSORS_MAX = 32
-"""The maximum number of views kept for cursors. A new one evicts the least recently used."""
+"""The maximum number of storage snapshots that are kept between two pages of a scan. A new one evicts the least
+recently used.
+"""
 
 
 class ViewRegistry:
-    """Fetches pages from storage, and counts the references to their views."""
+    """Fetches pages of scans from storage, and counts the references to the snapshots ("views") that they read."""
 
     def __init__(self, storage: IpcChannel, reads: ReadBatcher, counters: ApiCounters) -> None:
         self._storage = storage
         self._reads = reads
         self._counters = counters
         self.users: dict[int, int] = {}
-        """The number of requests that use each view."""
+        """The number of requests that are reading each snapshot, by the snapshot's number."""
         self._kept: OrderedDict[int, None] = OrderedDict()
-        """The views kept for cursors, the most recently used last."""
+        """The snapshots that are kept for the next page of a scan, the most recently used last."""
 
     async def first_page(
         self, level: ConsistencyLevel, fields: tuple[object, ...], index_deadline_ns: int, deadline_ns: int
@@ -52,8 +54,8 @@ class ViewRegistry:
     async def fetch_page(
         self, fields: tuple[object, ...], index: int, min_revision: int, deadline_ns: int
     ) -> PageReply:
-        """Send a SCAN query to storage and return its reply. Raises Unavailable, Busy, or CursorExpired if the view is
-        gone.
+        """Fetch one page of a scan from storage. Raises Unavailable, Busy, or CursorExpired if storage no longer has
+        the scan's snapshot.
         """
 
         def on_timeout(sent: bool) -> PageReply:
@@ -71,7 +73,9 @@ class ViewRegistry:
         return page
 
     def on_page(self, number: int, *fields: Any) -> None:
-        """Handle a PAGE message. If its request has been abandoned, release the view that storage opened for it."""
+        """Handle a page of a scan from storage. If its request has been abandoned, release the snapshot that storage
+        opened for it.
+        """
         query = self._storage.take(number)
         if query is not None and query.is_awaited():
             query.on_reply(*fields)
@@ -80,20 +84,24 @@ class ViewRegistry:
         self._release_unused(PageReply(*fields).view)
 
     def acquire(self, view: int) -> None:
-        """Add a reference to a view."""
+        """Add a reference to the storage snapshot with the number `view`."""
         self.users[view] = self.users.get(view, 0) + 1
         if view in self._kept:
             self._kept.move_to_end(view)
 
     def release(self, view: int) -> None:
-        """Drop a reference to a view. Storage releases the view unless another request or a cursor holds it."""
+        """Drop a reference to a storage snapshot. Storage releases the snapshot unless another request or a cursor
+        holds it.
+        """
         self.users[view] -= 1
         if not self.users[view]:
             del self.users[view]
             self._release_unused(view)
 
     def keep(self, view: int) -> None:
-        """Keep a view for the next page, evicting the least recently used one if there are too many."""
+        """Keep a storage snapshot for a scan's next page, evicting the least recently used snapshot if there are too
+        many.
+        """
         self._kept[view] = None
         self._kept.move_to_end(view)
         if len(self._kept) > CURSORS_MAX:
@@ -101,7 +109,7 @@ class ViewRegistry:
             self._release_unused(oldest)
 
     def forget(self, view: int) -> None:
-        """Forget a view that was read to its end. Storage has already released it."""
+        """Forget a snapshot whose scan has reached its end. Storage has already released it."""
         self._kept.pop(view, None)
 
     def _release_unused(self, view: int) -> None:
@@ -110,15 +118,17 @@ class ViewRegistry:
 
 
 class ViewScan:
-    """One request's scan through a view. The caller must `close` it."""
+    """One request's scan of a snapshot ("view") that storage keeps. The caller must `close` it."""
 
     def __init__(self, views: ViewRegistry, begin: ScanCursor, level: ConsistencyLevel) -> None:
-        """If `begin.view` is 0, the scan opens a new view at the consistency `level`."""
+        """`begin` says where the scan starts. If `begin.view` is 0, storage takes a new snapshot at the consistency
+        `level`.
+        """
         self.cursor = begin
         """The part of the scan that has not been read yet."""
         self.more = True
         self.staleness_ms: int | None = None
-        """The maximum staleness of the view when it was opened, or None if it is unknown."""
+        """The maximum staleness of the scan's snapshot when it was taken, or None if that is unknown."""
         self._views = views
         self._level = level
         self._is_closed = False
@@ -150,7 +160,7 @@ class ViewScan:
         return page.rows
 
     def close(self) -> None:
-        """Drop the reference to the view. Idempotent."""
+        """Drop the reference to the storage snapshot. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
             if self.cursor.view:

@@ -44,7 +44,7 @@ class ChangeReader:
 
         The reply has no events if nothing changed, or if they were discarded, in which case `oldest` is above
         `from_revision`. An event's keys are in the order in which they were written. With `for_watches` they are
-        sorted, so that the keys of a range form a slice.
+        sorted, so that the keys of a watched range are adjacent.
         """
         if self._stopped:
             return None
@@ -64,7 +64,9 @@ class ChangeReader:
             self._in_flight.discard(query)
 
     async def page(self, from_revision: int) -> ChangesReply | None:
-        """Like `fetch` with `for_watches`, but for older revisions, which may be served from the cached pages."""
+        """Return a page of events from `from_revision` on, for a watch that is catching up, or None if storage does not
+        reply. The page may come from the cache. The keys of each event are sorted.
+        """
         async with self._fetch_slots:
             for page in self._pages:
                 first, last = page.events[0][EVENT_REVISION], page.events[-1][EVENT_REVISION]

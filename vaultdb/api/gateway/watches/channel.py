@@ -29,8 +29,8 @@ _MESSAGES = Range.of_prefix(limits.MESSAGE_PREFIX)
 
 
 class MatchedChange:
-    """The part of an event that matches a channel. It is a slice of the event, so that thousands of channels may share
-    one event.
+    """The keys and values of one revision that fall into a watched range. They are not copied out of the event, so that
+    thousands of ranges can share it.
     """
 
     __slots__ = ("_begin", "_end", "_size_bytes", "encoded", "event", "is_in_ring", "watch_filter")
@@ -72,7 +72,7 @@ class MatchedChange:
 
 
 class WatchFilter(NamedTuple):
-    """Identifies a channel: the watched range, and how its changes are encoded."""
+    """A watched range, and how its changes are encoded. Watches with equal filters share one `WatchChannel`."""
 
     range: Range
     keys_only: bool
@@ -123,7 +123,9 @@ class Waiter(Protocol):
 
 
 class WatchChannel:
-    """The changes in the ring that match one filter. They are numbered from 0 in their order."""
+    """The recent changes that match one filter, shared by all watches with that filter. The changes are numbered
+    consecutively from 0.
+    """
 
     __slots__ = ("_changes", "end", "is_dirty", "watch_filter", "watches")
 
@@ -134,7 +136,7 @@ class WatchChannel:
         self.end = 0
         """The number that the next change will get."""
         self.is_dirty = False
-        """Whether the channel has new changes and is queued for the hub to wake its watches."""
+        """Whether there are new changes for which the subscribed watches have yet to be woken."""
         self._changes: deque[MatchedChange] = deque()
 
     @property
@@ -155,13 +157,15 @@ class WatchChannel:
 
 
 class ChannelIndex:
-    """Finds the channels that an event matches: exact keys and prefixes by hashing, other ranges one by one."""
+    """Finds the channels (groups of watches of the same range) that an event matches. Single keys and prefixes are
+    found by hashing, and other ranges are checked one by one.
+    """
 
     def __init__(self) -> None:
         self._by_filter: dict[WatchFilter, WatchChannel] = {}
         self._by_key: dict[bytes, list[WatchChannel]] = {}
         self._by_prefix: dict[int, dict[bytes, list[WatchChannel]]] = {}
-        """The channels of prefixes, by the length of the prefix and then by the prefix."""
+        """The channels whose watched range is a key prefix, by the length of the prefix and then by the prefix."""
         self._others: list[WatchChannel] = []
 
     def __len__(self) -> int:
@@ -171,7 +175,7 @@ class ChannelIndex:
         return iter(self._by_filter.values())
 
     def get_or_create(self, watch_filter: WatchFilter) -> WatchChannel:
-        """Return the channel for this filter, creating it if necessary."""
+        """Return the channel that all watches with this filter share, creating it if necessary."""
         channel = self._by_filter.get(watch_filter)
         if channel is None:
             channel = self._by_filter[watch_filter] = WatchChannel(watch_filter)
@@ -185,7 +189,7 @@ class ChannelIndex:
         self._drop_empty_buckets(channel.watch_filter)
 
     def publish(self, event: ChangeEvent) -> list[WatchChannel]:
-        """Add the event to every channel that it matches, and return those channels.
+        """Add the event to every channel (group of watches of one range) that it matches, and return those channels.
 
         This does not yield to the event loop, because a channel created in the meantime would miss the event. It checks
         each channel at most once, however many keys the event has.
@@ -211,7 +215,9 @@ class ChannelIndex:
                 yield channel
 
     def _bucket(self, watch_filter: WatchFilter) -> list[WatchChannel]:
-        """Return the list of the index in which a channel with this filter belongs."""
+        """Return the list that holds the channels with this filter's range: that of a single key, of a prefix, or of
+        all other ranges.
+        """
         start, end = watch_filter.range
         if end == start + b"\x00":
             return self._by_key.setdefault(start, [])

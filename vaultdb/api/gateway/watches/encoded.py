@@ -1,6 +1,6 @@
-"""Encodes matched changes, and shares the bytes between watches within one memory limit for the node.
+"""Encodes the changes that watches send, and shares the bytes between watches within one memory limit for the node.
 
-An encoded change is cached for the next watch of the same channel. A large change is *borrowed*: watches send it in
+An encoded change is cached for the next watch of the same range. A large change is *borrowed*: watches send it in
 chunks from the shared bytes, and wait if there is no memory for it. The time spent on encoding large changes is limited
 in each iteration of the event loop.
 """
@@ -19,15 +19,15 @@ SLICE_MS = 5
 """The time budget for encoding. Once it is spent, large changes wait for a later iteration of the event loop."""
 PAUSE_FACTOR = 4
 PAUSE_MAX_S = 0.5
-"""While requests are in flight, encoding pauses for PAUSE_FACTOR times the last slice's duration, but at most this
-long.
+"""While other requests are in flight, the encoding of large changes pauses for PAUSE_FACTOR times as long as it has
+just run, but at most this long.
 """
 WAKES_PER_SLICE = 4
 
 
 class EncodedChanges:
-    """Owns the encoded changes. `cached_bytes` plus `borrowed_bytes` is at most WATCH_TEXT_BYTES_MAX, unless a single
-    change is larger than that.
+    """Caches the encoded changes that watches send. Those in the cache (`cached_bytes`) and the large ones being sent
+    (`borrowed_bytes`) take at most WATCH_TEXT_BYTES_MAX together, unless a single change is larger than that.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, is_busy: Callable[[], bool]) -> None:
@@ -41,7 +41,9 @@ class EncodedChanges:
         self.borrowed_bytes = 0
         self._waiting: dict[Waiter, None] = {}
         self._is_full = False
-        """Whether a watch was refused memory since the last change was released."""
+        """Whether the memory limit has kept a watch from encoding a large change, and no memory has been released
+        since.
+        """
         self._spent_ns = 0
         self._wakeup: asyncio.Handle | None = None
 
@@ -62,8 +64,9 @@ class EncodedChanges:
         return text
 
     def borrow(self, change: MatchedChange, waiter: Waiter) -> bytes | None:
-        """Return the encoded body of a large change, and pin it until `release`. Returns None if memory or this
-        iteration's time budget is exhausted; `waiter` is then woken when it should retry.
+        """Return the encoded body of a large change, and keep it in memory until `release`. Returns None if the memory
+        limit is reached, or if encoding has used up its time for this iteration of the event loop. `waiter` is then
+        woken when it should retry.
         """
         if change not in self._borrowed:
             is_late = change.encoded is None and self._spent_ns > SLICE_MS * NS_PER_MS
@@ -94,7 +97,7 @@ class EncodedChanges:
             self._schedule_wakeup()
 
     def on_dropped(self, change: MatchedChange) -> None:
-        """Evict a change that has left the ring."""
+        """Evict the encoding of a change that has left the ring buffer of recent events."""
         change.is_in_ring = False
         self._drop(change)
 

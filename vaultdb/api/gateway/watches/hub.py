@@ -1,8 +1,8 @@
 """Manages all watches of a node: admission, fan-out, progress events and shutdown.
 
-Writes have priority over watches. A new revision does not wake watches directly, but marks their channel as dirty. The
-fan-out then wakes them in slices of bounded size and at a bounded rate. A woken watch sends everything that has
-happened so far.
+Writes have priority over watches. A new revision does not wake watches directly, but marks their channel (the group of
+watches of one range) as dirty. The fan-out then wakes them a few at a time, at a bounded rate. A woken watch sends
+everything that has happened so far.
 """
 
 from __future__ import annotations
@@ -23,18 +23,22 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 WAKES_PER_SLICE = 50
 PAUSE_FACTOR = 4
-"""While requests are in flight, the fan-out pauses this many times as long as its last slice took."""
+"""Watches are woken in batches. While other requests are in flight, the pause after a batch is this many times as long
+as the batch took.
+"""
 PAUSE_MAX_S = 0.5
-"""The longest pause of the fan-out. A slice that would cause a longer one was delayed by something else, such as other
-programs or a suspended process.
+"""The longest pause between waking two batches of watches. A batch that would cause a longer pause was slowed down by
+something else, such as other programs or a suspended process.
 """
 BEGIN_BACK = 1_000
-"""The ring starts this many revisions before the current one, because watches that resume are slightly behind."""
+"""The ring buffer of recent events starts this many revisions before the current one, because watches that resume are
+slightly behind.
+"""
 SWEEP_INTERVAL_MS = 500
 
 
 class WatchHub:
-    """Owns all watches, and everything that they share."""
+    """Opens and wakes the watches of a node, and owns the buffer of recent events and the caches that they share."""
 
     def __init__(
         self,
@@ -61,7 +65,9 @@ class WatchHub:
         self._opening = 0
         self._dirty: deque[WatchChannel] = deque()
         self._to_wake: deque[Waiter] = deque()
-        """The watches of the current dirty channel that have not been woken yet."""
+        """The watches of one changed range that have yet to be woken. The next range in `_dirty` follows when this is
+        empty.
+        """
         self._progress_due: deque[WatchStream] = deque()
         """The watches that are due for a progress event. They are woken first, because there are few of them."""
         self._slice: asyncio.Handle | None = None
@@ -176,7 +182,9 @@ class WatchHub:
         self._slice = self._loop.call_soon(self._schedule_next_slice, started_ns)
 
     def _schedule_next_slice(self, started_ns: int) -> None:
-        """Schedule the next slice. This runs after the woken watches, so it can measure how long they took."""
+        """Schedule waking the next batch of watches. This runs after the watches of the last batch, so it can measure
+        how long they took.
+        """
         if self._is_busy():
             slice_s = (monotonic_ns() - started_ns) / NS_PER_S
             self._slice = self._loop.call_later(min(slice_s * PAUSE_FACTOR, PAUSE_MAX_S), self._wake_some)

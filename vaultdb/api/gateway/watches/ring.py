@@ -1,8 +1,8 @@
 """Follows the store's changes, and keeps the newest events in a ring buffer.
 
-Only one query to storage is in flight, however many watches there are. Events are matched to channels in time slices,
-so that other requests are not delayed. The ring is limited in events, bytes and matches. Watches read older events from
-storage themselves.
+Only one query to storage is in flight, however many watches there are. Events are matched to the watched ranges for a
+few milliseconds at a time, so that other requests are not delayed. The ring is limited in events, bytes and matches.
+Watches read older events from storage themselves.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ RING_EVENTS_MAX = 16_384
 RING_BYTES_MAX = 16 * limits.MIB
 """The maximum size of the keys and values in the ring."""
 MATCHES_MAX = 131_072
-"""The maximum number of matched changes in all channels. An event counts once for each channel that it matches."""
+"""The maximum number of matches that the ring buffer holds. An event counts once for each distinct watched range that
+it matches.
+"""
 SLICE_MS = 5
 """How long to match events before yielding to the event loop. An event is never split."""
 PAUSE_S = 0.002
@@ -44,8 +46,9 @@ class EventRing:
         on_dropped: Callable[[MatchedChange], None],
         on_gap: Callable[[], None],
     ) -> None:
-        """`on_changes` is called for a channel with new changes, `on_dropped` for a change that has left the ring, and
-        `on_gap` when the ring is reset to a later revision.
+        """`channels` groups the watches by their range. `on_changes` is called for a group that has new changes,
+        `on_dropped` for a change that has left the ring buffer, and `on_gap` when the buffer is emptied because events
+        were discarded or purged.
         """
         self._changes = reader
         self._channels = channels
@@ -53,14 +56,16 @@ class EventRing:
         self._on_dropped = on_dropped
         self._on_gap = on_gap
         self._events: deque[tuple[ChangeEvent, list[WatchChannel], int]] = deque()
-        """The events, each with the channels that it matched and its size in bytes."""
+        """The buffered events, each with the channels (groups of watches) that it matched and its size in bytes."""
         self._ring_bytes = 0
         self._matches = 0
         self._reader: asyncio.Task[None] | None = None
         self.position = 0
-        """All events up to this revision have been given to their channels."""
+        """The revision up to which all events have been matched to the watched ranges."""
         self.generation = 0
-        """The number of times that the ring has been reset. A watch from an earlier generation is no longer synced."""
+        """The number of times that the ring buffer has been reset. A watch that subscribed before the last reset may
+        have missed events, and must catch up.
+        """
 
     @property
     def first(self) -> int:

@@ -1,7 +1,8 @@
 """One watch: its position in the history of the store, and the choice of what to send next.
 
-All matching changes up to `position` have been passed to the connection. A watch that is *synced* with the ring takes
-changes from its shared channel. A watch that is behind reads the ring or storage by itself until it has caught up.
+All matching changes up to `position` have been passed to the connection. A watch that is up to date (*synced*) takes
+changes from the channel that it shares with all watches of its range. A watch that is behind reads the ring buffer of
+recent events, or storage, by itself until it has caught up.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ CHUNK_BYTES = 64 * limits.KIB
 LENT_S = 30
 """How long a client may take to read a large change while other watches are waiting for its memory."""
 CONFLATED_BYTES = 256 * limits.KIB
-"""The maximum size of the keys and values in one conflated change. Further ones go into the next change."""
+"""The maximum size of the keys and values that are merged into one change for a watch with `conflate`. Further keys go
+into the next change.
+"""
 EVENTS_PER_TURN = 500
 """The maximum number of events that a watch catches up on in one iteration of the event loop."""
 PROGRESS_S = 5
@@ -32,11 +35,11 @@ PROGRESS_S = 5
 PAGE_S = PROGRESS_S
 """How long to wait for a page of older changes. The watch then sends a progress event, and requests the page again."""
 BEHIND_S = 120
-"""A watch that does not catch up with the ring in this time is dropped."""
+"""A watch that stays behind the newest events for this long is ended as too slow."""
 
 
 class HubInterface(Protocol):
-    """The part of the hub that a single watch needs."""
+    """The part of `WatchHub`, the manager of all watches, that a single watch needs."""
 
     ring: EventRing
     changes: ChangeReader
@@ -44,7 +47,7 @@ class HubInterface(Protocol):
     stopping: bool
 
     def subscribe(self, watch: WatchStream) -> WatchChannel:
-        """Subscribe the watch to its channel, so that it is woken when there are new changes."""
+        """Subscribe the watch to new changes of its range, and return the channel in which they will appear."""
         ...
 
     def unsubscribe(self, watch: WatchStream, channel: WatchChannel) -> None: ...
@@ -124,9 +127,11 @@ class WatchStream:
         """The revision of the last change that was sent, or where the watch began."""
         self._conflates = conflates
         self._channel: WatchChannel | None = None
-        """The channel that the watch is subscribed to, or None while it is catching up."""
+        """The queue of changes that this watch shares with others of the same range, or None while it is catching
+        up.
+        """
         self._next = 0
-        """The number of the next change to take from the channel."""
+        """The number of the next change to take from `_channel`."""
         self._generation = 0
         self._waiter: asyncio.Future[None] | None = None
         self._behind_since_ns = 0
@@ -208,7 +213,9 @@ class WatchStream:
     # While the watch is synced.
 
     def _is_synced(self) -> bool:
-        """Return whether the watch is synced. If its next change has left the ring, unsubscribe it and return False."""
+        """Return whether the watch is up to date, so that it can take changes from its shared channel. If its next
+        change has already left the ring buffer, unsubscribe it and return False.
+        """
         channel = self._channel
         if channel is None:
             return False
@@ -218,7 +225,9 @@ class WatchStream:
         return False
 
     def _from_channel(self) -> bytes | None:
-        """Encode as many of the channel's next changes as fit into a chunk. Returns None if there are none."""
+        """Encode as many new changes of the watched range as fit into a chunk. Returns None if there is nothing to
+        send.
+        """
         channel, ring = self._channel, self._hub.ring
         assert channel is not None
         text = None

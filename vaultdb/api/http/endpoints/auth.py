@@ -25,7 +25,7 @@ from vaultdb.api.model.token_requests import CREATE, DELETE_ROLE, LIST, LIST_ROL
 
 
 class TokenPlan(NamedTuple):
-    """The plan of a request under /auth."""
+    """A parsed request under /auth, whose body has not been read yet."""
 
     kind: RequestKind
     operation: str
@@ -37,7 +37,7 @@ class TokenPlan(NamedTuple):
 def plan(
     kind: RequestKind, operation: str, body_bytes_max: int, name: bytes, query: bytes, headers: Headers
 ) -> TokenPlan:
-    """Plan a request under /auth. Raises Rejected."""
+    """Parse and check a request under /auth, except for its body. Raises Rejected."""
     if kind is RequestKind.READ:
         parameters(query, {})
     else:

@@ -60,7 +60,7 @@ _OPTIONAL = {"add": ("id", "public_key")}
 
 
 class AdminPlan(NamedTuple):
-    """The plan of an admin request. It is made before the body has arrived."""
+    """A parsed admin request, whose body has not been read yet."""
 
     kind: RequestKind
     operation: str
@@ -72,18 +72,18 @@ class AdminPlan(NamedTuple):
 
 
 def plan_members(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
-    """Plan GET /cluster/members. Like all planners here, it raises Rejected."""
+    """Parse a request for GET /cluster/members. Raises Rejected."""
     return AdminPlan(RequestKind.READ, MEMBERS_HERE if _is_stale(parameters(query, CONSISTENCY)) else MEMBERS)
 
 
 def plan_versions(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
-    """Plan GET /cluster/version."""
+    """Parse a request for GET /cluster/version."""
     parameters(query, {})
     return AdminPlan(RequestKind.READ, VERSIONS)
 
 
 def plan_removal(name: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """Plan DELETE /cluster/members/<id>."""
+    """Parse a request for DELETE /cluster/members/<id>."""
     if not (name.isdigit() and len(name) <= 5 and int(name) <= 10_000):
         raise BadRequest(
             f"the member in the path is {shown(name.decode('latin-1'))}; it must be an id, from 0 to 10000"
@@ -93,7 +93,7 @@ def plan_removal(name: bytes, query: bytes, headers: Headers) -> AdminPlan:
 
 
 def plan_backup(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """Plan POST /cluster/backup."""
+    """Parse a request for POST /cluster/backup."""
     return AdminPlan(RequestKind.POST, BACKUP, is_stale=_is_stale(admin_parameters(query, headers, CONSISTENCY)))
 
 
@@ -113,7 +113,9 @@ def _is_stale(given: dict[str, str]) -> bool:
 
 
 def parse_request(plan: AdminPlan, body: bytes) -> AdminRequest:
-    """Build the AdminRequest from a plan and its body. Raises BadRequest, naming the wrong field, or TooLarge."""
+    """Build the AdminRequest from the parsed URL and headers in `plan`, and the body. Raises BadRequest, naming the
+    wrong field, or TooLarge.
+    """
     if plan.kind is RequestKind.READ or plan.argument is not None:
         return AdminRequest(plan.operation, plan.argument)
     if plan.operation == UPGRADE:

@@ -42,17 +42,19 @@ DIFF_PARAMETERS: Parameters = {
 
 
 class HistoryPlan(NamedTuple):
-    """The plan of a request for earlier revisions."""
+    """A parsed request that reads earlier revisions."""
 
     spec: HistorySpec
     read: HttpReadPlan | None = None
-    """For an earlier value of a key, the plan of the same read without a revision. It selects the response's format."""
+    """If an earlier value of one key is read, the same request parsed as an ordinary read, which determines the
+    response's format. None for /history and /diff.
+    """
     kind: RequestKind = RequestKind.READ
     body_bytes_max: int = 0
 
 
 def plan_get(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | HistoryPlan:
-    """Plan GET and HEAD /key/<key>, for the current or an earlier revision. Like all planners here, it raises
+    """Parse a request for GET or HEAD /key/<key>, which may ask for the current or an earlier revision. Raises
     Rejected.
     """
     if b"revision" not in query and b"at=" not in query:
@@ -70,7 +72,7 @@ def plan_get(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan | Histo
 
 
 def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
-    """Plan GET /history."""
+    """Parse a request for GET /history."""
     given = parameters(query, HISTORY_PARAMETERS)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose history is wanted")
@@ -81,7 +83,7 @@ def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
 
 
 def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
-    """Plan GET /diff."""
+    """Parse a request for GET /diff."""
     given = parameters(query, DIFF_PARAMETERS)
     if given.keys().isdisjoint(("from_revision", "from")):
         raise BadRequest("from_revision= is missing: the revision to compare with; or from=, a time")

@@ -1,4 +1,4 @@
-"""The endpoint that reads one key: its plan and its response.
+"""The endpoint that reads one key: parses the request, and builds the response.
 
 The key is taken literally from the percent-decoded path. Slashes are not merged, and dot segments are not resolved.
 """
@@ -35,14 +35,14 @@ _UNCACHED = ((b"vary", b"accept"), (b"cache-control", b"no-store"))
 
 
 class HttpReadPlan(NamedTuple):
-    """The plan of GET /key/<key>."""
+    """A parsed request for GET /key/<key>."""
 
     key: bytes
     level: ConsistencyLevel = LINEARIZABLE
     raw: bool = False
     """Whether to send the value itself instead of JSON."""
     may_be_raw: bool = True
-    """Whether to send the value itself if JSON cannot hold it."""
+    """Whether the client accepts raw bytes for a value that is not UTF-8, and so cannot be sent as JSON."""
     if_match: tuple[int, ...] = ()
     """The revisions from If-Match, one of which the value must have. Empty if any revision is accepted."""
     if_none_match: bytes | None = None
@@ -51,7 +51,7 @@ class HttpReadPlan(NamedTuple):
 
 
 def plan_read(key: bytes, query: bytes, headers: Headers) -> HttpReadPlan:
-    """Plan GET and HEAD /key/<key>. Raises Rejected."""
+    """Parse a request for GET or HEAD /key/<key>. Raises Rejected."""
     checked_key(key)
     accept = headers.get(b"accept")
     return HttpReadPlan(
@@ -109,9 +109,9 @@ def read_response(plan: HttpReadPlan, result: ReadResult, at: int | None = None)
 
 
 def read_template(plan: HttpReadPlan) -> bytes:
-    """Return a %-template of the response after its preamble, for an existing key without ttl or lease. The
-    placeholders are: revision, applied index, the staleness header if known, the value's revision, the length of the
-    body, and the body.
+    """Return a %-template of the response for an existing key without ttl or lease. It leaves out the status line and
+    the headers that the connection adds. The placeholders are: revision, applied index, the staleness header if known,
+    the value's revision, the length of the body, and the body.
     """
     counted = [(b"vaultdb-revision", b"%d"), (b"vaultdb-applied-index", b"%d")]
     before = [RAW_CONTENT if plan.raw else JSON_CONTENT, *counted, (b"vaultdb-consistency", plan.level.name.encode())]

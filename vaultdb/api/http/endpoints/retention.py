@@ -27,13 +27,13 @@ _COUNT_MAX = 1_000_000_000
 
 
 def plan_list(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
-    """Plan GET /retention. Like all planners here, it raises Rejected."""
+    """Parse a request for GET /retention. Raises Rejected."""
     parameters(query, {})
     return AdminPlan(RequestKind.READ, RETENTION)
 
 
 def plan_retain(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """Plan PUT /retention."""
+    """Parse a request for PUT /retention."""
     given = admin_parameters(query, headers, RULE)
     age_ms = optional_number(given, "age_ms", _AGE_MS_MIN, limits.TTL_MS_MAX, default=0)
     count = optional_number(given, "count", 1, _COUNT_MAX, default=0)
@@ -41,12 +41,12 @@ def plan_retain(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
 
 
 def plan_forget(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """Plan DELETE /retention."""
+    """Parse a request for DELETE /retention."""
     return AdminPlan(RequestKind.DELETE, FORGET, argument=_prefix_in(admin_parameters(query, headers, PREFIX)))
 
 
 def plan_purge(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
-    """Plan DELETE /history."""
+    """Parse a request for DELETE /history."""
     given = admin_parameters(query, headers, KEY)
     if "key" not in given:
         raise BadRequest("key= is missing: the key whose past is to be erased")

@@ -41,7 +41,7 @@ _CURRENT_STATE_ONLY = {"count", "reverse", "revision_at_least"}
 
 
 class ScanPlan(NamedTuple):
-    """The plan of GET /keys."""
+    """A parsed request for GET /keys."""
 
     spec: ScanSpec
     counted: bool = False
@@ -55,7 +55,7 @@ class ScanPlan(NamedTuple):
 
 
 def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanPlan:
-    """Plan GET /keys. Raises Rejected."""
+    """Parse a request for GET /keys. Raises Rejected."""
     given = parameters(query, SCAN_PARAMETERS)
     streamed = _prefers_ndjson(headers.get(b"accept", b""))
     limit = optional_number(given, "limit", 1, STREAM_KEYS_MAX if streamed else PAGE_KEYS_MAX, default=None)

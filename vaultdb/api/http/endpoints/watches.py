@@ -33,11 +33,13 @@ WATCH_PARAMETERS: Parameters = {
 
 
 class WatchPlan(NamedTuple):
-    """The plan of GET /watch."""
+    """A parsed request for GET /watch."""
 
     spec: WatchSpec
     is_over: bool = False
-    """Whether an EventSource is reconnecting after the event `compacted`. Status 204 makes it stop."""
+    """Whether a browser's EventSource is reconnecting to a watch that ended because its revisions were compacted. The
+    response is then 204, which makes it stop.
+    """
     head: bool = False
     """Whether the method is HEAD, so that the watch is closed once its headers are known."""
     kind: RequestKind = RequestKind.READ
@@ -45,7 +47,7 @@ class WatchPlan(NamedTuple):
 
 
 def plan_watch(_: bytes, query: bytes, headers: Headers) -> WatchPlan:
-    """Plan GET /watch. Raises Rejected."""
+    """Parse a request for GET /watch. Raises Rejected."""
     given = parameters(query, WATCH_PARAMETERS)
     if "key" in given:
         if others := given.keys() & params.RANGE_PARAMETERS.keys():

@@ -43,7 +43,9 @@ DELETE_RANGE_PARAMETERS: Parameters = {**params.RANGE_PARAMETERS, "limit": None}
 
 
 class HttpWritePlan(NamedTuple):
-    """The plan of a write that becomes one command. It is made before the body has arrived."""
+    """A parsed write request whose body has not been read yet. With the body, it becomes one command of the state
+    machine.
+    """
 
     kind: RequestKind
     body_bytes_max: int
@@ -56,12 +58,14 @@ class HttpWritePlan(NamedTuple):
     queued: bool = False
     """Whether to respond as soon as the write is queued, before it is committed."""
     is_key_independent: bool = True
-    """Whether the plan can be reused for another key, which the request cache requires."""
+    """Whether this parsed request stays valid if `key` is replaced. Only then can it be cached for requests that differ
+    in their key.
+    """
 
 
 class MultiMatchPlan(NamedTuple):
-    """The plan of a write whose If-Match lists several revisions. It has one attempt for each, of which at most one
-    succeeds.
+    """A parsed write request whose If-Match lists several revisions. It has one conditional write for each revision.
+    They are tried in order, and at most one succeeds.
     """
 
     attempts: tuple[HttpWritePlan, ...]
@@ -77,7 +81,7 @@ class MultiMatchPlan(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BatchPlan:
-    """The plan of POST /batch, which batches.py parses and executes."""
+    """A parsed request for POST /batch, without its body. batches.py parses and executes the body."""
 
     idempotency_key: IdempotencyKey | None
     kind: RequestKind = RequestKind.POST
@@ -87,7 +91,9 @@ class BatchPlan:
 def _plan_write(
     kind: RequestKind, body_bytes_max: int, key: bytes, query: bytes, headers: Headers
 ) -> HttpWritePlan | MultiMatchPlan:
-    """Plan PUT and DELETE /key/<key>, and POST /key, whose keys are in its body. Raises Rejected."""
+    """Parse the URL and headers of PUT or DELETE /key/<key>, or of POST /key, whose keys are in its body. Raises
+    Rejected.
+    """
     if kind is not RequestKind.POST:
         checked_key(key)
     check_write(headers)
@@ -126,7 +132,9 @@ def _key_write_plan(
     compares: tuple[commands.Compare, ...],
     idempotency_key: IdempotencyKey | None,
 ) -> HttpWritePlan:
-    """Return the plan of a write to keys. Its response has status 412 if one of `compares` does not hold."""
+    """Return an object that builds the command and the response for a put or delete. The response has status 412 if one
+    of `compares` does not hold.
+    """
 
     def make_command(key: bytes, body: bytes) -> Command:
         if kind is RequestKind.POST:
@@ -186,7 +194,7 @@ def parse_pairs(body: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def plan_transaction(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
-    """Plan POST /txn. Like all planners here, it raises Rejected."""
+    """Parse the URL and headers of POST /txn. Raises Rejected."""
     _write_query(query, headers)
     return HttpWritePlan(
         RequestKind.POST,
@@ -198,13 +206,13 @@ def plan_transaction(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
 
 
 def plan_batch(_: bytes, query: bytes, headers: Headers) -> BatchPlan:
-    """Plan POST /batch."""
+    """Parse the URL and headers of POST /batch."""
     _write_query(query, headers)
     return BatchPlan(parse_idempotency(headers))
 
 
 def plan_increment(key: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
-    """Plan POST /key/<key>/increment."""
+    """Parse the URL and headers of POST /key/<key>/increment."""
     _write_query(query, headers)
     return HttpWritePlan(
         RequestKind.POST,
@@ -217,7 +225,7 @@ def plan_increment(key: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
 
 
 def plan_delete_range(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
-    """Plan DELETE /keys."""
+    """Parse a request for DELETE /keys."""
     given = _write_query(query, headers, DELETE_RANGE_PARAMETERS)
     bounds = params.parse_range(given)
     if bounds is None:
@@ -282,7 +290,7 @@ def _kind_and_name(command: Command) -> tuple[str, str]:
 def _plan_create(
     make: Callable[[IdempotencyKey | None, int], Command], _: bytes, query: bytes, headers: Headers
 ) -> HttpWritePlan:
-    """Plan a request for a new lease or session."""
+    """Parse the URL and headers of a request for a new lease or session."""
     _write_query(query, headers)
     idempotency_key = parse_idempotency(headers)
 
@@ -300,7 +308,7 @@ def _plan_create(
 def _plan_by_id(
     kind: RequestKind, make: Callable[[Any], Command], name: bytes, query: bytes, headers: Headers
 ) -> HttpWritePlan:
-    """Plan a request that renews or ends the lease or session named in the path."""
+    """Parse a request that renews or ends the lease or session named in the path."""
     is_lease = make in (commands.lease_keep, commands.lease_revoke)
     command = make(parse_lease(name.decode("latin-1")) if is_lease else parse_session(name))
     _write_query(query, headers)

@@ -1,4 +1,4 @@
-"""Checks shared by the planners of all routes: headers, query parameters, keys in paths, and body sizes."""
+"""Checks that all routes share: of headers, query parameters, keys in paths, and body sizes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class RequestKind(Enum):
 
 
 class BodyLimit(Protocol):
-    """The part of a plan that limits the length of the body."""
+    """The attributes of a parsed request that limit the length of its body."""
 
     @property
     def kind(self) -> RequestKind: ...
@@ -72,7 +72,9 @@ def check_body_bytes(plan: BodyLimit, headers: Headers) -> None:
 
 
 def check_received_bytes(plan: BodyLimit, size_bytes: int) -> None:
-    """Check a body size against the plan's limit. Raises TooLarge or BadRequest."""
+    """Check a body size against the limit for this request. Raises TooLarge, or BadRequest if the request takes no
+    body.
+    """
     if size_bytes > plan.body_bytes_max:
         if plan.body_bytes_max == 0:
             raise BadRequest(_NO_BODY)

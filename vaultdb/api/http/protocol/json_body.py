@@ -30,7 +30,9 @@ FieldParsers = Mapping[str, FieldParser]
 
 
 UNCOUNTED_CHARACTERS_MAX = 256 * limits.KIB
-"""Bodies up to this length are parsed without counting their parts first. That takes a few milliseconds at most."""
+"""Bodies up to this length are parsed without first counting their strings and commas, because parsing them takes a few
+milliseconds at most.
+"""
 _OPERATION_PARTS = 16
 """An upper bound of the number of strings and commas in one operation."""
 
@@ -85,8 +87,8 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
 
 
 def _check_parts(text: str, operations_max: int) -> None:
-    """Raise TooLarge if a large body has too many parts. This runs before parsing, which could block the event loop for
-    long.
+    """Raise TooLarge if a body has more strings and commas than `operations_max` operations can have. This runs before
+    parsing, which could block the event loop for a long time.
     """
     position = parts = 0
     while parts <= operations_max * _OPERATION_PARTS:

@@ -63,7 +63,9 @@ def written(kind: RequestKind, queued: bool, command: Command, result: WriteResu
 def write_document(
     document: dict[str, Any], result: WriteResult, status: int = 200, headers: Sequence[tuple[bytes, bytes]] = ()
 ) -> HttpResponse:
-    """Return the response to any other successful write, with `document` as its JSON body."""
+    """Return the response to a successful write, with `document` as its JSON body. Puts and deletes of keys use
+    `written` instead.
+    """
     replayed = [_REPLAYED] if result.replayed else []
     body = json.dumps(document, ensure_ascii=False).encode()
     return with_body(status, [JSON_CONTENT, *headers, *replayed], body)

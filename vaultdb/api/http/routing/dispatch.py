@@ -1,4 +1,4 @@
-"""Executes planned HTTP requests. The node's own server and the Flask application both use it, so they respond
+"""Executes parsed HTTP requests. The node's own server and the Flask application both use this module, so they respond
 alike.
 """
 

@@ -1,4 +1,6 @@
-"""Describes a route: how its requests are planned, and its documentation. The table of routes is in routes.py."""
+"""The types that describe a route: how its requests are parsed, and its documentation. The table of routes is in
+routes.py.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ one, KEYS access to every key in the request, and WRITE write access to at least
 
 
 class InfoPlan(NamedTuple):
-    """The plan of a request without parameters or a body that describes the node or the API, such as GET /status."""
+    """A parsed request for information about the node or the API, such as GET /status. It has no parameters and no
+    body.
+    """
 
     respond: Callable[[Node], Awaitable[HttpResponse]]
     kind: RequestKind = RequestKind.READ
@@ -39,20 +43,25 @@ RangePlan = ScanPlan | WatchPlan | HistoryPlan
 Plan = HttpReadPlan | HttpWritePlan | MultiMatchPlan | BatchPlan | RangePlan | AdminPlan | TokenPlan | InfoPlan
 """A request that has been parsed and checked up to its body. `dispatch.execute` executes it."""
 Planner = Callable[[bytes, bytes, Headers], Plan]
-"""A function that plans a request. It takes the percent-decoded part of the path that `<key>`, `<id>` or `<name>`
-matched, the query string and the headers. Raises Rejected if the request can be refused without its body.
+"""A function that parses and checks a request up to its body. It takes the percent-decoded part of the path that
+`<key>`, `<id>` or `<name>` matched, the query string and the headers. Raises Rejected if the request can be refused
+without its body.
 """
 
 
 class Endpoint(NamedTuple):
-    """One method of a route. The fields after `right` are only used for documentation."""
+    """One HTTP method of a route: the function that parses its requests, and its documentation. The fields after
+    `right` are only used for documentation.
+    """
 
     method: str
     path: str
-    """`<id>` and `<name>` stand for one segment, `<key>` for all the rest of the path."""
+    """The path pattern. `<id>` and `<name>` match one segment, and `<key>` matches all the rest of the path."""
     plan: Planner
     right: str
-    """The right that a token needs for the operation."""
+    """The right that the documentation names for this endpoint. The server uses only PUBLIC, which lets requests
+    through without a token. All other rights are enforced in api/auth, regardless of this field.
+    """
     summary: str
     """A description for users. It is empty if another route has the same endpoint and documents it."""
     example_response: Any = None

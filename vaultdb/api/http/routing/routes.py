@@ -50,7 +50,9 @@ def _info(answer: Callable[[Node], Awaitable[HttpResponse]]) -> Planner:
 
 
 def _static_page(make: Callable[[], HttpResponse]) -> Planner:
-    """Return a planner for a page that does not depend on the node, and is built only once."""
+    """Return the request parser for a page that does not depend on the node. `make` builds the page, and is called only
+    once.
+    """
     cached = cache(make)
 
     async def answer(_: Node) -> HttpResponse:
@@ -327,8 +329,8 @@ def pattern_of(path: bytes) -> str:
 
 
 def plan(method: str, path: bytes, query: bytes, headers: Headers) -> Plan:
-    """Plan a request. `path` is percent-decoded. Raises NotFound, MethodNotAllowed, or another Rejected when the
-    request can be refused without its body.
+    """Find a request's route, and parse the request up to its body. `path` is percent-decoded. Raises NotFound,
+    MethodNotAllowed, or another Rejected when the request can be refused without its body.
     """
     if path == b"*" and method == "OPTIONS":
         return _options_plan(http_head.METHODS)
@@ -360,7 +362,7 @@ def _find(path: bytes) -> tuple[Route, bytes]:
 
 
 def _options_plan(methods: str) -> InfoPlan:
-    """Return the plan of an OPTIONS request, whose response lists `methods`."""
+    """Return a parsed OPTIONS request, whose response lists `methods` in its Allow header."""
 
     async def answer(_: Node) -> HttpResponse:
         return responses.empty(204, [(b"allow", methods.encode())])

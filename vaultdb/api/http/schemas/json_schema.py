@@ -36,7 +36,7 @@ def array(items: Schema) -> Schema:
 
 
 def mapping(values: Schema) -> Schema:
-    """An object with arbitrary names."""
+    """Return the schema of an object whose fields have arbitrary names, and all have the schema `values`."""
     return {"type": "object", "additionalProperties": values}
 
 
@@ -71,5 +71,5 @@ def closed(fields: Mapping[str, Schema]) -> Schema:
 
 
 def each(names: str, schema: Schema) -> dict[str, Schema]:
-    """Fields with the same schema, whose names are separated by spaces."""
+    """Return a dict that gives the same schema to each of the space-separated field names in `names`."""
     return dict.fromkeys(names.split(), schema)

@@ -54,7 +54,7 @@ class HttpConnection(asyncio.Protocol):
         self._requests: deque[HttpRequest] = deque()
         """The unanswered requests, in order. The last one may still be arriving."""
         self._unparsed = b""
-        """The bytes that were received after PIPELINED_MAX was reached."""
+        """The received bytes that have not been parsed yet, because PIPELINED_MAX requests were already queued."""
         self._next_batch: asyncio.Handle | None = None
         self._is_dispatching = False
         self.deadline_ns = _NEVER
@@ -69,7 +69,9 @@ class HttpConnection(asyncio.Protocol):
         """
         self._body = bytearray()
         self._charged_bytes = 0
-        """This connection's share of the server's `unfinished_bytes`."""
+        """The bytes of a partly received body that this connection has added to the server's total,
+        `unfinished_bytes`.
+        """
         self._writable: asyncio.Future[None] | None = None
         """While writing is paused, a future that is resolved when it resumes. Otherwise None."""
         self._is_reading = True

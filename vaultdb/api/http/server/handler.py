@@ -49,7 +49,7 @@ _PAGES = frozenset((b"/", b"/docs", b"/openapi.json"))
 
 
 class _PlannedRequest(NamedTuple):
-    """A request that has been authenticated and planned, but whose body may not have arrived yet."""
+    """A request that has been authenticated and parsed, but whose body may not have arrived yet."""
 
     node: Node
     """The node, restricted to this client's rights."""
@@ -59,7 +59,7 @@ class _PlannedRequest(NamedTuple):
 
 
 class HttpHandler:
-    """Authenticates, plans and executes HTTP requests."""
+    """Authenticates, parses and executes HTTP requests."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class HttpHandler:
         self.request_cache = RequestCache()
         self._slow_log = SlowRequestLog(slow_ms)
         self._info_limits: dict[bytes, ConcurrencyLimit] = {}
-        """The concurrency limit of each path that describes the node."""
+        """A limit on concurrent requests for each informational path, such as /status."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = logger("api.http")
 
@@ -119,7 +119,9 @@ class HttpHandler:
         return self._plan(request, path, principal)
 
     def _plan(self, request: HttpRequest, path: bytes, principal: Principal | None) -> HttpAnswer | None:
-        """Plan a request, and execute it if its body has arrived."""
+        """Route and parse a request, and execute it if its body has arrived. Return the response, or None if it will be
+        sent later.
+        """
         node, headers = self._node, request.headers
         if principal is not None:
             node, headers = principal.node, _scoped_headers(headers, principal)

@@ -38,7 +38,9 @@ class Responder(Protocol):
 
 
 HttpAnswer = HttpResponse | bytes
-"""A response, or the raw bytes of a response with status 200 that follow its preamble."""
+"""A response. As an optimization, one with status 200 may be given as encoded bytes, to which the connection prepends
+the status line and its own headers.
+"""
 
 
 class HttpRequest:
@@ -56,9 +58,11 @@ class HttpRequest:
     body_limit: BodyLimit | None = None
     """The size limit of the body while the handler is waiting for it, and otherwise None."""
     planned: Any = None
-    """The handler's plan, made before the body arrived."""
+    """The handler's parsed form of the request, kept while the body is still arriving. Otherwise None."""
     cached: tuple[bytes, CachedPlan] | None = None
-    """The key and the cached plan, if the request was found in the request cache."""
+    """If the request differs from an earlier one only in its key and value: its key, and the cached parse result.
+    Otherwise None.
+    """
     data = b""
     """The raw request, if it arrived alone and in one piece. Only then can it be added to the request cache."""
     stages: StageTimer | None = None

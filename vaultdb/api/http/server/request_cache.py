@@ -1,6 +1,6 @@
 """A fast path for requests that differ from an earlier one only in their key and value.
 
-Clients send the same bytes after the key again and again. Such a request reuses the earlier plan without being parsed,
+Clients send the same bytes after the key again and again. Such a request reuses the earlier parse result (its *plan*),
 and the response to a read comes from a template, byte for byte as the normal path would build it. Without this, the api
 would need a third more CPU time for a read, and a tenth more for a write.
 """
@@ -28,32 +28,34 @@ _REQUEST_START = re.compile(rb"((?:GET|PUT|DELETE) /key/)" + _KEY + rb")")
 never matches a cached entry.
 """
 _POST_START = re.compile(rb"(POST /(?:key(?!/increment )|txn))(?:/" + _KEY + rb"?)(?=/increment ))?")
-"""The same for POST requests, which only have a key in their path if they increment it."""
+"""Matches the start of a POST to /key, /txn or /key/<key>/increment. It captures the method and path prefix, and the
+key if there is one.
+"""
 
 
 class CachedPlan(NamedTuple):
-    """Everything about a request except its key and value."""
+    """A parsed request, cached for later requests that differ from it only in their key and value."""
 
     method: str
     headers: Headers
     plan: HttpReadPlan | HttpWritePlan
-    """The plan of the first such request. It is valid for any key."""
+    """The result of parsing the request that was cached. It is valid for any key."""
     body_bytes: int = 0
     path: bytes = b""
-    """The path of the first such request, including its key. The slow request log finds the route by it."""
+    """The path of the request that was cached, including its key. The slow request log finds the route by it."""
     template: bytes = b""
     """The template for the response to a read, or empty if the response must be built the normal way."""
 
 
 class RequestCache:
-    """Caches the plans of earlier requests, by the bytes of the request head before and after the key."""
+    """Caches parsed requests, by the bytes of the request head before and after the key."""
 
     def __init__(self) -> None:
         self._plans: dict[tuple[bytes, bytes], CachedPlan] = {}
 
     def find(self, data: bytes) -> tuple[bytes, CachedPlan, bytes] | None:
-        """Return the key, cached plan and body if `data` is exactly one request with a cached plan, and otherwise
-        None.
+        """If `data` is exactly one request, and one like it has been cached, return its key, the cached parse result
+        and its body. Otherwise return None.
         """
         begin = _REQUEST_START.match(data) or _POST_START.match(data)
         if begin is None:
@@ -66,8 +68,8 @@ class RequestCache:
         )
 
     def add(self, data: bytes, cached_plan: CachedPlan) -> None:
-        """Cache the plan of a request, if it can be reused. `data` must be exactly one keep-alive request. The template
-        for a read is added here.
+        """Cache a parsed request, if it can be reused for other keys. `data` must be the bytes of exactly one
+        keep-alive request. For a read, this also builds the template of the response.
         """
         plan, headers = cached_plan.plan, cached_plan.headers
         begin = _REQUEST_START.match(data) or _POST_START.match(data)
@@ -92,8 +94,8 @@ class RequestCache:
 
 
 def read_response(key: bytes, cached_plan: CachedPlan, values: ReadValues, *, with_lease: bool) -> HttpResponse | bytes:
-    """Return the response to a read. If the template applies, the result is the bytes that follow the response's
-    preamble.
+    """Return the response to a read. If the cached template applies, the result is the encoded response, without the
+    status line and the headers that the connection adds.
     """
     plan = cached_plan.plan
     assert isinstance(plan, HttpReadPlan), "only keys are read"

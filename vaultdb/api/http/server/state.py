@@ -47,7 +47,9 @@ class HttpServerState(ConnectionSet[C]):
         """
         self._idle_ns = settings.idle_timeout_ms * NS_PER_MS
         self._preambles: dict[tuple[int, bool], bytes] = {}
-        """Cached preambles by status and `is_last`. They contain the date, so the cache is cleared every second."""
+        """A cache of the first lines of responses, by status and by whether the connection closes. They contain the
+        date, so the cache is cleared every second.
+        """
         self._preambles_until_ns = 0
         self.sweep(monotonic_ns())
 

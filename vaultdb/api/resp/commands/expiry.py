@@ -1,6 +1,7 @@
 """Commands that set and read the expiry of keys.
 
-A ttl is measured in log time, so no key expires early. Absolute times refer to this node's wall clock.
+A ttl is measured in log time, the cluster's replicated clock, so no key expires early. Absolute times refer to this
+node's wall clock.
 """
 
 from __future__ import annotations

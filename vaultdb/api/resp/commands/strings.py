@@ -68,7 +68,9 @@ def _plan_get(keys: Arguments) -> ReadPlan:
 
 
 def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
-    """Plan SET. Return None for KEEPTTL, which has to read the key's remaining ttl first."""
+    """Express SET as one command of the state machine. Return None for KEEPTTL, which has to read the key's remaining
+    ttl first.
+    """
     key, value = arguments[0], arguments[1]
     check_key_and_value(key, value)
     if len(arguments) == 2:
@@ -108,7 +110,7 @@ def _set(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _setex_planner(name: str, unit: bytes) -> Planner:
-    """Return the planner of SETEX or PSETEX."""
+    """Return a function that expresses SETEX or PSETEX as the equivalent SET."""
     return lambda arguments: _plan_set([arguments[0], arguments[2], unit, arguments[1]], name)
 
 

@@ -111,5 +111,7 @@ def _is_table(value: Any) -> bool:
 
 
 def _members(table: Any) -> dict[Any, Any]:
-    """Indexing the table would call its metamethods. Boolean keys are left out, because True equals 1 in Python."""
+    """Return the contents of a Lua table as a dict, because indexing the table would call its metamethods. Boolean keys
+    are left out, because True equals 1 in Python.
+    """
     return {key: item for key, item in table.items() if type(key) is not bool}

@@ -101,11 +101,15 @@ class _RunningJob:
     """The state of a job during its execution."""
 
     def __init__(self, job: ScriptJob, request_data: RequestData | None = None) -> None:
-        """`request_data` is given only if the job explores."""
+        """With `request_data`, the job is a trial run that only finds out which keys its scripts use. It calls that
+        function for missing data instead of aborting.
+        """
         self._request_data = request_data
         self._found = dict(job.found)
         self.keys_read: dict[bytes, None] = {}
-        """The keys that the job has read, in order. Filled only while exploring."""
+        """The keys that the job has read, in order. They are recorded only in a trial run that finds out which keys it
+        uses.
+        """
         self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version)
         self._subscribers = dict(job.subscribers or {})
         if job.subscribers is not None:
@@ -113,7 +117,9 @@ class _RunningJob:
         self.protocol = job.protocol
         self.is_read_only = False
         self.missing = _MISSING_TIME
-        """The data whose absence has aborted the job. The default covers LogTimeNeeded."""
+        """The data whose absence has aborted the job. The default is the cluster's time, because LogTimeNeeded aborts a
+        job without setting this.
+        """
         self._listed = dict(job.listed)
         self._seed = job.seed
         self._rights = job.rights
@@ -191,8 +197,8 @@ class _RunningJob:
         return self._subscribers[channel]
 
     def _fetch(self, missing: MissingData) -> None:
-        """Wait for missing data. Raises ScriptAborted unless the job explores, or if the api process could not get the
-        data.
+        """Get data that the job lacks from the api process, if this is a trial run that finds out which keys it uses.
+        In an ordinary run, or if the data cannot be fetched, record what is missing and raise ScriptAborted.
         """
         more = None if self._request_data is None else self._request_data(missing)
         if more is None or not (more.found or more.listed or more.subscribers):
@@ -204,8 +210,8 @@ class _RunningJob:
 
 
 def _blind_write(command: RedisCommand, arguments: list[bytes]) -> WritePlan | None:
-    """Return the plan of a write that does not depend on the current values, such as a plain SET, or None for other
-    commands.
+    """If the command is a write that does not depend on the current values, such as a plain SET, return it as one
+    command of the state machine. Otherwise return None.
     """
     try:
         plan = command.plan(arguments) if command.writes and command.plan is not None else None

@@ -22,7 +22,7 @@ class ScriptJob(NamedTuple):
     """The values that were read, by key."""
     wall_ms: int
     log_ms: int | None
-    """The log time or slightly less, or None if it has not been fetched."""
+    """The time of the replicated clock by which keys expire, or slightly less. None if it has not been fetched."""
     protocol: int
     listed: Mapping[bytes, Sequence[bytes]]
     """The keys that match each pattern that a script has passed to KEYS."""
@@ -31,7 +31,9 @@ class ScriptJob(NamedTuple):
     commands_version: int
     """The version of the commands that the cluster uses."""
     subscribers: Mapping[bytes, int] | None = None
-    """The number of subscribers of each channel that a script has published on. None if the node has none at all."""
+    """The number of subscribers of each channel that a script has published on. None if this node has no subscribers on
+    any channel.
+    """
     rights: tuple[Sequence[bytes], Sequence[bytes]] | None = None
     """The prefixes that the token may read and write, for `redis.acl_check_cmd` only: the api process enforces them."""
     explores: bool = False
@@ -57,7 +59,7 @@ class JobRefused(NamedTuple):
 
 
 class RunnerExit(NamedTuple):
-    """Describes how the previous runner process of a slot ended."""
+    """Describes how a runner, a forked process that executes scripts, has ended."""
 
     signal: int
     """The signal that ended it, or 0 if there was none."""
@@ -66,7 +68,9 @@ class RunnerExit(NamedTuple):
 
 
 class MissingData(NamedTuple):
-    """The data that a job needs but was not given: keys, results of KEYS, the log time, or subscriber counts."""
+    """The data that a job needs but was not given: keys, results of KEYS, the time by which keys expire, or subscriber
+    counts.
+    """
 
     keys: Sequence[bytes] = ()
     patterns: Sequence[bytes] = ()
@@ -75,7 +79,7 @@ class MissingData(NamedTuple):
 
 
 class ExploredKeys(NamedTuple):
-    """The final outcome of a job that explores."""
+    """The result of a trial run that only finds out which keys a job's scripts use."""
 
     keys: Sequence[bytes]
     """The keys that the job has read."""

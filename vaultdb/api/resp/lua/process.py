@@ -45,7 +45,9 @@ _RECURSION_MAX = 10_000
 
 
 class _ApiConnection:
-    """A runner's connection to the api process. It keeps the time limits of jobs running, except while it waits."""
+    """The connection from a process that runs scripts to the api process. It also sets the timers that limit each job,
+    and stops them while it waits for the next job.
+    """
 
     def __init__(self, connection: socket.socket, finished: memoryview) -> None:
         """`finished` is a counter of finished jobs, in memory that is shared with the fork server."""
@@ -78,8 +80,8 @@ class _ApiConnection:
             self._flush()
 
     def request_data(self, missing: MissingData) -> ScriptJob:
-        """Request the data that an exploring job is missing, and wait for it. The job's processor time keeps
-        counting.
+        """Ask the api process for data that a script lacks in a trial run, and wait for it. The job's processor time
+        limit is not reset.
         """
         try:
             self.send_outcome(missing)
@@ -128,8 +130,8 @@ def _address_space_bytes() -> int:
 
 
 def _runner_main(connection: socket.socket, finished: memoryview) -> NoReturn:
-    """Run a forked runner. If a job makes it fail, it exits by a signal, which shows that this job must not be
-    retried.
+    """Run scripts in a newly forked process. If a job makes the process fail, it exits by a signal, which tells the api
+    process not to retry that job.
     """
     try:
         signal.signal(signal.SIGPROF, signal.SIG_DFL)
@@ -151,7 +153,9 @@ def _kill_runner(runner: int) -> int:
 
 
 def main(control: socket.socket) -> None:
-    """Fork a runner for each socket that arrives, in place of the last one in its slot."""
+    """Fork a process that runs scripts for each socket that arrives over `control`. A slot number comes with the
+    socket, and the previous process with that number is killed first.
+    """
     JobExecutor()  # triggers lazy imports now, because a runner can open no file
     gc.collect()
     tune_garbage_collector()

@@ -60,8 +60,8 @@ class _JobBatch:
 
 
 class ScriptProcess:
-    """Executes jobs in the script process, which starts with the first job. Exploring jobs have a separate runner, so
-    that they do not delay the others.
+    """Executes jobs in the script process, which starts with the first job. Trial runs that only find out a script's
+    keys use a separate forked process, so that they do not delay other jobs.
     """
 
     def __init__(self, node: str) -> None:
@@ -105,8 +105,8 @@ class ScriptProcess:
                     raise
 
     async def _abort_exploration(self) -> None:
-        """End the current exploration with an empty job. Otherwise a waiting script would take the next job for its
-        missing data.
+        """End the current trial run by sending it an empty job. Otherwise a script that is waiting for data would
+        mistake the next job for that data.
         """
         await self._explorations.execute([_EMPTY_JOB])
 
@@ -117,7 +117,7 @@ class ScriptProcess:
 
 
 class _ForkServer:
-    """The handle of the process that forks the runners."""
+    """Starts and controls the fork server, from which the processes that run scripts ("runners") are forked."""
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -126,7 +126,9 @@ class _ForkServer:
         self._forking = asyncio.Lock()
 
     async def fork(self, slot: int) -> tuple[RunnerExit, socket.socket]:
-        """Replace the runner of a slot. Return how the previous one ended, and the new one's socket. Raises OSError."""
+        """Fork a new process that runs scripts, in place of the one numbered `slot`. Return how the previous process
+        ended, and a socket to the new one. Raises OSError.
+        """
         async with self._forking:
             with contextlib.suppress(OSError):  # retry once: the server may have been killed, e.g. for memory
                 return await self._fork(slot)
@@ -176,7 +178,9 @@ class _ForkServer:
 
 
 class _RunnerSlot:
-    """One runner and its jobs. If a job crashes the runner, that job fails, and a new runner gets the others."""
+    """One process that runs scripts (a "runner"), and its pending jobs. If a job crashes the process, that job fails,
+    and a new process gets the others.
+    """
 
     def __init__(self, fork_server: _ForkServer, number: int) -> None:
         self._fork_server = fork_server
@@ -262,7 +266,7 @@ class _RunnerSlot:
 
 
 class _RunnerConnection(asyncio.Protocol):
-    """The socket to one runner. It passes on each outcome that arrives."""
+    """The connection to one process that runs scripts. It calls `on_outcome` for each job result that arrives."""
 
     transport: asyncio.Transport
 

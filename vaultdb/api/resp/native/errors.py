@@ -15,7 +15,9 @@ _INTERNAL = {"code": "internal_error", "outcome": "unknown"}
 
 
 def native_command(usage: str, summary: str, handler: NodeHandler | None = None, **options: Any) -> RedisCommand:
-    """Define the command VAULT.<usage>. Without a handler, it must have a plan that never returns None."""
+    """Define the command VAULT.<usage>. Without a handler, `options` must include a `plan` function that always
+    expresses the command as a single read or write.
+    """
     options |= {"group": NATIVE_GROUP, "encode_error": native_error_reply}
     if handler is None:
         return KeyCommand(f"vault.{usage}", summary, **options)

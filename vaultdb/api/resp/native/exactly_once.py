@@ -45,7 +45,9 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
             raise BadRequest(f"{inner.name.upper()} cannot be carried out exactly once{hint}")
 
         async def handler(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
-            """Execute a wrapped command that has no plan: a batch, or a write that must read first."""
+            """Execute a wrapped command that is not a single command of the state machine: a batch, or a write that
+            must read first.
+            """
             idempotency_key, request = parse_key(arguments[:words]), arguments[words:]
             inner = lookup_command(request)
             if inner.name == _BATCH:

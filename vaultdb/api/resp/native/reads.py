@@ -61,7 +61,9 @@ async def _values(node: Node, session: RedisSession, arguments: Arguments) -> Re
 
 
 def _plan_single_read(make_reply: Callable[[ReadValues], Reply], arguments: Arguments) -> ReadPlan | None:
-    """Plan the read of a single key. Return None for several keys, which may need more than one read."""
+    """Express the command as one read if it names a single key. Return None for several keys, which may need more than
+    one read.
+    """
     return ReadPlan(arguments[1:], make_reply, grammar.parse_level(arguments[0])) if len(arguments) == 2 else None
 
 

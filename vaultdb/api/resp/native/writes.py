@@ -149,7 +149,9 @@ def _plan_delete_range(arguments: Arguments) -> WritePlan:
 
 
 def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
-    """Plan VAULT.LEASE. The id of a new lease is derived from the idempotency key, if there is one."""
+    """Translate VAULT.LEASE to a command of the state machine. The id of a new lease is derived from the idempotency
+    key, if there is one.
+    """
     action, argument = arguments[0].upper(), arguments[1]
     if action == b"GRANT":
         command = grant_lease(idempotency_key, grammar.integer("the ttl", argument))
@@ -163,7 +165,9 @@ def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = No
 
 
 def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
-    """Plan VAULT.SESSION. The id of a new session is derived from the idempotency key, if there is one."""
+    """Translate VAULT.SESSION to a command of the state machine. The id of a new session is derived from the
+    idempotency key, if there is one.
+    """
     action, argument = arguments[0].upper(), arguments[1]
     command: commands.SessionOpen | commands.SessionCommand
     if action == b"OPEN":

@@ -73,7 +73,9 @@ class TxnAttempt:
         # local state.
         self.read_level = STALE if transaction.writes and not transaction.watched else transaction.level
         self.reads_alone = False
-        """Whether it needs a round of its own, because a read shared with other transactions has failed."""
+        """Whether this attempt's keys must be read separately, because a read that it shared with other transactions
+        has failed.
+        """
         self.found: dict[bytes, Versioned | None] = {}
         self.seed = random.getrandbits(31)
         self.reset()

@@ -24,7 +24,9 @@ TOO_LONG = f"ERR string exceeds maximum allowed size ({limits.VALUE_BYTES_MAX} b
 
 
 class LogTimeNeeded(Exception):
-    """The command needs the log time, so it must be executed again on a buffer that has it."""
+    """The command needs the time of the replicated clock by which keys expire. It must be executed again on a buffer
+    that has been given that time.
+    """
 
 
 class BufferedValue(NamedTuple):
@@ -34,7 +36,7 @@ class BufferedValue(NamedTuple):
     ttl_ms: int = 0
     """A new ttl, counted from the commit. If it is 0, `deadline_ms` and `lease` apply."""
     deadline_ms: int = 0
-    """The log time at which the key expires, as it was read, or 0."""
+    """The expiry time that the key had when it was read, by the cluster's replicated clock, or 0 if it had none."""
     lease: int = 0
 
 
@@ -56,8 +58,9 @@ class TxnBuffer:
         log_ms: int | None = None,
         commands_version: int = FIRST.commands,
     ) -> None:
-        """`found` holds the values that were read. `log_ms` is the log time or slightly less, and is needed only if one
-        of them has a ttl. `commands_version` is the version of the commands that the cluster uses.
+        """`found` holds the values that were read. `log_ms` is the time of the replicated clock by which keys expire,
+        or slightly less. It is needed only if one of the values has a ttl. `commands_version` is the version of the
+        command format that the cluster uses.
         """
         self.wall_ms = wall_ms
         self._found = found
@@ -84,7 +87,9 @@ class TxnBuffer:
         return item
 
     def peek(self, key: bytes) -> BufferedValue | None:
-        """Like `get`, but cheaper, for callers that do not use the value: that of a changed hash may be out of date."""
+        """Like `get`, but cheaper, for callers that need only the key's existence or expiry. If the key is a hash that
+        was changed, the returned value may be out of date.
+        """
         if key in self._changes:
             return self._changes[key]
         found = self._found[key]
@@ -157,8 +162,8 @@ class TxnBuffer:
         return total
 
     def execute_plan(self, plan: CommandPlan) -> Reply:
-        """Execute a plan on this buffer as the state machine would, and return its reply. Raises CommandError,
-        BadRequest or TooLarge.
+        """Execute a read or a state-machine command on this buffer as the state machine would, and return its reply.
+        Raises CommandError, BadRequest or TooLarge.
         """
         if isinstance(plan, ReadPlan):
             return plan.reply_from_results([self._execute_operation(commands.GET, key) for key in plan.keys])
@@ -217,7 +222,9 @@ class CommandCall(NamedTuple):
     keys: Sequence[bytes]
     writes: bool
     plan: Callable[[], CommandPlan | None]
-    """Returns the call's plan, or None if it needs a buffer. Raises CommandError or Rejected."""
+    """Returns the call as a single read or state-machine command, or None if it must be executed on a buffer. Raises
+    CommandError or Rejected.
+    """
     execute: Callable[[TxnBuffer], Reply] | None
     """Executes the call on a buffer. Raises CommandError, Rejected or LogTimeNeeded."""
     request: Sequence[bytes] = ()

@@ -59,12 +59,12 @@ _BACKOFF_DOUBLINGS_MAX = 5
 _MERGED_MAX = 64
 """The maximum number of transactions that commit with one command."""
 _RUNS_PER_EXPLORATION = 5
-"""Every n-th run of a script is an exploration. Ordinary runs share their messages with the whole round, so they are
-cheaper for scripts that miss only a few keys.
+"""Every this many runs of a script that keeps missing keys, a trial run fetches keys on demand to find them all.
+Ordinary runs share their messages with other transactions, so they are cheaper for scripts that miss only a few keys.
 """
 _RUNS_BEFORE_WAITING = 20
-"""Only one script is explored at a time. The others continue with ordinary runs, and queue for exploration only after
-this many.
+"""Only one script at a time can have a trial run that finds all its keys. The others continue with ordinary runs, and
+queue for a trial run only after this many.
 """
 _TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
 
@@ -78,7 +78,9 @@ class _PendingCommit(NamedTuple):
 
 
 class OptimisticExecutor:
-    """Runs transactions in rounds, and retries them until they commit or fail."""
+    """Runs optimistic transactions, and retries them until they commit or fail. Those that begin at the same moment
+    share their reads and commits.
+    """
 
     def __init__(self, broker: PubSubBroker, script_store: ScriptStore, script_process: ScriptProcess) -> None:
         self._broker = broker
@@ -87,19 +89,21 @@ class OptimisticExecutor:
         self._batcher: TickBatcher | None = None
         self._next_round: list[TxnAttempt] = []
         self._commits: list[_PendingCommit] = []
-        """The commits of the current round that have not been proposed yet."""
+        """The executed transactions whose commits have not been proposed yet."""
         self._merged_max = _MERGED_MAX
         """The current limit of transactions per commit command. It shrinks while conflicts are frequent."""
         self._explorations = 0
-        """The number of explorations that are running or waiting."""
+        """The number of scripts whose trial run, which finds all their keys, is running or waiting."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, transaction: RedisTxn, callback: TxnCallback) -> None:
-        """Begin a transaction in the next round. `callback` gets its result or error."""
+        """Begin a transaction together with the others that arrive at the same moment. `callback` gets its result or
+        error.
+        """
         self._schedule(TxnAttempt(transaction, callback))
 
     def _schedule(self, attempt: TxnAttempt) -> None:
-        """Add an attempt to the next round."""
+        """Add an attempt to the next round, the group of attempts that read their keys and commit together."""
         if self._batcher is None:
             self._batcher = TickBatcher(asyncio.get_running_loop(), self._begin_round)
         self._next_round.append(attempt)
@@ -163,8 +167,8 @@ class OptimisticExecutor:
         return True
 
     def _handle_outcome(self, attempt: TxnAttempt, outcome: JobOutcome, parts: list[ReadValues]) -> None:
-        """Take the next step after an attempt was executed: fail, fetch missing data, commit, or reply. `parts` are the
-        reads of its round.
+        """Continue after an attempt was executed: fail, fetch missing data, commit, or reply. `parts` are the results
+        of the reads that fetched its keys.
         """
         assert not isinstance(outcome, ExploredKeys), "rounds do not explore"
         if isinstance(outcome, JobRefused):
@@ -184,7 +188,7 @@ class OptimisticExecutor:
             self._commits.append(_PendingCommit(attempt, outcome.replies, validation_command(attempt)))
 
     def _propose_commits(self) -> None:
-        """Propose the commits of a round, merging those of first attempts with disjoint keys into one command."""
+        """Propose all pending commits. First attempts whose keys are disjoint are merged into one command."""
         commits, self._commits = self._commits, []
         merged: list[_PendingCommit] = []
         keys: set[bytes] = set()
