@@ -83,7 +83,9 @@ def _is_running(supervisor: dict[str, Any]) -> bool:
 
 
 def _stamp(options: ClusterOptions) -> list[Any]:
-    """Return the change stamp of the configuration file, in the form that it has after a round trip through JSON."""
+    """Return the modification time, size and inode of the configuration file. They are lists, so that they compare
+    equal after a round trip through JSON.
+    """
     file = options.file()
     return [] if file is None else [one and list(one) for one in file_stamps(str(file))]
 

@@ -122,7 +122,9 @@ class ClusterOptions:
         return f"{program()} {shlex.join([command, *self._arguments])}"
 
     def observer(self, config: Config) -> Observer:
-        """Describe this invocation to the health checks, which use it to suggest commands."""
+        """Return how this program was run (its name, cluster options and token file). The health checks use that to
+        suggest commands that the user can paste.
+        """
         from vaultdb.health.observations import Observer
         from vaultdb.net import tokens
         from vaultdb.runtime import service

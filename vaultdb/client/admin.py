@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 Document = dict[str, Any]
 
 _BACKUP_RESPONSE_TIMEOUT_S = 630.0
-"""A node responds once it has made a checkpoint, for which it allows ten minutes."""
+"""How long to wait for the response to a backup request. A node responds once it has made a checkpoint, for which it
+allows ten minutes.
+"""
 _BACKUP_READ_TIMEOUT_S = 60.0
 _VERSION_PATH = "/cluster/version"
 _TOKENS_PATH = "/auth/tokens"

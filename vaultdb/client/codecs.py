@@ -84,7 +84,7 @@ TEXT: Codec[str] = Codec("TEXT", _encode_text, bytes.decode)
 JSON: Codec[Any] = Codec("JSON", _encode_json, json.loads)
 MSGPACK: Codec[Any] = Codec("MSGPACK", _encode_msgpack, _decode_msgpack)
 BUILT_IN = (BYTES, TEXT, JSON, MSGPACK)
-"""These codecs refuse every value that they could not read back."""
+"""The built-in codecs. They refuse to encode any value that they could not decode again."""
 
 _SAMPLES = (-70_000, -256, -10, -9, -1, 0, 1, 9, 10, 99, 100, 127, 128, 255, 256, 1_000, 65_535, 65_536, 10**9)
 

@@ -19,7 +19,9 @@ CertFiles = str | tuple[str, str]
 NODES_VARIABLE = "VAULTDB_NODES"
 CACERT_VARIABLE = "VAULTDB_CACERT"
 CERT_VARIABLE = "VAULTDB_CERT"
-"""The server's configuration loader (vaultdb/config) ignores these three variables."""
+"""The environment variables for a client's nodes and TLS files. The server's configuration loader (vaultdb/config)
+ignores them.
+"""
 
 
 def nodes_or_default(

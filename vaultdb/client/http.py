@@ -59,7 +59,9 @@ class AsyncNodeHttpClient(BaseNodeHttpClient):
 
 
 class Connection(AsyncNodeHttpClient, PlainHttpWire, asyncio.Protocol):
-    """AsyncNodeHttpClient under the name that earlier releases had, where it was also its own parser and protocol."""
+    """The former name of AsyncNodeHttpClient, kept for compatibility. As in earlier releases, it is also its own HTTP
+    parser and asyncio protocol.
+    """
 
     def __init__(
         self, host: str, port: int, *, timeout_s: float = 10.0, trust: Trust | None = None, token: str = ""

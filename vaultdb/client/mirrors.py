@@ -28,8 +28,8 @@ FRESHNESS_CHECK_S = 1.0
 
 
 class MirrorState(Generic[V]):
-    """The data behind a Mirror, and the steps that update it. Only the thread or task that runs those steps changes the
-    data.
+    """The data of a Mirror (a local copy of a key range), and the generators that load and update it. Only the thread
+    or task that runs those generators changes the data.
     """
 
     def __init__(self, calls: ClientCalls[V], span: KeyRange, on_change: Callable[[Event[V]], object] | None) -> None:

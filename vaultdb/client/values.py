@@ -39,7 +39,9 @@ class _Event(NamedTuple, Generic[V]):
     deleted: frozenset[str] = frozenset()
     """The keys that were deleted. This distinguishes them from keys whose value is a JSON null."""
     time_ms: int = 0
-    """The log time of the revision, which is only comparable with that of other events."""
+    """The time of the revision on the cluster's replicated clock. Compare it only with that of other events, not with
+    the wall clock.
+    """
 
 
 class Event(_Event[V]):

@@ -34,7 +34,9 @@ class CsvWriter:
         self._header_names = dialect.column_names(self._names)
         self._is_one_way = is_one_way
         self.has_escaped = False
-        """Whether any cell has been escaped so far. This changes `header`, so read that after all lines."""
+        """Whether any cell has been escaped so far. If so, the header is marked, so read `header` only after all lines
+        have been produced.
+        """
         self._is_base64, self._fields = is_base64, columns
         self.missing = set(columns)
         """The names in `columns` that no value has had so far."""

@@ -30,7 +30,7 @@ _ESCAPE = re.compile("%(25|2F|2E|00)")
 
 
 def check_complete(top: Path) -> None:
-    """Raises Unreadable if `top` has the temporary directory of an export."""
+    """Raise UnreadableFile if `top` contains the temporary directory of an unfinished export."""
     for path in top.glob(PARTIAL_NAME.format("*")):
         raise UnreadableFile(
             f"{path.name} belongs to an export that is in progress or was killed, so files are missing"

@@ -50,7 +50,7 @@ class TableLayout:
     columns: tuple[str, ...]
     keys: tuple[int, ...]
     values: tuple[int, ...]
-    """The indexes of the value columns, as `keys` has those of the key columns."""
+    """`keys` and `values` are the indexes of the key columns and of the value columns."""
     is_object: bool
     """Whether each value is a JSON object made from several columns."""
     separator: str = "/"

@@ -20,7 +20,9 @@ from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 STEP_KEYS = 500
 _VALUES_AT_ONCE = 64
-"""The number of values fetched together. With the largest values that a key can have here, that is as many MiB."""
+"""The number of values fetched together. A value that VaultDB accepts has at most 1 MiB, so they total at most 64
+MiB.
+"""
 _RETRY_TIMEOUT_MS = 30_000
 """How long writes are retried while the cluster is unavailable."""
 _PAUSE_MS = 100

@@ -41,7 +41,7 @@ class TransferStore:
         self._nodes = deque(
             NodeHttpClient(host, port, timeout_s=timeout_s, trust=trust, token=token) for host, port in addresses
         )
-        """The node in use comes first."""
+        """A client for each node. The first one is in use."""
         self._retry_timeout_s = retry_timeout_s
         self._retry_log = RetryLog()
 

@@ -89,7 +89,7 @@ def _open_workbook(file: ProgressFile) -> Any:
             "this is an Excel workbook, and the extra xlsx is missing: install it with"
             f" `{sys.executable} -m pip install openpyxl`, or save the sheet as CSV"
         ) from None
-    # they concern styles, and features that openpyxl could not save
+    # openpyxl's warnings concern styles, and features that it could not save
     warnings.filterwarnings("ignore", category=UserWarning, module="openpyxl")
     with _translate_errors():
         return openpyxl.load_workbook(io.BufferedReader(file), read_only=True, data_only=True)

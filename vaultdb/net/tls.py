@@ -16,9 +16,13 @@ if TYPE_CHECKING:
     from vaultdb.config import SecuritySettings
 
 CALLER = "client"
-"""The name that replaces `{name}` in the configuration for the certificate of the commands and the monitor."""
+"""The name of the client certificate that the commands and the monitor present. It replaces `{name}` in the configured
+certificate paths.
+"""
 MONITOR = "monitor"
-"""The name that replaces it for the certificate of the monitor's page."""
+"""The name of the server certificate of the monitor's web page. It replaces `{name}` in the configured certificate
+paths.
+"""
 _PLAIN = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
 """The reasons that OpenSSL gives if the other side answers without TLS."""
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from vaultdb.net.certificates import ServerCertificates
 
 _HANDSHAKE = b"\x16"
-"""The first byte of TLS."""
+"""The first byte that a client sends in a TLS handshake."""
 _HANDSHAKE_TIMEOUT_S = 10
 """A client must send its first byte within this time, and then complete the handshake within the same time."""
 _WAITING_MAX = 1024

@@ -15,7 +15,9 @@ def names_in(directory: Path) -> set[str]:
 
 
 def is_empty_or_missing(path: Path) -> bool:
-    """Whether `path` is an empty directory, a link to one, or nothing at all. A dangling link is not free."""
+    """Whether `path` is an empty directory, a link to one, or does not exist. The result is False for a dangling
+    link.
+    """
     return not names_in(path) if path.is_dir() else not os.path.lexists(path)
 
 
@@ -46,7 +48,7 @@ def free_bytes(directory: Path) -> int:
 
 
 def slow_disk_message(node: str, sync_ms: float) -> str:
-    """Return the message with which logs, commands and findings report a slow disk."""
+    """Return the message with which logs, commands and health checks report a slow disk."""
     return f"the disk of {node} takes {round(sync_ms, -1):.0f} ms a sync"
 
 

@@ -1,6 +1,7 @@
 """How a node is run: by a launcher, by systemd, in a container, or in the foreground.
 
-The supervisor detects it and `/status` reports it, so that the commands that a finding advises fit the installation.
+The supervisor detects it and `/status` reports it, so that health checks can suggest commands that fit the
+installation.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class Service:
 
     @classmethod
     def detect(cls, node_ids: tuple[int, ...], *, is_launched: bool) -> Service:
-        """Return the service of the supervisor that calls this."""
+        """Detect what runs the calling process, which must be a node's supervisor."""
         return cls(
             is_launched=is_launched,
             unit=unit_of(os.getpid()),

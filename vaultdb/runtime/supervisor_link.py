@@ -27,8 +27,9 @@ HEARTBEAT_INTERVAL_MS = 250
 SHARED_BYTES = 512 * 1024
 """The minimum size of the memory that the processes of a node share (wire/applied_table.py, wire/lease.py)."""
 _CACHE_BYTES_PER_MARK = 256
-"""The bytes of the api's cache for each change marker in shared memory. Keys share markers by their hash, and at this
-ratio a write invalidates on average at most one or two entries of other keys.
+"""Shared memory has one invalidation slot for this many bytes of the api's cache. A write updates the slot that its key
+hashes to, which invalidates all cached keys of that slot. At this ratio, those are on average at most one or two other
+keys.
 """
 _STARTS_AT = 48
 """The offset in shared memory of the node's start count, which the supervisor writes. wire/applied_table.py uses the
@@ -114,8 +115,8 @@ class SupervisorLink:
         self._exit_if_orphaned()
 
     def heartbeat(self) -> None:
-        """Send a heartbeat if one is due, and exit if the supervisor is gone. This is cheap enough for every
-        iteration.
+        """Send a heartbeat if one is due, and exit if the supervisor is gone. This is cheap enough to call in every
+        iteration of a main loop.
         """
         now_ns = monotonic_ns()
         if now_ns < self._next_heartbeat_ns:

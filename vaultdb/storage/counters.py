@@ -22,7 +22,9 @@ class StorageCounters:
     scan_keys_total: int = 0
     scans_expired_total: int = 0
     scans_refused_total: int = 0
-    """Scans that were refused because their view was gone, or too many were running."""
+    """Scans that were refused because the snapshot that they were reading had been released, or too many were
+    running.
+    """
     digests_dropped_total: int = 0
     replies_dropped_total: int = 0
     results_dropped_total: int = 0

@@ -55,19 +55,29 @@ from vaultdb.wire.sockets import SocketPoller, bind_router, connect_dealer, drai
 
 _IDLE_MS = HEARTBEAT_INTERVAL_MS // 2
 _POLL_MS = 10
-"""The polling interval for a finished background thread (a flush, or a checkpoint's seal), or a reconnected api."""
+"""How often the main loop checks whether a background thread has finished flushing or hashing a checkpoint, or whether
+the api process has reconnected.
+"""
 _REPORT_BYTES = limits.APPLY_WINDOW_BYTES // 4
 _REPORT_INTERVAL_NS = 100 * NS_PER_MS
-"""Reports are rare because each one wakes consensus, which only needs them periodically and before its window fills."""
+"""The applied index is reported to consensus after this many bytes of entries, or after this time.
+
+Each report wakes consensus, which needs one only periodically, and before it reaches its limit of unacknowledged
+entries.
+"""
 _RESUBSCRIBE_INTERVAL_NS = 250 * NS_PER_MS
-"""The minimum time between two subscriptions after a gap, because the rest of the old stream still arrives."""
+"""The minimum time between two requests to restart the stream of entries after a gap in it. The rest of the old stream
+still arrives meanwhile, and would look like further gaps.
+"""
 _INSTALLATIONS_MISSED_MAX = 20
-"""The most requests to install a missing snapshot. Consensus normally corrects itself after the first."""
+"""How often consensus may ask to install a snapshot that does not exist, before this process fails. Consensus normally
+corrects itself after the first time.
+"""
 _WARNING_INTERVAL_NS = 10_000 * NS_PER_MS
 _PINNED_MEMTABLES_MAX = 8
-"""The most flushed memtables that scan views may keep in memory."""
+"""The most flushed memtables that the open iterators of scans may keep in memory."""
 _LINGER_MS = 250
-"""The time allowed for pending replies to be sent before an installation."""
+"""The time allowed for pending replies to be sent before the sockets are closed to install a snapshot."""
 
 Socket = zmq.Socket[bytes]
 
@@ -153,7 +163,9 @@ class StorageProcess:
         self._retention_worker = RetentionWorker(engine, self._disk_space.has_free_space)
         self._instance_id = int.from_bytes(os.urandom(8), "big") >> 1
         self._arrived_ns = self._iteration_ns = monotonic_ns()
-        """The earliest time at which this iteration's messages may have arrived, and the start of the iteration."""
+        """`_arrived_ns` is the earliest time at which the messages now being handled may have arrived. `_iteration_ns`
+        is the start of the current iteration of the main loop.
+        """
         self._log = logger("storage")
         self._next_warning_ns = 0
         self.pending_install: InstallRequest | None = None
@@ -192,7 +204,9 @@ class StorageProcess:
         self._log.info("storage opened", applied_index=self._machine.applied_index, revision=self._machine.revision)
 
     def run_once(self) -> None:
-        """Wait for work, and do one iteration's share of it."""
+        """Run one iteration of the main loop: wait for work, then apply entries, serve requests and advance background
+        jobs.
+        """
         wait_started_ns = monotonic_ns()
         ready = self._wait()
         now_ns = monotonic_ns()
@@ -377,7 +391,9 @@ class StorageProcess:
             self._report_due = self._report_due or self._is_due_sooner()
 
     def _is_due_sooner(self) -> bool:
-        """Return whether an expiry is overdue, or due earlier than the last report said."""
+        """Return whether the next expiry of a key, lease or session is overdue, or earlier than was last reported to
+        consensus.
+        """
         due_ms = self._machine.next_due_ms
         return due_ms > 0 and (due_ms <= self._machine.clock_ms or not 0 < self._reported_due_ms <= due_ms)
 

@@ -25,7 +25,9 @@ _ELSEWHERE = "Later writes may exist on other nodes."
 
 
 class DirectoryGroup(DescribedGroup):
-    """A group in which `backup DIR` is short for `backup create DIR`."""
+    """A click group that runs its command `create` by default, so that `backup DIR` is short for `backup create
+    DIR`.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if args and args[0] not in self.commands and args[0] not in ctx.help_option_names:

@@ -136,7 +136,9 @@ def stop(
 
 
 def _running_elsewhere(cluster: record.RunningCluster) -> list[str]:
-    """Return the members that answer, and whose processes cannot be found from this data directory."""
+    """Return the names and addresses of the members that answer, but whose processes do not belong to this data
+    directory.
+    """
     launched = record.launched_node_names(cluster.config)
     try:
         seen = discovery.discover(cluster.config).nodes

@@ -19,7 +19,9 @@ from vaultdb.runtime import clock
 
 _RIGHTS = ("members", "backup", "tokens", "metrics")
 _JOIN = "join"
-"""A right that only tokens can have, not roles. It makes the token valid for a single use."""
+"""The right to add a node to the cluster. Only tokens can have it, not roles, and it makes the token valid for a single
+use.
+"""
 
 _read = click.option(
     "--read",

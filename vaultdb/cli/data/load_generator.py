@@ -53,9 +53,11 @@ WORKLOADS = ("put", *LEVELS, "mixed")
 class BenchSettings(NamedTuple):
     seconds: float
     calls: int
-    """The number of concurrent calls in a closed loop."""
+    """The number of concurrent callers, each of which starts a call when its last one ends. It applies if `rate` is
+    None.
+    """
     rate: float | None
-    """The calls per second in an open loop, or None for a closed loop."""
+    """The number of calls to start per second, however many are in flight, or None to use a fixed number of callers."""
     keys: int
     size: int
     """The size of a value in bytes."""
@@ -124,8 +126,8 @@ class BenchRunner:
         self._plan = plan
         self._value = "".join(random.choices("0123456789", k=plan.size)).encode()
         self._keys = self._inserted = plan.keys
-        """`_keys` counts the keys that exist without a gap, and `_inserted` also those whose insert has only
-        started.
+        """`_keys` is the number of keys that are known to exist, counting from key 0 up to the first missing one.
+        `_inserted` is the number of keys whose insert has at least started.
         """
         self._out_of_order = set[int]()
         """The numbers of keys whose insert finished before that of a lower number."""

@@ -11,7 +11,7 @@ from random import Random
 from typing import NamedTuple
 
 READ, UPDATE, INSERT, SCAN, MODIFY = "read", "update", "insert", "scan", "modify"
-"""MODIFY reads a record and then writes it."""
+"""The kinds of operations. MODIFY reads a record and then writes it."""
 SCANNED_MAX = 100
 """The maximum number of records in a scan. All lengths up to it are equally likely."""
 
@@ -36,8 +36,8 @@ _SKEW = 0.99
 _POWER = 1 / (1 - _SKEW)
 _ZETA_OF_TWO = 1 + 0.5**_SKEW
 _RANKS, _RANKS_ZETA = 10_000_000_000, 26.46902820178302
-"""The number of ranks that are hashed onto the records, and its precomputed zeta. It far exceeds the number of records,
-so that every record gets some.
+"""The number of popularity ranks that are drawn and then hashed onto the records, and the precomputed sum of their
+Zipfian weights. There are far more ranks than records, so that every record gets some.
 """
 
 

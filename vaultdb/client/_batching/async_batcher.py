@@ -32,7 +32,7 @@ class _AsyncQueue(BatchQueue[_AsyncCall]):
     recent_batch_size = 1
     """The size of recent batches. If it is 1, a call is sent without waiting for others."""
     is_flush_scheduled = False
-    """Whether a flush is scheduled for the next iteration of the event loop."""
+    """Whether the queued calls are scheduled to be sent in the next iteration of the event loop."""
     timer: asyncio.TimerHandle | None = None
 
 

@@ -36,8 +36,8 @@ every call. Calls in an evicted queue are still executed.
 _BATCH_CALLS_MAX = 500
 _BYTES_MAX = 1 << 20
 _READ_BYTES = _BYTES_MAX // limits.BATCH_OPERATIONS_MAX + 1
-"""The size that each key of a read is charged against _BYTES_MAX, which keeps a batch within the limit on
-operations.
+"""The bytes that each key of a read counts toward _BYTES_MAX. The value is chosen so that a batch of reads stays within
+the limit on operations.
 """
 PUTS, WRITES, READS, STALE_READS, ENTRIES = "puts", "writes", "reads", "stale reads", "entries"
 
@@ -68,8 +68,8 @@ class BatchQueue(Generic[C]):
         self._joint_puts = joint_puts and kind == PUTS
 
     def next_batch(self) -> tuple[Sequence[C], Steps[Sequence[Any]]]:
-        """Dequeue the next batch. Returns its calls, and the steps that execute them and return a result or error for
-        each.
+        """Dequeue the next batch. Returns its calls, and a generator of the I/O operations that execute them. The
+        generator returns a result or an error for each call.
         """
         calls = self._take()
         if self._joint_puts:
@@ -93,8 +93,8 @@ class BatchQueue(Generic[C]):
         return calls
 
     def _first_of_each_key(self, calls: list[C]) -> list[C]:
-        """Keep the first put of each key, and requeue the others at the front. If duplicates are the majority, keep all
-        puts.
+        """Return the first put of each key, and requeue the other puts at the front. If most puts repeat a key, return
+        all of them instead.
         """
         first: dict[str, C] = {}
         others = [call for call in calls if first.setdefault(call.request.key, call) is not call]

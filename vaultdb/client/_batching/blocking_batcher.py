@@ -50,7 +50,7 @@ class _BlockingCall:
 
 
 class _RunningBatch:
-    """A batch of calls, and the steps that execute it."""
+    """A batch of calls, and the generator of I/O operations that executes it."""
 
     def __init__(self, calls: Sequence[_BlockingCall], steps: Steps[Sequence[Any]]) -> None:
         self.calls = calls
@@ -73,7 +73,7 @@ class _RunningBatch:
 
 
 def _undecided(error: VaultError) -> VaultError:
-    # a plain Unknown means that an interrupt ended the steps
+    # a plain Unknown means that an interrupt ended the batch's generator
     return Undecided(str(error)) if type(error) is Unknown else copy(error)
 
 
@@ -103,7 +103,9 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             return call
 
     def claim_batch(self, call: _BlockingCall, thread: int, *, is_late: bool) -> _RunningBatch | None:
-        """Return the batch that this thread should send now, or None. With `is_late`, IN_FLIGHT_MAX is ignored."""
+        """Return the batch that this thread should send now, or None. `is_late` says that the call has been queued for
+        too long, so a batch is sent even if IN_FLIGHT_MAX requests are in flight.
+        """
         with self._lock:
             self.in_flight.pop(thread, None)
             if len(self.in_flight) >= IN_FLIGHT_MAX and not is_late:

@@ -1,4 +1,6 @@
-"""Runs steps in a background thread, to renew a lease or update a mirror."""
+"""Runs a long-lived client operation in a background thread: the renewal of a lease, or the updates of a mirror (a
+local copy of a key range).
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from vaultdb.errors import VaultError
 
 
 class BackgroundRunner:
-    """Runs steps in a daemon thread, which starts immediately."""
+    """Executes the I/O operations that a generator yields, in a daemon thread that starts immediately."""
 
     def __init__(self, steps: Steps[None], transport: Transport, name: str) -> None:
         self._transport = transport
@@ -22,8 +24,8 @@ class BackgroundRunner:
         threading.Thread(target=self._run, args=(steps,), name=name, daemon=True).start()
 
     def stop(self) -> None:
-        """Stop the steps without blocking. This takes no lock, because the garbage collector may call it and could
-        deadlock.
+        """Tell the thread to stop, without waiting for it. This takes no lock, because the garbage collector may call
+        it and could deadlock.
         """
         self._is_stopped = True
         self._wake.put(None)
@@ -31,7 +33,7 @@ class BackgroundRunner:
             self._stream.abort()
 
     def _run(self, steps: Steps[None]) -> None:
-        """Execute the steps like `steps.run`, until they finish or `stop` is called."""
+        """Execute each I/O operation that the generator yields, until it finishes or `stop` is called."""
         with closing(steps), suppress(StopIteration):
             step = next(steps)
             while not self._is_stopped:

@@ -29,9 +29,7 @@ class ValueDecoder(Generic[V]):
         self.errors: list[Unreadable] = []
 
     def decode(self, key: str, value: bytes) -> V:
-        """Return the decoded value, or an Unreadable in its place. Pass the result that contains it through
-        `checked`.
-        """
+        """Return the decoded value, or an Unreadable error in its place. The error is raised later, by `checked`."""
         try:
             return self._codec.decode(value)
         except Exception as cause:  # noqa: BLE001 - A codec of the program may raise anything.
@@ -39,7 +37,9 @@ class ValueDecoder(Generic[V]):
             return self.errors[-1]  # type: ignore[return-value]
 
     def checked(self, result: T) -> T:
-        """Return `result` if all values were decoded. Otherwise raises Unreadable, which carries it."""
+        """Return `result` if all values were decoded. Otherwise raise an Unreadable error that has `result` as an
+        attribute.
+        """
         if self.errors:
             raise combined_error(self.errors, result)
         return result

@@ -51,14 +51,17 @@ ATTEMPT_TIMEOUT_S_MAX = 8.0
 """The timeout doubles with each attempt up to this limit, which exceeds the node's own `api.request_timeout_ms`."""
 SESSION_TTL_MS = 300_000
 DISCOVERY_INTERVAL_S = 30.0
-"""How often a client refreshes its knowledge of the leader and the native ports."""
+"""How often a client asks again for the leader and for the nodes' Redis protocol ports."""
 _CALLS_BEFORE_DISCOVERY = 10
-"""The number of calls before the first discovery, so that short-lived programs skip it."""
+"""The number of calls after which a client first asks for the leader and the Redis protocol ports. Short-lived programs
+thus never ask.
+"""
 _LEADER_READS_MAX = 2
 _LEADER_WRITES_MAX = 4
-"""The number of writes in flight at the leader before other nodes get any. Followers only forward writes to the leader,
-and consult it for linearizable reads. Reads at other levels are spread immediately, so they continue while one node
-hangs.
+"""The number of concurrent linearizable reads, and of writes, that go to the leader before other nodes get any.
+
+The leader is preferred because followers forward writes to it, and consult it for linearizable reads. Reads at other
+levels are spread immediately, so they continue while one node hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
 _TIMEOUT_S_MIN = 0.001
@@ -204,7 +207,7 @@ class RequestExecutor:
             started_ns = now_ns()
 
     def _discover_members(self, budget: RetryBudget) -> Steps[None]:
-        """Ask a node for the leader and the native ports, using at most half of the call's remaining time."""
+        """Ask a node for the leader and the Redis protocol ports, using at most half of the call's remaining time."""
         now_ns = self.now_ns()
         self._next_discovery_ns = now_ns + int(DISCOVERY_INTERVAL_S * clock.NS_PER_S)
         node = self.nodes.choose(now_ns)

@@ -39,7 +39,9 @@ class NodePort:
         self.node = node
         self.number = number
         self.cluster = cluster
-        """The id of the cluster that a native port must belong to. It is empty for an HTTP port."""
+        """For a Redis protocol port, the id of the cluster that the server there must belong to. It is empty for an
+        HTTP port.
+        """
         self.is_open = False
         """Whether the last attempt to connect to this native port succeeded."""
         self._backoff_s = 0
@@ -76,7 +78,7 @@ class NodeEndpoint:
         self.rank = rank
         self.http = NodePort(self, port)
         self.native: NodePort | None = None
-        """The native port, or None if only HTTP is known to be available."""
+        """The node's Redis protocol port, or None if only HTTP is known to be available."""
         self.in_flight: set[object] = set()
         self.backoff_ms = 0
         self.retry_at_ns = 0
@@ -86,11 +88,15 @@ class NodeEndpoint:
 
     @property
     def is_open(self) -> bool:
-        """Whether calls to the node are likely to use its native port."""
+        """Whether calls to the node are likely to use the Redis protocol, because the last connection attempt to that
+        port succeeded.
+        """
         return self.native is not None and self.native.is_open
 
     def set_native_port(self, number: int, cluster: str) -> None:
-        """Set the number of the native port and the id of its cluster. Pass 0 or "" if one is unknown."""
+        """Set the node's Redis protocol port, and the id of its cluster. If `number` is 0 or `cluster` is empty, only
+        HTTP is used.
+        """
         native = self.native
         if not number or not cluster:
             self.native = None
@@ -113,7 +119,7 @@ class NodeSelector:
 
     @property
     def are_open(self) -> bool:
-        """Whether calls are likely to use the native port, whichever node they go to."""
+        """Whether calls are likely to use the Redis protocol rather than HTTP, whichever node they go to."""
         return all(node.is_open for node in self.all)
 
     def update(self, members: MemberList) -> None:

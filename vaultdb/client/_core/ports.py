@@ -1,4 +1,4 @@
-"""Chooses between a node's HTTP port and its native port. This module does no I/O.
+"""Chooses between a node's HTTP port and its native (Redis protocol) port. This module does no I/O.
 
 HTTP is used from the first call on. The native port is faster, and takes over once a connection to it exists. That
 connection is opened in the background, so no call is delayed by a port that is closed, filtered, or used by another
@@ -51,7 +51,7 @@ def must_be_http(request: Request) -> bool:
 
 
 class PortSelector:
-    """Sends a request to a node's native port if possible, and otherwise to its HTTP port."""
+    """Sends a request to a node's Redis protocol port if possible, and otherwise to its HTTP port."""
 
     def __init__(self, now_ns: Callable[[], int], login: TokenSource = NO_TOKEN) -> None:
         self._now_ns = now_ns

@@ -44,8 +44,8 @@ class Paginator:
         self.is_exhausted = False
 
     def next(self) -> Steps[PageRows]:
-        """Fetch the next page. Raises CursorExpired if the node or its view of the store is gone, which leaves the scan
-        incomplete.
+        """Fetch the next page. Raises CursorExpired if the node is gone or has released the scan's snapshot, which
+        leaves the scan incomplete.
         """
         if self._node is None or self._page.at:
             answer, self._node = yield from self._executor.read_with_node(

@@ -68,8 +68,8 @@ class Get(NamedTuple):
 
 
 class GetMany(NamedTuple):
-    """Reads several keys independently. The reply has at least the first value, and as many more as fit. It is faster
-    without the revisions.
+    """Reads several keys independently. The reply has at least the first value, and as many more as fit. The read is
+    faster if `with_revisions` is false.
     """
 
     keys: Sequence[str]
@@ -93,7 +93,7 @@ class ScanPage(NamedTuple):
 
 
 NATIVE_CURSOR = "native:"
-"""The prefix of scan cursors that come from a native port, where the scan must also continue."""
+"""The prefix of scan cursors that come from a node's Redis protocol port. Such a scan cannot be continued over HTTP."""
 
 
 class WatchRequest(NamedTuple):
@@ -123,8 +123,8 @@ class HistoryRequest(NamedTuple):
 class Put(NamedTuple):
     key: str
     value: bytes
-    """The encoded value. `Key.put` stores the program's value here, and the client encodes it when it builds the
-    transaction.
+    """The encoded value. In an operation that `Key.put` returns, this is still the program's own object, which the
+    client encodes when it builds the transaction.
     """
     ttl_ms: int | None = None
     lease: str | None = None
@@ -156,8 +156,10 @@ class Comparison(NamedTuple):
     what: str
     relation: str
     operand: Any
-    """An int, bytes, a number as str, or a bool, depending on `what`. A value is the program's own object until the
-    client encodes it.
+    """What the key is compared with: an int for "revision", bytes for "value", a decimal number as a str for "number",
+    and a bool for "exists".
+
+    For "value", this is the program's own object until the client encodes it with the codec.
     """
 
     def __bool__(self) -> bool:

@@ -70,7 +70,9 @@ class SessionPool:
                 self._is_claiming = False
 
     def opened(self, key: str, session: str, count: int = 1) -> WriteId | str:
-        """Register the session that was opened with `key`, and continue like `claim`."""
+        """Register the session that was opened with the idempotency key `key`, and reserve `count` sequence numbers.
+        Returns their WriteId, or another idempotency key if yet another session must be opened.
+        """
         if _PRIVATE in key:
             return WriteId(session, 1, 1)
         with self._lock:

@@ -26,8 +26,8 @@ class EventStream(Protocol):
 
 
 class Transport(Protocol):
-    """Performs the I/O for steps. BlockingConnectionPool implements it, and AsyncConnectionPool has the same methods as
-    coroutines.
+    """Performs the I/O operations that the client's logic yields. BlockingConnectionPool implements it, and
+    AsyncConnectionPool has the same methods as coroutines.
 
     All errors are from vaultdb.errors. An error is retryable unless its `retry_after_s` is None. Unavailable means that
     the request was not executed, and Unknown that it may have been.
@@ -98,7 +98,9 @@ Steps = Generator[Step, Any, T]
 
 
 def run(steps: Steps[T], transport: Transport) -> T:
-    """Execute the steps with blocking I/O, and return their result. An interrupt closes them."""
+    """Execute each I/O operation that the generator yields, blocking, and return the generator's result. The generator
+    is closed afterwards, even after an interrupt.
+    """
     try:
         return resume(steps, transport)
     finally:
@@ -106,8 +108,10 @@ def run(steps: Steps[T], transport: Transport) -> T:
 
 
 def resume(steps: Steps[T], transport: Transport, interruption: VaultError | None = None) -> T:
-    """Like `run`, but leave the steps open after an interrupt. Another thread can then resume them by passing the error
-    to throw into them as `interruption`.
+    """Execute each I/O operation that the generator yields, and return its result. Unlike `run`, this leaves the
+    generator open after an interrupt.
+
+    Another thread can then continue it by calling this with `interruption`, an error that is thrown into the generator.
     """
     try:
         step = next(steps) if interruption is None else steps.throw(interruption)
@@ -124,7 +128,7 @@ def resume(steps: Steps[T], transport: Transport, interruption: VaultError | Non
 
 
 async def run_async(steps: Steps[T], transport: Any) -> T:
-    """Like `run`, in an event loop."""
+    """Await each I/O operation that the generator yields, and return the generator's result."""
     try:
         step = next(steps)
         while True:

@@ -54,8 +54,8 @@ class AsyncConnection(asyncio.Protocol):
         self._is_draining = False
         """True once the connection accepts no new calls."""
         self._is_streaming = False
-        """True during the greeting and in a watch, when a task reads from the wire directly and incoming data is not
-        the reply to a call.
+        """True during the initial handshake and in a watch. A task then takes incoming data from the parser itself,
+        instead of it being matched to a waiting call.
         """
         self._reader: asyncio.Future[None] | None = None
         self._unread_bytes = 0
@@ -106,7 +106,7 @@ class AsyncConnection(asyncio.Protocol):
             raise
 
     async def wait_for_data(self) -> None:
-        """Wait until more data has been fed to the wire. Raises Unknown if the connection is lost."""
+        """Wait until more data has arrived and been passed to the parser. Raises Unknown if the connection is lost."""
         assert self._transport is not None
         if self._lost_reason:
             raise _unknown(self._lost_reason, self._lost_cause)
@@ -260,8 +260,8 @@ class _LoopState:
 
 
 class AsyncConnectionPool:
-    """The transport of AsyncClient: the methods of `steps.Transport` as coroutines, with separate connections for each
-    event loop.
+    """The connections of an AsyncClient, kept separately for each event loop. It has the methods of `steps.Transport`,
+    as coroutines.
     """
 
     def __init__(self, trust: Trust | None = None, login: TokenSource = NO_TOKEN) -> None:

@@ -94,7 +94,7 @@ class BlockingConnection:
             raise Unknown(f"{self._name} did not take the request: {error.strerror or error}") from error
 
     def receive(self, timeout_s: float | None) -> None:
-        """Receive data and feed it to the wire. If `timeout_s` is None, the previous timeout applies. Raises
+        """Receive data and pass it to the protocol parser. If `timeout_s` is None, the previous timeout applies. Raises
         Unknown.
         """
         try:
@@ -165,8 +165,8 @@ def seconds_until(deadline_ns: int) -> float:
 
 
 class BlockingConnectionPool:
-    """The transport of Client. A call has exclusive use of its connection, so threads and signal handlers need no
-    lock.
+    """The connections of a blocking Client. A call has exclusive use of its connection, so threads and signal handlers
+    need no lock.
     """
 
     def __init__(self, trust: Trust | None = None, login: TokenSource = NO_TOKEN) -> None:

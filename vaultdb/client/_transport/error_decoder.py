@@ -65,7 +65,9 @@ def decode_http_error(status: int, document: Mapping[str, Any], retry_after: str
 
 
 def strip_batch_position(error: VaultError) -> None:
-    """Remove the batch position from the error of a write that was sent as a batch of one. The caller made no batch."""
+    """Remove the operation's index from the error of a single write. The write was sent as a batch of one operation,
+    but the caller knows of no batch.
+    """
     if "operation" in error.about:
         error.args = (str(error).removeprefix(f"{error.about['operation']}: "),)
         error.about = {name: detail for name, detail in error.about.items() if name != "operation"}

@@ -1,4 +1,6 @@
-"""Runs committed entries through the state machine, and writes them in one bounded batch for each loop iteration."""
+"""Runs committed entries through the state machine, and writes them to RocksDB in batches of limited size, one for each
+iteration of the main loop.
+"""
 
 from __future__ import annotations
 
@@ -21,15 +23,15 @@ _READ_BYTES_MAX = limits.ENTRY_READ_BYTES_MAX
 _BATCH_NS = 100 * NS_PER_MS
 """The time limit of a batch, since small commands can be expensive. Reads wait at most this long, plus one entry."""
 _HASH_INTERVAL_MS = 3_600_000
-"""The log time between two state hashes."""
+"""The interval between two state hashes, on the replicated clock that log entries carry."""
 _SLICE_REQUESTS = 8
-"""The number of requests of a large proposal between two heartbeats.
+"""A large proposal is applied this many requests at a time, with a heartbeat to the supervisor in between.
 
 A transaction of 10,000 operations takes about 20 ms, or 200 ms on a busy machine, and an entry may have a hundred of
 them.
 """
 _SMALL_BYTES = 128 * limits.KIB
-"""An entry up to this size is no more work than one such transaction, and is not sliced."""
+"""An entry up to this size is applied in one go, because it is no more work than one large transaction."""
 
 
 class Applier:
@@ -42,7 +44,9 @@ class Applier:
         counters: StorageCounters,
         heartbeat: Callable[[], None] = lambda: None,
     ) -> None:
-        """`heartbeat` is called often enough for the supervisor, however much there is to apply."""
+        """`heartbeat` tells the supervisor that the process is alive. It is called regularly, however much there is to
+        apply.
+        """
         self._heartbeat = heartbeat
         self._batch_deadline_ns = 0
         """The time at which the batch counts as full, or 0 if nothing was applied since the last write."""
@@ -54,8 +58,8 @@ class Applier:
         self._read_bytes = 0
         self._backlog: deque[tuple[int, bytes]] = deque()
         self.is_at_hash_point = False
-        """Whether the last entry was the first in an hour of log time. The batch ends there, so the state can be
-        hashed.
+        """Whether the last entry moved the replicated clock into a new hour. The batch ends with that entry, so that
+        every node hashes the same state.
         """
         self.latencies = Histogram()
         """The latency of this node's own commands, from the start of their batch until it was written."""
@@ -151,7 +155,9 @@ class Applier:
 
 
 def _slices(requests: Any) -> Iterator[Any]:
-    """Yield the requests in slices. Anything but a list is passed on unchanged, for the state machine to reject."""
+    """Yield the requests in lists of at most _SLICE_REQUESTS. If `requests` is not a list, it is yielded unchanged, for
+    the state machine to reject.
+    """
     if type(requests) is not list or len(requests) <= _SLICE_REQUESTS:
         yield requests
         return

@@ -1,4 +1,6 @@
-"""Decodes the log entries that consensus streams: an ENTRY with its PROPOSALs, or IN_USE (see wire/ipc.py)."""
+"""Decodes committed log entries. An entry holds either proposals of commands, or the format versions to activate (ENTRY
+and IN_USE in wire/ipc.py).
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ class DecodedEntry(NamedTuple):
     stamp_ms: int
     proposals: list[DecodedProposal]
     behind_ms: int | None = None
-    """How far log time is behind the wall clock, or None if the entry does not say."""
+    """How far the replicated clock is behind the wall clock, or None if the entry does not say."""
 
 
 def decode_entry(index: int, payload: bytes) -> DecodedEntry:

@@ -12,9 +12,13 @@ from vaultdb.storage.db.engine import Engine
 ITERATION_BYTES_MAX = limits.ENTRY_BATCH_BYTES
 """The most bytes of entries to apply before serving reads again. They take tens of milliseconds."""
 _SLEEPS_PER_S = 125
-"""While RocksDB throttles writes, an iteration writes enough for 8 ms of sleep: 128 KiB at the initial rate."""
+"""While RocksDB throttles writes, each iteration of the main loop writes the allowed bytes per second divided by this
+number. RocksDB then sleeps for 8 ms at a time. At its initial rate, that is 128 KiB.
+"""
 _BYTES_PER_S_MIN = 1 * limits.MIB
-"""Below this rate, a single message of entries would block the process for too long."""
+"""Writes are paused if RocksDB throttles them below this rate, because a single message of entries would block the
+process for too long.
+"""
 
 
 class WriteThrottle:
@@ -33,7 +37,9 @@ class WriteThrottle:
         Reads can still be served.
         """
         self.iteration_bytes_max = ITERATION_BYTES_MAX
-        """The bytes of entries that one iteration may write. The message that reaches the limit is still completed."""
+        """The bytes of entries that one iteration of the main loop may write. The message that reaches the limit is
+        still applied in full.
+        """
 
     @property
     def compaction_paused(self) -> bool:

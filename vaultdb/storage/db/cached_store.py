@@ -36,9 +36,11 @@ class CachedStore:
         applied: AppliedTable | None = None,
         api_caches: bool = False,
     ) -> None:
-        """Writes are published in `applied`, for the api's cache.
+        """Each write is recorded in `applied`, a table in shared memory from which the api process learns which of its
+        cached values are outdated.
 
-        With `api_caches`, the api's reads are not cached here, because a second copy would seldom be used.
+        `api_caches` says that the api process has a cache of its own. Values that it reads are then not cached here,
+        because a second copy would seldom be used.
         """
         self._api_caches = api_caches
         self._engine = engine

@@ -22,5 +22,5 @@ class DiskSpace:
             raise IoFailed(f"{self._directory} cannot be asked for its free space: {error.strerror}") from error
 
     def has_free_space(self) -> bool:
-        """Return whether at least the reserve is free."""
+        """Return whether at least `reserve_bytes` are free."""
         return self.free_bytes() >= self.reserve_bytes

@@ -123,7 +123,7 @@ class Engine:
             raise
 
     def position(self) -> AppliedPosition:
-        """Return the position of the last write."""
+        """Return the applied log index, revision and clock that were stored with the last write."""
         return self._position
 
     def in_use(self) -> Versions:
@@ -145,15 +145,15 @@ class Engine:
         return [key[len(DATA) :] for key in found]
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the bookkeeping row under each key, or None for a missing row."""
+        """Return the internal row (of sessions, leases and the like) under each raw key, or None for a missing row."""
         if not keys:
             return []
         with self._translate_errors:
             return self._db.get(list(keys))  # type: ignore[return-value]  # a list for a list
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[RawRow]:
-        """Return the first `limit` bookkeeping rows in [start, end), in key order. An `end` of b"" is no upper
-        bound.
+        """Return the first `limit` internal rows (of sessions, leases and the like) in [start, end), in key order. An
+        `end` of b"" means no upper bound.
         """
         return self.take(max(start, BOOKKEEPING), min(end or STATE_END, STATE_END), limit, _NO_LIMIT)[0]
 
@@ -223,7 +223,9 @@ class Engine:
         self.purges = purges
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Change rows that are not part of the replicated state, in one batch that leaves the position unchanged."""
+        """Change rows that are not part of the replicated state, in one batch. The applied index and revision stay the
+        same.
+        """
         batch = rocksdict.WriteBatch(raw_mode=True)
         for key, row in rows.items():
             if row is None:
@@ -258,11 +260,11 @@ class Engine:
         self.auto_compaction = enabled
 
     def view(self) -> DatabaseView:
-        """Return a view of the current data."""
+        """Return a read-only snapshot of the current data, which does not see later writes."""
         return self._view(BOOKKEEPING)
 
     def view_with_history(self) -> DatabaseView:
-        """Return a view of everything that is stored now, including the history."""
+        """Return a read-only snapshot of everything that is stored now, including the history."""
         return self._view(KEYSPACE_END)
 
     def scan(self) -> ViewCursor:
@@ -289,7 +291,7 @@ class Engine:
 
     @property
     def pinned_bytes(self) -> int:
-        """The size of flushed memtables that open views keep in memory."""
+        """The size of the memtables that have been flushed, but that open iterators still keep in memory."""
         property_ = self._db.property_int_value
         all_bytes, unflushed = property_("rocksdb.size-all-mem-tables"), property_("rocksdb.cur-size-all-mem-tables")
         return max(0, (all_bytes or 0) - (unflushed or 0))

@@ -24,7 +24,7 @@ from vaultdb.wire.codec import pack, unpack
 ROW_BYTES_MAX = 1 * limits.MIB
 """The maximum size of a row, unless a single event is larger."""
 ERASED = False
-"""Replaces a purged value in an event (purge.py)."""
+"""The placeholder that is stored in an event instead of a value that has been purged (purge.py)."""
 _OLDEST_ROWS_MAX = 64
 _OLDEST_BYTES_MAX = 1 * limits.MIB
 _EVENT_FRAMING_BYTES = 24
@@ -42,7 +42,7 @@ class _Database(Protocol):
         """Return the last key at or before `key`."""
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Change rows without moving the position."""
+        """Write or delete rows without changing the applied index and revision."""
 
 
 class HistoryExtent(NamedTuple):
@@ -64,7 +64,9 @@ class HistoryUpdate(NamedTuple):
 
 
 class EventHistory:
-    """The history, trimmed by whole rows to `history_revisions` and `history_bytes`. The last write is always kept."""
+    """The stored events of the latest revisions. The oldest rows are deleted to stay within the settings
+    `history_revisions` and `history_bytes`, but the events of the last write are always kept.
+    """
 
     def __init__(self, settings: StorageSettings, rows: _Database, stored_extent: bytes | None, revision: int) -> None:
         self._revisions_max = settings.history_revisions

@@ -28,7 +28,7 @@ class KeyCount:
         """Whether all keys have been counted."""
         self._sample: set[int] = set()
         self._mask = 0
-        """The bits that are 0 in every sampled hash."""
+        """A key is in the sample if all of these bits are 0 in its hash."""
 
     @property
     def is_exact(self) -> bool:

@@ -60,7 +60,7 @@ def record_rows(events: Sequence[Event]) -> Iterator[RawRow]:
 
 
 def read_records(view: DatabaseView, key: bytes) -> list[tuple[int, int, str | None]]:
-    """Return the revision, log time and author of the latest purges of `key`, newest first."""
+    """Return (revision, time on the replicated clock, author) for each of the latest purges of `key`, newest first."""
     span = purge_record_key(key, REVISION_MAX), purge_record_key(key, 0)
     rows, _ = view.take(*span, _RECORDS_LISTED_MAX, limits.MIB)
     return [(purge_record_revision(row), *unpack(packed)) for row, packed in rows]

@@ -33,11 +33,13 @@ from vaultdb.versions import COMMANDS_WITH_REMOVED_RULES
 from vaultdb.wire.codec import pack, packer, unpack
 
 UNKNOWN = pack(None)
-"""The row that marks the state of a key as unknown until its next row (layout.py)."""
+"""The contents of a retained row which says that the key's state is unknown from this revision until its next retained
+change (layout.py).
+"""
 ROW_WEIGHT = 128
 """The fixed cost of processing a row, expressed in bytes."""
 TIME_SAMPLE_INTERVAL_MS = 1_000
-"""A revision gets a time sample if its log time is at least this much later than the previous sample."""
+"""The time of a revision is stored, as a "time sample", if it is at least this much later than the last stored time."""
 
 
 class _Database(Protocol):
@@ -62,12 +64,12 @@ class RetainedExtent(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """The work of reading or writing these rows, in bytes."""
+        """An estimate of the work to read or write these rows: their size in bytes, plus a fixed cost for each row."""
         return self.bytes + ROW_WEIGHT * self.rows
 
 
 class RetentionState(NamedTuple):
-    """The retention rules, and how far back each is complete."""
+    """The retention rules, and the revision since which each of them has retained every change."""
 
     rules: list[PrefixRule]
     complete: dict[bytes, int | None]
@@ -97,7 +99,7 @@ class RetentionStore:
         extent, complete = db.rows((RETAINED_EXTENT_KEY, COMPLETE_KEY))
         self.extent = RetainedExtent() if extent is None else RetainedExtent(*RETAINED_EXTENT.unpack(extent))
         self.added_weight = 0
-        """The weight of the rows that writes have added since the database was opened."""
+        """The size of the rows that writes have added since the database was opened, plus ROW_WEIGHT for each row."""
         self._set_rules(RetentionState(retention.decode_rules(rules), {} if complete is None else unpack(complete)))
         self._next_sample_ms = self._time_sample(REVISION_MAX)[1] + TIME_SAMPLE_INTERVAL_MS
 
@@ -138,7 +140,9 @@ class RetentionStore:
         return RetentionUpdate(rows, extent, rules, next_sample_ms)
 
     def _add_time_samples(self, rows: dict[bytes, bytes | None], events: Sequence[Event]) -> int:
-        """Add time samples for `events` to `rows`, and return the log time at which the next sample is due."""
+        """Store in `rows` the times of about one of the `events` per second. Return the time on the replicated clock at
+        which the next such sample is due.
+        """
         next_sample_ms = self._next_sample_ms
         for revision, clock_ms, *_ in events:
             if clock_ms >= next_sample_ms:
@@ -193,12 +197,14 @@ class RetentionStore:
             self.replace((), {row: UNKNOWN})
 
     def time_sample_row(self, revision: int, clock_ms: int) -> dict[bytes, bytes]:
-        """Return the row that preserves the log time of a change that is being erased, if one is needed."""
+        """Return a row that stores the time of `revision`, whose change is being erased, or no row if none is
+        needed.
+        """
         is_needed = clock_ms and 0 < self.last_sampled_revision(revision) < revision
         return {time_sample_key(revision): clock_ms.to_bytes(8, "big")} if is_needed else {}
 
     def last_sampled_revision(self, revision: int) -> int:
-        """Return the last revision at or before `revision` that has a time sample, or 0."""
+        """Return the last revision at or before `revision` whose time is stored, or 0 if there is none."""
         return self._time_sample(revision)[0]
 
     def mark_complete(self, prefix: bytes, since: int) -> None:
@@ -211,9 +217,11 @@ class RetentionStore:
             self.complete = complete
 
     def revision_at(self, clock_ms: int) -> int:
-        """Return the last sampled revision at or before the log time `clock_ms`, or 0 if there is none.
+        """Return the last revision whose stored time is at or before `clock_ms` on the replicated clock, or 0 if there
+        is none.
 
-        It may be up to a second older than the last revision before that time.
+        Times are stored only about once a second, so the result may be up to a second older than the last revision
+        before `clock_ms`.
         """
         low, high = 0, REVISION_MAX
         while low < high:
@@ -226,7 +234,9 @@ class RetentionStore:
         return self._time_sample(low)[0]
 
     def _time_sample(self, revision: int) -> tuple[int, int]:
-        """Return (revision, log time) of the last time sample at or before `revision`, or (0, 0) if there is none."""
+        """Return the last revision at or before `revision` whose time is stored, and that time, or (0, 0) if there is
+        none.
+        """
         key = self._db.floor(time_sample_key(revision))
         if key is None or not key.startswith(TIME_SAMPLES):
             return 0, 0
@@ -236,7 +246,9 @@ class RetentionStore:
         return {"rules": len(self.rules), "rows": self.extent.rows, "bytes": self.extent.bytes}
 
     def _with_rules(self, rules: list[PrefixRule]) -> RetentionState:
-        """Return the state for new rules. A rule inherits the completeness of the rule that covered its keys before."""
+        """Return the state after the rules are replaced by `rules`. If an earlier rule covered a new rule's keys, their
+        history stays complete from the same revision.
+        """
         complete: dict[bytes, int | None] = {}
         for rule in rules:
             before = retention.longest_prefix(self.complete, rule.prefix)
@@ -257,8 +269,8 @@ def _prefixes(rules: RetentionState) -> tuple[bytes, ...]:
 
 
 def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) -> dict[bytes, int | None]:
-    """Return `complete` without the prefixes of removed rules that make no difference. `prefixes` are the active
-    rules.
+    """Return `complete` without the prefixes of removed rules, except those whose history starts at a different
+    revision than that of the enclosing prefix. `prefixes` are the prefixes of the active rules.
     """
     found = {prefix: complete[prefix] for prefix in prefixes}
     for prefix in sorted(complete.keys() - found.keys()):

@@ -21,7 +21,9 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 
 _MEMTABLE_HEADROOM = 4
-"""RocksDB flushes by itself a quarter above `memtable_bytes`, so the Flusher acts first unless it is paused."""
+"""RocksDB's own flush threshold is `memtable_bytes` plus that size divided by this number. The Flusher therefore acts
+first, unless it is paused.
+"""
 WRITE_BUFFERS_MAX = 4
 _OPEN_FILES_MAX = 900
 """Keeps the whole process within 1,024 open files, which is the limit on some systems."""
@@ -94,7 +96,9 @@ def options(
 
 
 def uncached_read_options() -> rocksdict.ReadOptions:
-    """Return read options for iterators, which leave frequently used blocks in the block cache."""
+    """Return read options for iterators. They do not fill the block cache, so a scan evicts no frequently used
+    blocks.
+    """
     options = rocksdict.ReadOptions()
     options.fill_cache(False)  # type: ignore[call-arg]  # it takes one, whatever its stub says
     options.set_verify_checksums(True)

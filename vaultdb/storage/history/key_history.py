@@ -40,7 +40,7 @@ _TAKE_BYTES = 64 * limits.KIB
 class RetainedChange(NamedTuple):
     revision: int
     clock_ms: int
-    """The log time of the change, or 0 if it is unknown."""
+    """The time of the change on the replicated clock, or 0 if it is unknown."""
     value: bytes | None
     """The new value, or None if the key was deleted."""
     author: Any = None
@@ -58,7 +58,7 @@ class RestoreGap(NamedTuple):
 
 
 class KeyHistory:
-    """The retained changes in one view, which must come from `Engine.view_with_history`."""
+    """Reads the changes that retention rules have kept, from a snapshot that `Engine.view_with_history` returned."""
 
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
@@ -83,11 +83,11 @@ class KeyHistory:
         return None if None in found else max(since for since in found if since is not None)
 
     def gap(self, revision: int) -> RestoreGap | None:
-        """Return the restore gap that contains `revision` or ends at it, or None."""
+        """Return the range of revisions lost in a restore that contains `revision` or ends at it, or None."""
         return next((gap for gap in self._gaps if gap.backup_revision < revision <= gap.restored_revision), None)
 
     def state_at(self, key: bytes, revision: int) -> KeyState:
-        """Return the state at `revision` of a key that a rule covers."""
+        """Return the state that `key` had at `revision`. A retention rule must cover the key."""
         since = self._key_complete_since(key)
         state = self._find(key, max(revision, since))
         return since if revision < since and type(state) is not int else state
@@ -140,7 +140,8 @@ class KeyHistory:
         return found, following
 
     def change_times(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[tuple[int, int]]]:
-        """Yield (revision, log time) of the changes to a key range with revisions in (after, until].
+        """Yield (revision, time on the replicated clock) for the changes to the keys in [start, end) that have
+        revisions in (after, until].
 
         They come in small lists, which may be empty.
         """
@@ -164,7 +165,9 @@ class KeyHistory:
             low = retained_start(key + b"\x00") if revision <= after else retained_key(key, min(revision - 1, until))
 
     def time_sample(self, revision: int) -> tuple[int, int]:
-        """Return (revision, log time) of the last time sample at or before `revision`, or (0, 0) if there is none."""
+        """Return the last revision at or before `revision` whose time is stored, and that time, or (0, 0) if there is
+        none.
+        """
         found = self._view.last(time_sample_key(0), time_sample_key(revision + 1))
         if found is None:
             return 0, 0
@@ -173,7 +176,7 @@ class KeyHistory:
 
     @property
     def first_sampled_revision(self) -> int | None:
-        """The first revision whose log time is stored, or None."""
+        """The first revision whose time is stored, or None if no time is stored."""
         rows, _ = self._view.take(TIME_SAMPLES, KEYSPACE_END, 1, limits.MIB)
         return int.from_bytes(rows[0][0][len(TIME_SAMPLES) :], "big") if rows else None
 
@@ -198,7 +201,7 @@ class KeyHistory:
 
 
 def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
-    """Return the row that adds `gap` to the stored restore gaps."""
+    """Return the metadata row that lists the revisions lost in restores, with `gap` appended. The caller writes it."""
     (stored,) = engine.rows((GAPS_KEY,))
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
 

@@ -1,4 +1,4 @@
-"""Removes the changes that retention rules no longer keep, in a pass that runs in slices.
+"""Removes the changes that retention rules no longer keep, a limited number of rows (a "slice") at a time.
 
 A query or a crash may come between any two slices. A query is answered from the last row at or before its revision, so
 the rows of a key must never have a hole. They are removed all at once, or oldest first.
@@ -45,19 +45,23 @@ class PruneJob:
         self._key = b""
         """The data key of the last row examined."""
         self._first = self.resume_key = first
-        """The row at which another pass can take over. It is always between the rows of two keys."""
+        """The RocksDB key from which a new job can continue if this one is abandoned. It never lies in the middle of
+        the changes of one data key.
+        """
         self._changes = 0
         """The number of the current key's changes that are kept so far."""
         self._remove_from: bytes | None = None
         """The row from which all changes of the current key are removed, or None."""
         self._reached_cutoff = False
-        """Whether all changes of the current key since the cutoff are kept."""
+        """Whether the current key's changes have been kept all the way back to `_cutoff`, the oldest revision that its
+        rule retains.
+        """
         self._pending_range: tuple[bytes, bytes] | None = None
-        """The range of one key's rows that must be removed, but did not fit into a slice."""
+        """The range of one key's rows that must be removed, but was too large for one call of `advance`."""
         self.read_weight = self.removed = 0
 
     def advance(self) -> bool:
-        """Process one slice, and return whether the pass is finished."""
+        """Prune a limited number of rows, and return whether the job is finished."""
         if self._pending_range is not None:
             self._remove_oldest(*self._pending_range)
             return False
@@ -77,10 +81,10 @@ class PruneJob:
         """Do nothing: the job holds no resources."""
 
     def _note_progress(self, last_row: bytes | None) -> None:
-        """Update `resume_key`. `last_row` is the last row of this slice, or None if its range has ended.
+        """Update `resume_key`. `last_row` is the last row that was just read, or None if its range has ended.
 
-        A pass that takes over starts that row's key again, unless this pass started with it too. That keeps one long
-        history from holding up all other keys.
+        A job that resumes there starts again with that row's data key, unless this job started with the same key. That
+        keeps one long history from holding up all other keys.
         """
         if self._high > RETAINED_END:  # the time samples
             self.resume_key = self.resume_key if last_row else b""

@@ -1,6 +1,7 @@
-"""Executes the oldest pending purge (db/purge.py) in slices: first in the history, then in the retained changes.
+"""Executes the oldest pending purge (db/purge.py), a limited number of rows at a time: first in the event history, then
+in the changes that retention rules keep.
 
-Slices are idempotent, so a purge that a restart interrupts simply starts again.
+Erasing is idempotent, so a purge that a restart interrupts simply starts again.
 
 Among the retained changes, each run of erased values is replaced by one UNKNOWN row at the revision where the run
 began. Deletions stay, so the times at which the key did not exist remain readable.
@@ -38,7 +39,7 @@ class PurgeJob:
         self._retained_low, self._retained_high = retained_key(key, until), retained_start(key + b"\x00")
 
     def advance(self) -> bool:
-        """Process one slice, and return whether the purge is finished."""
+        """Erase the values in a limited number of rows, and return whether the purge is finished."""
         if self._low < self._high:
             self._erase_in_history()
             return False

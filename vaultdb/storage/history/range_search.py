@@ -60,7 +60,9 @@ class RangeSearch:
         return True
 
     def _take(self) -> bool:
-        """Collect a slice of the keys that are unchanged since the revision. Return whether the page has enough."""
+        """Read some more current keys, and collect those that have not changed since the requested revision. Return
+        whether enough have been read for one page.
+        """
         rows, ended = self._view.take(self._low, self._high, _SLICE_KEYS, _SLICE_BYTES)
         self._examined += len(rows)
         for row, stored in rows:

@@ -1,7 +1,7 @@
-"""Serves HISTORY_QUERY: it chooses a search for each query about an earlier revision, and runs it in slices.
+"""Serves HISTORY_QUERY: it chooses a search for each query about an earlier revision, and runs it a little at a time.
 
-Each loop iteration runs one slice of one query, so even the longest history does not delay other requests. Each query
-has its own view, so it still sees rows that are trimmed meanwhile.
+Each iteration of the main loop advances one query by a limited amount, so even the longest history does not delay other
+requests. Each query reads its own snapshot of the database, so it still sees rows that are trimmed meanwhile.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from vaultdb.wire import ipc
 from vaultdb.wire.history import HistoryReply, PurgeRecord, SearchResult, encode_reply
 
 QUERIES_MAX = 16
-"""The most queries that may run at once. Each holds a view."""
+"""The most queries that may run at once. Each keeps a snapshot of the database open."""
 
 _KINDS = {ipc.VALUE, ipc.VERSIONS, ipc.DIFFERENCES, ipc.REVISION_AT_TIME, ipc.KEYS}
 
@@ -57,7 +57,7 @@ class _RunningQuery(NamedTuple):
 
 
 class HistoryReader:
-    """Runs history queries. Call it only when everything applied has been written."""
+    """Runs history queries. It reads from RocksDB, so call it only when all applied entries have been written there."""
 
     def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
         self._engine = engine
@@ -143,7 +143,7 @@ class HistoryReader:
         return None
 
     def advance(self, now_ns: int) -> None:
-        """Run one slice of one query. A query whose deadline has passed is dropped."""
+        """Do a limited amount of work on the next running query. A query whose deadline has passed is dropped."""
         if self._engine.purges:
             self._postpone(now_ns)
             return
@@ -174,13 +174,15 @@ class HistoryReader:
         self._send(query, HistoryReply(applied_index, revision, oldest, search.result, purges))
 
     def _postpone(self, now_ns: int) -> None:
-        """Restart all queries after the purge, because their views contain the values that are being erased."""
+        """Make all queries wait for the purge and then start again, because their snapshots contain the values that are
+        being erased.
+        """
         queries = [*self._waiting, *(running.query for running in self._running)]
         self.close()
         self._waiting = [query for query in queries if query.deadline_ns > now_ns]
 
     def close(self) -> None:
-        """Release all views. Running queries are never answered."""
+        """Release the database snapshots of the running queries, which are never answered."""
         while self._running:
             self._running.pop().view.close()
 

@@ -50,9 +50,11 @@ class RetainedVersionsSearch:
         is_truncated = type(retained.state_at(query.start, before)) is int
         self.result = SearchResult(rows, next_revision=None if is_complete or is_truncated or not changes else before)
         self.complete_from = before + 1 if changes and is_truncated else 0
-        """The revision of the last row if the change before it was removed or erased, or else 0."""
+        """The revision of the oldest listed change if the change before it was removed or erased, or else 0."""
         self.unknown_until = before if is_truncated else -1
-        """The rule has dropped the key's changes up to this revision; -1 if the rows end for another reason."""
+        """The revision up to which the key's changes are no longer retained, or -1 if the list ends for another
+        reason.
+        """
 
     def advance(self) -> bool:
         return True
@@ -96,7 +98,9 @@ class RetainedRangeSearch:
 
     @staticmethod
     def _key_row(key: bytes, state: KeyState) -> list[Any] | int | None:
-        """Return the row of a key that existed. Any other state is returned as it is."""
+        """Return the result row [key, value, revision] if the key existed. Otherwise return `state`, which is None if
+        the key did not exist, and a revision if its state is unknown.
+        """
         return [key, *state] if type(state) is list else state
 
     def _difference(self, key: bytes, before: dict[bytes, KeyState], after: dict[bytes, KeyState]) -> list[Any] | None:

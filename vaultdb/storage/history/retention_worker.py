@@ -36,15 +36,17 @@ from vaultdb.wire.codec import pack
 
 PASS_INTERVAL_NS = 60 * NS_PER_S
 _PASS_PAUSE_FACTOR = 9
-"""After a pass, the next one waits at least this many times as long as the pass took."""
+"""After a pruning pass, the next one waits at least this many times as long as the pass took."""
 _GROWTH_ONE_IN = 8
 _GROWTH_WEIGHT_MIN = 8 * limits.MIB
-"""A pass starts early once the rows have grown both by this weight and by one part in _GROWTH_ONE_IN."""
+"""A pruning pass starts early once the retained rows have grown by this many bytes, counting a fixed cost for each row,
+and also by 1 / _GROWTH_ONE_IN of their total.
+"""
 _READ_FACTOR = 3
 _PAUSE_NS = NS_PER_S
 """The time between two checks for work or for free disk space."""
 _SLICE_PAUSE_FACTOR = 19
-"""After a slice, the worker pauses this many times as long as the slice took."""
+"""After working on a job, the worker pauses this many times as long as it has worked."""
 _SLICE_ROWS = 1_000
 _SLICE_BYTES = 128 * limits.KIB
 _KEYS_END = DATA + limits.KEYS_END
@@ -52,7 +54,7 @@ _KEYS_END = DATA + limits.KEYS_END
 
 class _Job(Protocol):
     def advance(self) -> bool:
-        """Process one slice, and return whether the job is finished."""
+        """Do a few milliseconds of work, and return whether the job is finished."""
 
     def close(self) -> None: ...
 
@@ -63,7 +65,9 @@ class RetentionWorker:
     def __init__(
         self, engine: Engine, has_free_space: Callable[[], bool], clock: Callable[[], int] = monotonic_ns
     ) -> None:
-        """Nothing is written while `has_free_space` returns False. `clock` measures the duration of slices."""
+        """Nothing is written while `has_free_space` returns False. `clock` measures how long a job has worked, which
+        decides the pause after it.
+        """
         self._engine = engine
         self._has_free_space = has_free_space
         self._clock = clock
@@ -72,10 +76,12 @@ class RetentionWorker:
         self._pass: PruneJob | None = None
         """The current or most recent prune pass."""
         self._first_row = b""
-        """The row at which the next pass starts. If every purge restarted it, it might never reach the last keys."""
+        """The row at which the next pruning pass starts. A purge interrupts a pass, and if it always began again at the
+        first row, it might never reach the last keys.
+        """
         self._pass_began_ns = self._next_pass_ns = 0
         self._added_before = 0
-        """The weight that writes had added when the last pass began."""
+        """The value of `RetentionStore.added_weight` when the last pruning pass began."""
         self._removed_before = 0
         """The number of rows removed by the passes before the last one."""
         self.next_ns = 0
@@ -111,7 +117,7 @@ class RetentionWorker:
                 self.next_ns += _SLICE_PAUSE_FACTOR * (self._clock() - begun_ns)
 
     def _run_job(self, job: _Job, now_ns: int) -> None:
-        """Run one slice, or as many as it takes to keep up with recent writes."""
+        """Advance the job once, and then for as long as pruning lags behind recent writes."""
         while not job.advance():
             if not self._is_behind:
                 return
@@ -121,7 +127,7 @@ class RetentionWorker:
 
     @property
     def _is_behind(self) -> bool:
-        """Whether writes add rows faster than the scheduled passes examine them."""
+        """Whether writes add retained rows faster than the scheduled pruning examines them."""
         retention = self._engine.retention
         added = retention.added_weight - self._added_before
         if self._job is None:
@@ -129,7 +135,7 @@ class RetentionWorker:
         return self._job is self._pass and self._pass.read_weight < _READ_FACTOR * added
 
     def close(self) -> None:
-        """Abandon the current job, and release its view."""
+        """Abandon the current job, and release its snapshot of the database if it has one."""
         if self._job is not None:
             self._job.close()
             self._job = None
@@ -178,7 +184,7 @@ class _BackfillJob:
             *((self._clear, *retained_range(*key_range)) for key_range in key_ranges),
             *((self._copy, *data_range(*key_range)) for key_range in key_ranges),
         ]
-        """The remaining steps, each with the RocksDB key range that it still has to process."""
+        """The remaining work, as (method, low, high): each method still has to process that range of RocksDB keys."""
         self._low = self._high = b""
 
     def advance(self) -> bool:

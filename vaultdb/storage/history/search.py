@@ -28,9 +28,10 @@ _SLICE_KEYS = 100
 _ROW_FRAMING_BYTES = 16
 
 ReadCurrent = Callable[[bytes], Versioned | None]
-"""Reads the latest value of a key, which may be newer than the query's view.
+"""A function that reads the latest value of a key, which may be newer than the query's snapshot.
 
-The view is not used for this, because seeking to a deleted key would skip over all tombstones that follow it.
+The snapshot is an iterator, and is not used for this because seeking to a deleted key would skip over all tombstones
+that follow it.
 """
 ReadRetained = Callable[[bytes, int, int], KeyState]
 """Reads the state of a key at a revision from the retained changes. Returns its last argument if no rule covers it."""
@@ -70,7 +71,7 @@ class _ChangeCursor:
         """All changes from this revision on have been returned."""
 
     def take(self) -> tuple[list[_Change], bool]:
-        """Return the next slice of changes, and whether the history is exhausted."""
+        """Return the changes in the next few rows of the history, and whether the history is exhausted."""
         rows, ended = self._view.take(self._low, self._high, _SLICE_ROWS_MAX, _SLICE_BYTES, reverse=True)
         if rows:
             self._high = rows[-1][0]
@@ -93,7 +94,7 @@ def _common_prefix(start: bytes, end: bytes) -> bytes:
 
 
 def value_bytes(state: KeyState) -> int:
-    """Return the size of the value in a state, or 0 if it has none."""
+    """Return the size of the value in a key's state, or 0 if the key did not exist or its state is unknown."""
     return len(state[VALUE_FIELD]) if type(state) is list else 0
 
 
@@ -106,7 +107,9 @@ def with_expiry(key: bytes, state: KeyState, read_current: ReadCurrent) -> KeySt
 
 
 class RecordedTimes:
-    """Looks up the recorded times of revisions (kv/recorded_time.py). Revisions must be passed in descending order."""
+    """Looks up the wall-clock times at which revisions were written (kv/recorded_time.py). Revisions must be passed in
+    descending order.
+    """
 
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
@@ -115,7 +118,9 @@ class RecordedTimes:
         self._row: rows.TimeRow | None = None
 
     def recorded_ms(self, revision: int, clock_ms: int) -> int:
-        """Return the recorded time of `revision`, whose log time is `clock_ms`, or 0 if none was recorded."""
+        """Return the wall-clock time of `revision`, or 0 if none was recorded. `clock_ms` is its time on the replicated
+        clock.
+        """
         if revision < self._first:
             found = self._view.last(rows.time_from(0), rows.time_from(revision + 1))
             self._first, self._row = 0, None
@@ -126,12 +131,12 @@ class RecordedTimes:
 
 
 class HistorySearch(Protocol):
-    """A search that runs in slices. Its `result` is complete once `advance` has returned True."""
+    """A search that runs a little at a time. Its `result` is complete once `advance` has returned True."""
 
     result: SearchResult
 
     def advance(self) -> bool:
-        """Process one slice, and return whether the search is finished."""
+        """Do a limited amount of work, and return whether the search is finished."""
 
 
 @dataclass(slots=True)
@@ -139,7 +144,9 @@ class _StatePair:
     """The states of a changed key at the two revisions of a DiffSearch."""
 
     before: KeyState
-    """Until it has been found, this is the revision of the oldest change seen so far."""
+    """The key's state at the earlier revision. Until that is found, this holds the revision of the oldest change seen
+    so far.
+    """
     after: KeyState
 
 
@@ -189,7 +196,7 @@ class DiffSearch:
         return not keys
 
     def read_slice(self) -> bool:
-        """Read a slice of the history. Return True once all states are found, or the history is exhausted."""
+        """Read the next few rows of the history. Return True once all states are found, or the history is exhausted."""
         changes, ended = self._changes.take()
         for revision, _, key, value, _ in changes:
             states = self._states.get(key)
@@ -297,7 +304,7 @@ class VersionsSearch:
             self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None))
         self.result = SearchResult()
         self.complete_from = 0
-        """The revision of the last row if the change before it was erased, or else 0."""
+        """The revision of the oldest listed change if the change before it was erased, or else 0."""
         self._last_revision = 0
         self._changes: _ChangeCursor | None = None
         self._rows_max, self._oldest = query.rows_max, oldest

@@ -52,7 +52,7 @@ class TimeSearch:
         return next(self._slices, True)
 
     def _search(self) -> Iterator[bool]:
-        """Run the search as a generator, which yields False after each slice."""
+        """Run the search as a generator, which yields False whenever other requests should get a turn."""
         while self._low < self._high:
             middle = (self._low + self._high + 1) // 2
             if self._time_of(middle) <= self._time_ms:
@@ -75,7 +75,9 @@ class TimeSearch:
             self.result.first_timed = TimedRevision(first, self._latest_time_of(first))
 
     def _search_last_second(self) -> Iterator[bool]:
-        """Step back to the last time sample, and search forward for the last change that is not too late."""
+        """Find the last change of the requested keys at or before the requested time. The search starts at the
+        preceding revision whose time is stored, which is at most a second earlier.
+        """
         assert self._retained is not None, "the event history has exact times"
         self._low, _ = self._retained.time_sample(self._high)
         portions = self._retained.change_times(self._query.start, self._query.end, self._low, self._high)
@@ -112,18 +114,20 @@ class TimeSearch:
         return False
 
     def _gap(self) -> RestoreGap | None:
-        """Return the restore gap that the requested time falls into, or None."""
+        """Return the range of revisions lost in a restore that the requested time falls into, or None."""
         gap = None if self._retained is None or self._low < self._oldest else self._retained.gap(self._low)
         return gap if gap is not None and self._time_of(gap.backup_revision) < self._time_ms < gap.restored_ms else None
 
     def _time_of(self, revision: int) -> int:
-        """Return the recorded time of a revision, or 0 if it is unknown."""
+        """Return the wall-clock time that was recorded for a revision, or 0 if it is unknown."""
         return (
             0 if revision < self._oldest else RecordedTimes(self._view).recorded_ms(revision, self._clock_of(revision))
         )
 
     def _clock_of(self, revision: int) -> int:
-        """Return the log time of a revision. Before the start of the event history, it may be up to a second early."""
+        """Return the time of a revision on the replicated clock. Before the start of the event history, the result may
+        be up to a second early.
+        """
         if self._retained is not None and revision < self._history_oldest:
             return self._retained.time_sample(revision)[1]
         found = self._view.last(history_key(self._history_oldest), history_key(revision + 1))

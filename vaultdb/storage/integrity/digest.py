@@ -27,11 +27,11 @@ _KEYS_END = DATA + limits.KEYS_END
 _REQUESTS_WAITING_MAX = 16
 _SLICE_KEYS_MAX = 2_000
 _SLICE_BYTES_MAX = 1 * limits.MIB
-"""The limits of one slice, which takes about 2 ms. Requests are served between slices."""
+"""The most keys and bytes that are hashed in one go, which takes about 2 ms. Requests are served in between."""
 
 
 class StateDigest:
-    """Hashes the state of one instant in slices, while writes continue. Close it before the engine."""
+    """Hashes a snapshot of the state a few keys at a time, while writes continue. Close it before the engine."""
 
     def __init__(self, engine: Engine) -> None:
         self.position: AppliedPosition = engine.position()
@@ -41,7 +41,7 @@ class StateDigest:
         self._scan = engine.scan_state()
 
     def advance(self) -> bool:
-        """Hash one slice, and return whether the hash is complete. Raise CorruptData rather than skip anything."""
+        """Hash the next few keys, and return whether the hash is complete. Raise CorruptData if one cannot be read."""
         slice_ = self._scan.take(_SLICE_KEYS_MAX, _SLICE_BYTES_MAX)
         if not slice_:
             self._hash.update(_REVISION.pack(self.position.revision))
@@ -59,7 +59,7 @@ class StateDigest:
         return self._hash.hexdigest()
 
     def close(self) -> None:
-        """Release the database view."""
+        """Release the snapshot of the database."""
         self._scan.close()
 
 
@@ -92,7 +92,9 @@ class DigestQueue:
         return True
 
     def advance(self) -> tuple[list[DigestRequest], StateDigest] | None:
-        """Hash one slice, if there is work. Return the requests and their digest when it is complete, or else None."""
+        """Hash the next few keys, if a hash has been requested. Once it is complete, return it with the requests that
+        it answers. Until then, return None.
+        """
         if self._digest is None:
             if not self._waiting:
                 return None
@@ -104,7 +106,7 @@ class DigestQueue:
         return self._served, finished
 
     def close(self) -> None:
-        """Abandon the hash in progress, and release its view."""
+        """Abandon the hash in progress, and release its snapshot of the database."""
         if self._digest is not None:
             self._digest.close()
             self._digest = None

@@ -33,8 +33,9 @@ _PAUSE_NS = NS_PER_S
 
 
 class Scrubber:
-    """Reads at most `bytes_per_s` of uncompressed keys and values, or nothing if that is 0. It pauses on a full
-    disk.
+    """Reads the whole database in the background, to verify its checksums.
+
+    It reads at most `bytes_per_s` of uncompressed keys and values, or nothing if that is 0. It pauses on a full disk.
     """
 
     def __init__(
@@ -63,7 +64,7 @@ class Scrubber:
         self._finished_ms = 0
 
     def advance(self, now_ns: int) -> None:
-        """Read a slice if one is due. Raises CorruptData or IoFailed."""
+        """Read the next few rows, if the rate limit allows it. Raises CorruptData or IoFailed."""
         if now_ns < self.next_ns:
             return
         if not self._bytes_per_s or not self._disk_space.has_free_space():

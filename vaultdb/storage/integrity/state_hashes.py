@@ -1,7 +1,7 @@
 """Hashes the state at the same log index on every node, so that replicas can be compared while they change.
 
-Each entry carries the log time. The first entry of an hour is therefore the same on all nodes, and the applier ends its
-batch there. The hashes are shown in /status, and vaultdb/health compares them.
+Each log entry carries a timestamp. The first entry of an hour is therefore the same on all nodes, and the applier ends
+its batch there. The hashes are shown in /status, and vaultdb/health compares them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.integrity.digest import StateDigest
 
 _PAUSE_NS = 50 * NS_PER_MS
-"""The pause between two slices, each of which takes about 2 ms."""
+"""The pause after each 2 ms or so of hashing."""
 _NEVER_NS = 1 << 62
 _HASHES_KEPT = 3
 """The number of hashes to report. One is not enough, because nodes finish at different times."""
@@ -38,7 +38,7 @@ class StateHasher:
             self.next_ns = now_ns
 
     def advance(self, now_ns: int) -> None:
-        """Hash a slice if one is due. Raises CorruptData or IoFailed."""
+        """Hash the next few keys, if a hash is in progress and its pause is over. Raises CorruptData or IoFailed."""
         if self._digest is None or now_ns < self.next_ns:
             return
         self.next_ns = now_ns + _PAUSE_NS
@@ -51,7 +51,7 @@ class StateHasher:
         return list(self._finished)
 
     def close(self) -> None:
-        """Abandon the hash in progress, and release its view."""
+        """Abandon the hash in progress, and release its snapshot of the database."""
         if self._digest is not None:
             self._digest.close()
             self._digest, self.next_ns = None, _NEVER_NS

@@ -21,11 +21,13 @@ from vaultdb.wire import ipc
 _VALUES_BYTES_MAX = limits.MESSAGE_BYTES_MAX - limits.MIB
 
 SendReply = Callable[[bytes, list[Any]], None]
-"""Sends a message to a routing id. A disconnected receiver is not an error."""
+"""A function that sends a message to the ZeroMQ peer with the given routing id. A disconnected peer is not an error."""
 
 
 class ReadDispatcher:
-    """Answers requests from the written state. Call it only when everything applied has been written."""
+    """Answers read requests from RocksDB and its cache. Call it only when all applied entries have been written
+    there.
+    """
 
     def __init__(
         self,
@@ -39,7 +41,9 @@ class ReadDispatcher:
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
     ) -> None:
-        """See ScanScheduler for `first_view`, `pinned_bytes_max` and `has_free_space`."""
+        """A paginated scan keeps a snapshot of the database open. These snapshots are numbered from `first_view`, may
+        keep about `pinned_bytes_max` of memtables in memory, and are dropped while `has_free_space` returns False.
+        """
         self._machine = machine
         self._store = store
         self._history = engine.history
@@ -70,8 +74,8 @@ class ReadDispatcher:
         return self._counters.reads_expired_total + self._waiting.expired
 
     def handle(self, sender: bytes, message: Any, now_ns: int) -> bool:
-        """Answer the message, or hold it until it can be answered. Return False if it is not a request of this
-        class.
+        """Answer the message, or hold it until it can be answered. Return False if it is malformed, or of a type that
+        this class does not handle.
         """
         match message:
             case [ipc.READ, *_] if ipc.is_well_formed(message):
@@ -105,7 +109,9 @@ class ReadDispatcher:
         self._polls.advance(now_ns)
 
     def advance(self, now_ns: int) -> None:
-        """Do one iteration's work: drop expired reads, and run a slice each of a scan, a history query and a hash."""
+        """Drop expired reads, and do a limited amount of work on one scan, one history query and the state hash. Call
+        this once in each iteration of the main loop.
+        """
         self._waiting.sweep(now_ns)
         self._polls.advance(now_ns)
         self._scans.advance(now_ns)
@@ -119,7 +125,7 @@ class ReadDispatcher:
             self._reply(sender, [ipc.DIGEST_REPLY, instance_id, batch, *result])
 
     def close(self) -> None:
-        """Release all views. Pending requests are never answered."""
+        """Release all open snapshots of the database. Pending requests are never answered."""
         self._digests.close()
         self._scans.close()
         self._history_reader.close()

@@ -11,7 +11,9 @@ from vaultdb.storage.db.event_history import ROW_BYTES_MAX
 from vaultdb.wire import ipc
 
 POLLS_MAX = 8
-"""The most polls that may wait. Another one makes the oldest return empty, since it may have been abandoned."""
+"""The most long polls that may wait. If one more arrives, the oldest is answered without events, since its sender may
+have abandoned it.
+"""
 
 
 class HistoryPoll(NamedTuple):
@@ -26,7 +28,9 @@ class HistoryPoll(NamedTuple):
 
 
 class HistoryPolls:
-    """Holds polls until they have events or time out. Call it only when everything applied has been written."""
+    """Holds long polls for changes until they have events or time out. Call it only when all applied entries have been
+    written to RocksDB.
+    """
 
     def __init__(self, engine: Engine, machine: StateMachine, reply: Callable[[bytes, list[Any]], None]) -> None:
         self._engine = engine
@@ -54,7 +58,9 @@ class HistoryPolls:
             self._answer(self._waiting.pop(0))
 
     def advance(self, now_ns: int) -> None:
-        """Answer the polls that have events or have timed out. Call this after each write, and in each iteration."""
+        """Answer the polls that have events or have timed out. Call this after each write, and in each iteration of the
+        main loop.
+        """
         if not self._waiting:
             return
         revision = self._machine.revision

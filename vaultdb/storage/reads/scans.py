@@ -1,7 +1,7 @@
-"""Serves SCAN: it returns a page of a key range, or counts its keys, from a view of one instant.
+"""Serves SCAN: it returns a page of a key range, or counts its keys, from a snapshot of the database (a "view").
 
-Each loop iteration runs one slice of one scan, in rotation. A range of any size therefore delays no other request, and
-takes no more memory than a page. Nearly every page takes a single slice.
+The scans take turns: each iteration of the main loop reads a limited number of rows for one of them. A range of any
+size therefore delays no other request, and takes no more memory than a page. Nearly every page takes a single turn.
 """
 
 from __future__ import annotations
@@ -23,11 +23,15 @@ from vaultdb.wire import ipc
 
 VIEW_IDLE_NS = 30_000 * NS_PER_MS
 VIEW_AGE_NS = 3_600_000 * NS_PER_MS
-"""The maximum age of a view, even one in use, because it keeps deleted and overwritten data on the disk."""
+"""The maximum age of a scan's snapshot, even while it is in use, because it keeps deleted and overwritten data on the
+disk.
+"""
 _VIEW_BUSY_NS = 5_000 * NS_PER_MS
-"""A view that has been idle for less than this is not evicted for a new one."""
+"""A scan's snapshot that has been idle for less than this is not evicted to make room for a new one."""
 _SCANS_MAX = 256
-"""The most scans that may run at once. Each has its own view, or shares one of the `limits.VIEWS_MAX` saved views."""
+"""The most scans that may run at once. Each has its own snapshot of the database, or shares one of the
+`limits.VIEWS_MAX` that are kept open between pages.
+"""
 PAGE_BYTES = 256 * limits.KIB
 _SLICE_KEYS_MAX = 4_000
 _FILTER_NS = 1_000 * NS_PER_MS
@@ -73,14 +77,14 @@ def parse_scan(sender: bytes, message: Any) -> ScanRequest | None:
 
 @dataclass(slots=True)
 class _SavedView:
-    """A view that is kept open for further pages."""
+    """A snapshot of the database that is kept open for the further pages of a scan."""
 
     view: DatabaseView
     number: int
     created_ns: int
     used_ns: int
     scans: int = 0
-    """The number of running scans that use the view."""
+    """The number of running scans that read from this snapshot."""
 
 
 class _RunningScan:
@@ -102,7 +106,7 @@ class _RunningScan:
         self._filter_until_ns: int | None = None
 
     def advance(self, now_ns: int) -> bool:
-        """Process one slice, and return whether the scan is finished."""
+        """Read a limited number of rows, and return whether the page or count is finished."""
         if self.scan.flags & ipc.COUNT_ONLY:
             return self._count()
         if self.scan.flags & ipc.KEYS_ONLY or self.scan.revision_at_least:
@@ -110,7 +114,7 @@ class _RunningScan:
         return self._fill()
 
     def close(self) -> None:
-        """Release the view, which no other scan may be using."""
+        """Release the scan's snapshot of the database, which no other scan may be using."""
         self._view.close()
 
     def _take(self, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
@@ -178,7 +182,9 @@ class _RunningScan:
 
 
 class ScanScheduler:
-    """Runs scans, and owns their views. Call it only when everything applied has been written."""
+    """Runs scans, and owns the database snapshots that they read. Call it only when all applied entries have been
+    written to RocksDB.
+    """
 
     def __init__(
         self,
@@ -189,10 +195,11 @@ class ScanScheduler:
         pinned_bytes_max: int,
         has_free_space: Callable[[], bool],
     ) -> None:
-        """`first_view` should be random, so that view numbers of an earlier process are not mistaken for current ones.
+        """Snapshots that are kept open between pages are numbered from `first_view`. It should be random, so that the
+        numbers of an earlier process are not mistaken for current ones.
 
-        While views pin `pinned_bytes_max` of memtables, a new view must replace an old one. While the disk is full, no
-        views are kept, because they stop RocksDB from deleting files.
+        While these snapshots keep `pinned_bytes_max` of memtables in memory, a new one must replace an old one. While
+        the disk is full, none are kept, because they stop RocksDB from deleting files.
         """
         self._engine = engine
         self._counters = counters
@@ -232,13 +239,15 @@ class ScanScheduler:
         self._running.append(_RunningScan(scan, self._engine.view() if saved is None else saved.view, saved))
 
     def release(self, view: int) -> None:
-        """Release a saved view. Scans that are using it still run to their end."""
+        """Release the open snapshot with the number `view`. Scans that are using it still run to their end."""
         saved = self._saved.pop(view, None)
         if saved is not None and not saved.scans:
             saved.view.close()
 
     def advance(self, now_ns: int) -> None:
-        """Run one slice of one scan, and drop views that have been idle for too long."""
+        """Read a limited number of rows for the next running scan, and drop snapshots that have been idle for too
+        long.
+        """
         self._sweep(now_ns)
         if not self._running:
             return
@@ -260,7 +269,7 @@ class ScanScheduler:
         }
 
     def close(self) -> None:
-        """Release all views. Running scans are never answered."""
+        """Release all open snapshots of the database. Running scans are never answered."""
         for running in self._running:
             running.close()
         for saved in self._saved.values():
@@ -287,7 +296,7 @@ class ScanScheduler:
         self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
 
     def _end(self, running: _RunningScan, now_ns: int, keep_view: bool) -> int:
-        """Finish a scan. Return the number of its view if that is kept for another page, or else 0."""
+        """Finish a scan. Return the number of its snapshot if that is kept open for another page, or else 0."""
         saved = running.saved
         if saved is None:
             running.close()
@@ -309,7 +318,7 @@ class ScanScheduler:
         self._reply(scan.sender, [ipc.PAGE, scan.instance_id, scan.batch, *answer])
 
     def _reserve_view(self, now_ns: int) -> bool:
-        """Return whether another view may be saved, evicting the least recently used one if necessary."""
+        """Return whether another snapshot may be kept open, evicting the least recently used one if necessary."""
         if len(self._saved) < limits.VIEWS_MAX and (
             not self._saved or self._engine.pinned_bytes < self._pinned_bytes_max
         ):

@@ -75,7 +75,7 @@ class ReadWaitQueue(Generic[Request]):
         return alive
 
     def sweep(self, now_ns: int) -> None:
-        """Drop expired requests. This is cheap to call in each iteration, because it runs only a few times a second."""
+        """Drop expired requests. This is cheap to call often, because it does its work only a few times a second."""
         if now_ns < self._next_sweep_ns:
             return
         self._next_sweep_ns = now_ns + _SWEEP_INTERVAL_NS

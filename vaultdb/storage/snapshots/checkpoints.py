@@ -33,7 +33,9 @@ _FLUSHES_MAX = 4
 _UNFLUSHED_BYTES_MAX = 2 * limits.MIB
 """The most that a checkpoint itself may flush while it blocks the process. Even an empty memtable takes 1 MiB."""
 _UNFINISHED_PREFIX = "making."
-"""The prefix of a temporary name. It hides the directory from requesters that clean up by their own prefix."""
+"""The name prefix of a checkpoint directory that is not complete yet. Processes that request checkpoints delete old
+ones by their own name prefix, and so leave this one alone.
+"""
 
 
 class CheckpointRequest(NamedTuple):
@@ -91,8 +93,8 @@ class CheckpointMaker:
             self._waiting.append(request)
 
     def advance(self) -> None:
-        """Take the next step that does not have to wait. Call this once in each iteration, after the batch is
-        written.
+        """Advance the current checkpoint without waiting, or begin the next one. Call this once in each iteration of
+        the main loop, after the applied entries have been written.
         """
         if self._sealing is not None:
             if self._sealing[1].done():
@@ -159,7 +161,9 @@ class CheckpointMaker:
         self._sealing = request, self._pool.submit(self._finish, unfinished, self._directory / request.name, manifest)
 
     def _finish(self, unfinished: Path, path: Path, manifest: Manifest) -> Manifest:
-        """Seal the checkpoint and give it its final name. This runs in the worker thread."""
+        """Hash the checkpoint's files, write its manifest, and give it its final name. This runs in the worker
+        thread.
+        """
         sealed = seal(unfinished, manifest, on_bytes=self._abort_if_closed)
         unfinished.rename(path)
         sync_directory(path.parent)

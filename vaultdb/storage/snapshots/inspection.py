@@ -65,7 +65,7 @@ def link_database(directory: Path, view: Path) -> None:
 def inspect(directory: Path, on_keys: Callable[[int], None]) -> DatabaseSummary:
     """Read the whole database, including the history, and summarise it. Raises CorruptData or IoFailed.
 
-    `on_keys` is called with the number of keys in each slice.
+    `on_keys` reports progress: it is called repeatedly with the number of keys read since its last call.
     """
     with open_read_only(directory) as engine:
         digest = StateDigest(engine)
