@@ -16,10 +16,10 @@ from vaultdb.runtime.clock import NS_PER_MS
 APPLY_DELAY_NS = 20 * NS_PER_MS
 """The longest time by which applying a committed entry is delayed, on a node without readers."""
 _READING_NS = 300 * NS_PER_MS
-"""How long nothing is delayed after a read index was requested.
+"""For this long after a read index was requested, committed entries are sent to storage without delay.
 
-The api may answer the following reads from the lease alone (wire/lease.py). `has_recent_reads` reports those within
-this time.
+The api process may answer the following reads from the leader's lease (wire/lease.py), without asking consensus.
+`has_recent_reads` reports those reads within this time.
 """
 
 
@@ -41,14 +41,17 @@ class ApplyPacer:
         self._needed_index = max(self._needed_index, index)
 
     def on_read(self, index: int, boot_ns: int) -> None:
-        """Expedite `index` for a read, and delay nothing for a while, since more reads may follow that bypass
-        consensus.
+        """Send the entries up to `index` as soon as they are committed, because a read is waiting for them.
+
+        Later entries are not delayed for a while either, since more reads may follow that bypass consensus.
         """
         self.expedite(index)
         self._reading_until_ns = boot_ns + _READING_NS
 
     def pump(self, commit_index: int, entries: Callable[[int, int], list[Entry]], boot_ns: int) -> None:
-        """Call `StorageStream.pump`, unless the entries may be delayed further."""
+        """Send the committed entries to storage, unless no client is waiting for them and they may be delayed
+        further.
+        """
         next_index = self._storage.next_index
         if next_index is not None and next_index <= commit_index:
             if next_index > self._needed_index and boot_ns >= self._reading_until_ns and not self._has_recent_reads():

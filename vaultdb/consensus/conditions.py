@@ -10,12 +10,12 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 from vaultdb.runtime.logs import logger
 
 SUBJECTS_MAX = 256
-"""The most subjects for which one condition is tracked at a time. Further ones are not logged."""
+"""The most subjects, such as peers or host names, that one LoggedCondition tracks at a time. Others are not logged."""
 
 
 @dataclass(slots=True)
 class _Occurrence:
-    """One period in which a condition holds for one subject."""
+    """One period in which a condition, such as being unreachable, holds for one subject, such as a peer."""
 
     since_ns: int
     reported_ns: int
@@ -41,9 +41,9 @@ class LoggedCondition:
         self._occurrences: dict[Hashable, _Occurrence] = {}
 
     def report(self, holds: bool, now_ns: int, subject: Hashable = None, **fields: Any) -> None:
-        """Record whether the condition holds for `subject`.
+        """Record whether the condition holds for `subject`, such as a peer, and log it if it has begun or ended.
 
-        `fields` are added to the log line, if one is written. The fields of the first line are repeated in the second.
+        `fields` are added to the log line. Those of the line for the beginning are repeated in the line for the end.
         """
         if not holds:
             self._end(subject, now_ns, fields)

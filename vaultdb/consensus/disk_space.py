@@ -54,8 +54,10 @@ class DiskSpaceMonitor:
         self._next_ns = self._next_report_ns = 0
         self._refuses_commands = self._refuses_earlier_terms = False
         self._spare_bytes = 0
-        """The bytes of missing entries that may be accepted before the next check, while the cluster takes no
-        writes.
+        """The bytes of entries that this node may still accept despite its full disk, until the next check of the free
+        space.
+
+        This allowance applies only while full disks keep the whole cluster from taking writes.
         """
         self._is_dropping = False
         """Whether some entries of the last append were dropped."""
@@ -74,7 +76,7 @@ class DiskSpaceMonitor:
 
     @property
     def full(self) -> Set[NodeId]:
-        """The nodes that are known to be full."""
+        """The nodes whose disks are known to be full."""
         return self._full
 
     @property
@@ -111,10 +113,10 @@ class DiskSpaceMonitor:
         self._full.discard(peer)
 
     def trim_to_fit(self, item: PeerItem, voter_sets: Collection[Collection[NodeId]] = ()) -> PeerItem | None:
-        """Return the part of a peer's item for which there is space: all of it, the first entries of an append, or
-        None.
+        """Return as much of a peer's message as the disk has space for.
 
-        The leader resends the rest. `voter_sets` are those of the current membership.
+        That is the whole message, an Append with only its first entries, or None if nothing fits. The leader resends
+        the rest. `voter_sets` are those of the current membership.
         """
         if type(item) is Append and item.entries:
             fits = self._entries_that_fit(item, voter_sets) if self._refuses_commands else item.entries
@@ -130,7 +132,10 @@ class DiskSpaceMonitor:
         )
 
     def _accepts(self, entry: Entry, term: int, *, writes_stopped: bool) -> bool:
-        """Return whether there is space for `entry`. `writes_stopped` means that few other entries can follow."""
+        """Return whether the disk has space for `entry`, which the leader of `term` has sent.
+
+        `writes_stopped` means that the cluster refuses new writes, so that only a few more entries can follow.
+        """
         if entry.kind != EntryKind.COMMAND or (entry.term < term and not self._refuses_earlier_terms):
             return True
         if not writes_stopped or len(entry.payload) > self._spare_bytes:
@@ -143,8 +148,8 @@ class DiskSpaceMonitor:
         return not has_quorum(voter_sets, {voter for voters in voter_sets for voter in voters} - self._full)
 
     def lacks_quorum(self, voter_sets: Iterable[tuple[NodeId, ...]]) -> bool:
-        """Return whether the reachable nodes that have space are no quorum, so that a proposal could not be
-        committed.
+        """Return whether some disks are full, and the reachable nodes with free space are too few to commit a
+        proposal.
         """
         return bool(self._full) and not has_quorum(voter_sets, {self._me, *self._peers.connected} - self._full)
 

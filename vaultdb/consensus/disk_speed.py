@@ -39,20 +39,23 @@ class DiskSpeedMonitor:
         self._has_new_sample = False
         self._synced_ns = self._next_ns = 0
         self._transition_since: tuple[int, int] | None = None
-        """When the measurements began to contradict `is_slow`, as (monotonic ns, wall-clock ms), or None."""
+        """Since when the measurements have disagreed with `is_slow`, as (monotonic ns, wall-clock ms), or None if they
+        agree.
+        """
         self._slow_condition = LoggedCondition("the disk is slow", "the disk is quick again")
         self.typical_ms = 0.0
         """The median latency of recent syncs, or the age of the write in flight if it has stalled."""
         self._reported_ms = 0.0
-        """The latency that is reported: `typical_ms`, except that a slow disk keeps its last value of FAST_MS or
-        more.
+        """The sync latency that is shown to operators.
+
+        It equals `typical_ms`, but while the disk still counts as slow, it is not updated to values below FAST_MS.
         """
         self.since_ms: int | None = None
         """The wall-clock time at which the disk became slow, or None if it is not slow."""
         self.is_stalled = False
         """Whether a write has been in flight for longer than STALLED_MS."""
         self.wants_sync = False
-        """Whether the driver should write something in this iteration, to obtain a measurement."""
+        """Whether the driver should write to the idle log now, only to measure how long a sync takes."""
 
     @property
     def is_slow(self) -> bool:

@@ -1,4 +1,4 @@
-"""Routes each item of a peer's frame to the Raft core, or to the component of the driver that handles it."""
+"""Routes each message from a peer to the Raft core, or to the component of the driver that handles it."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from vaultdb.raft.node import RaftNode
 
 @dataclass(frozen=True, slots=True)
 class ItemHandlers:
-    """The components that handle items other than Raft messages."""
+    """The components that handle those messages from peers that are not part of Raft itself."""
 
     addresses: AddressBook
     router: ProposalRouter
@@ -59,7 +59,10 @@ class ItemHandlers:
 
 
 class FrameDispatcher:
-    """Dispatches the items that `Admission` accepts. Drops the others, and sends their sender a NOTICE."""
+    """Passes the messages of trusted peers to their handlers.
+
+    Messages that `Admission` does not accept are dropped, and their sender gets a NOTICE with the reason.
+    """
 
     def __init__(
         self,
@@ -124,8 +127,10 @@ class FrameDispatcher:
             self._administration.on_request(sender.src, request, now_ns)
 
     def _on_notice(self, sender: Sender, notice: Notice, now_ns: int) -> None:
-        """Handle a NOTICE. A peer that considers this program too old has missed its version announcement, so repeat
-        it.
+        """Handle a NOTICE, with which a peer says why it ignores this node.
+
+        If the peer considers this program too old, it has missed the announcement of the supported versions, which is
+        then sent again.
         """
         if notice.reason == ExclusionReason.TOO_OLD:
             self._peers.send(sender.src, version_announcement(self._admission.in_use))

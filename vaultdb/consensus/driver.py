@@ -68,7 +68,9 @@ class RandomIds:
     instance_id: int
     """Identifies this process; 62 bits."""
     first_number: int
-    """The first request number; 62 bits. It is random so that replies meant for an earlier process match no request."""
+    """The number of this process's first request. It has 62 random bits, so that replies meant for an earlier process
+    match no request.
+    """
     new_cluster_id: str
     """The id that a new cluster gets if this node is its first leader; 32 hex digits."""
 
@@ -79,9 +81,9 @@ class Driver:
     def __init__(
         self, node: NodeConfig, raft: RaftNode, log: WriteAheadLog, interfaces: DriverInterfaces, ids: RandomIds
     ) -> None:
-        """`raft` must have just been created from the state that `log` restored.
+        """Create the components of the driver. `raft` must have just been created from the state that `log` restored.
 
-        The order of the `_init_*` calls matters, because each uses components of those before it.
+        The order of the `_init_*` calls matters, because each uses components that the earlier ones have created.
         """
         self._id = node.id
         self._raft = raft
@@ -115,7 +117,10 @@ class Driver:
         """The number of the last Ready that was submitted to the writer."""
         self._commit_index = 0
         self._term_start = (0, 0)
-        """(term, index) while this node leads. Once that index is committed, it has committed an entry of its term."""
+        """The term that this node leads and its last log index when it was elected, or (0, 0) if it does not lead.
+
+        Once that index is committed, the node has committed an entry of its own term.
+        """
         self.leader_changes_total = 0
         self._wakes_at_ns: int | None = None
         self._commit_notice_at_ns: int | None = None
@@ -175,7 +180,7 @@ class Driver:
         self._write_latencies = WriteLatencies(interfaces.clock, settings.request_timeout_ms)
         self._time_of_day = TimeOfDay()
         self._wall_ms = 0
-        """The wall-clock time of the current iteration."""
+        """The wall-clock time at the start of the current iteration of the event loop."""
         self._router = ProposalRouter(
             node.id, raft, peers, self._replies, self._write_latencies, settings.leader_wait_ms
         )
@@ -228,9 +233,9 @@ class Driver:
                 raise BadRequest("not a message of the api that is known here")
 
     def on_storage(self, message: Any) -> None:
-        """Handle SUBSCRIBE, APPLIED or CHECKPOINT_IS (wire/ipc.py). Raises BadRequest for anything else.
+        """Handle SUBSCRIBE, APPLIED or CHECKPOINT_REPLY (wire/ipc.py) from the storage process.
 
-        Raises CorruptData if storage's applied index is not covered by the log.
+        Raises BadRequest for any other message, and CorruptData if storage's applied index is not covered by the log.
         """
         match message:
             case [ipc.SUBSCRIBE, int(instance_id), int(applied), int(flushed), int(clock_ms), int(next_due_ms)]:
@@ -308,8 +313,9 @@ class Driver:
         self._prune_received_snapshots()  # now, so that the next offer cannot delete a snapshot that the core accepted
 
     def _on_offer(self, sender: Sender, offer: Offer) -> None:
-        """Start fetching an offered snapshot. An outdated offer goes straight to the core, which answers without the
-        data.
+        """Start fetching the snapshot that a leader offers.
+
+        An outdated offer goes straight to the Raft core, which can answer it without the snapshot's data.
         """
         message, raft = offer.message, self._raft
         if message.term < raft.term or message.index <= raft.commit_index:
@@ -321,8 +327,9 @@ class Driver:
     def advance_ticks(self, ticks: int) -> None:
         """Advance the Raft core's time by `ticks`.
 
-        Lease promises require that the ticks were counted after this iteration's frames were received. A silenced node
-        must not campaign, so its time does not advance.
+        The ticks must be counted after the pending messages from peers were received, or this node's part in the
+        leader's lease could end too early. A node that the cluster has excluded must not campaign, so its time does not
+        advance.
         """
         if self._admission.is_silenced:
             return
@@ -337,8 +344,8 @@ class Driver:
     def run_once(self, now_ns: int, wall_ms: int, boot_ns: int) -> None:
         """Process everything that was passed in since the last call.
 
-        `boot_ns` must be read after all input has arrived, from a clock that also runs during suspend. Leases, log time
-        and the age of read indexes depend on that.
+        `boot_ns` must be read after all input has arrived, from a clock that also runs during suspend. The leader's
+        lease, the expiry of keys and the age of read indexes depend on that.
         """
         self._now_ns, self._now_boot_ns = now_ns, boot_ns
         self._log_time.update(boot_ns, wall_ms)
@@ -401,7 +408,7 @@ class Driver:
             self._lease.publish(until_us, self._raft.commit_index)
 
     def _flush_peers(self) -> None:
-        """Send the items that were collected for the peers in this iteration."""
+        """Send the queued messages to the peers, and handle those that had to be dropped."""
         for peer, dropped in self._peers.flush().items():
             self._raft.peer_unreachable(peer)
             self._append_latencies.forget(peer)
@@ -409,7 +416,10 @@ class Driver:
 
     @property
     def wakes_at_ns(self) -> int | None:
-        """The `boot_ns` time at which `run_once` must be called even without input or a tick, or None."""
+        """The time, on the clock of `boot_ns`, at which `run_once` must be called even without input or a tick.
+
+        It is None if no such call is needed.
+        """
         return self._wakes_at_ns
 
     @property
@@ -427,7 +437,11 @@ class Driver:
         return len(self._router) > 0 or len(self._reads) > 0 or len(self._administration) > 0
 
     def _process_ready(self, ready: Ready, now_ns: int, boot_ns: int) -> None:
-        """Process one Ready, in the order that its docstring prescribes."""
+        """Do the work in one Ready of the Raft core: send its messages, write its entries, and report commits and
+        reads.
+
+        The order is the one that the class `Ready` prescribes.
+        """
         self._publish_lease()
         if ready.soft_state is not None:
             self._leadership_changed(ready)
@@ -518,8 +532,9 @@ class Driver:
         self._keys.membership_changed(self._raft.membership_index, self._roster, committed_roster)
 
     def _versions_changed(self) -> None:
-        """Announce newer format versions to all peers. The announcement uses the first version, which every release
-        reads.
+        """Tell all peers that the cluster now uses newer format versions.
+
+        The announcement itself is in the first version of the format, which every release can read.
         """
         in_use = self._admission.in_use
         self._logger.info("formats in use", **in_use._asdict())
@@ -576,10 +591,12 @@ class Driver:
         return False
 
     def _propose(self, boot_ns: int) -> bool:
-        """Append the waiting proposals, or an empty entry if one is due. Return False if the core refuses the empty
-        entry.
+        """Append the waiting proposals to the log. If there are none, append an empty entry if one is needed to expire
+        keys.
+
+        Return False only if the Raft core refuses that empty entry.
         """
-        # elected in this iteration, which may also have appended others' entries
+        # If this node has only just been elected, the clock has not yet seen the entries that it got as a follower.
         if self._term_start[0] != self._raft.term:
             self._log_time.appended(self._raft.unwritten, self._raft.term, boot_ns)
         if self._router.waits_for_more(boot_ns):
@@ -615,8 +632,9 @@ class Driver:
         self._snapshot_receiver.prune(self._storage.applied_index, self._raft.last_index)
 
     def _log_time_ms(self, now_ns: int) -> int | None:
-        """Return the log time that this node would put in an entry, or None if unknown. It never exceeds the
-        leader's.
+        """Return the timestamp that this node would put in a new entry, or None if that is not known yet.
+
+        This is the clock by which keys expire. It is never ahead of the leader's.
         """
         if not self._log_time.is_known:
             return None

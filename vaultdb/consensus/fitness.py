@@ -24,7 +24,10 @@ from vaultdb.runtime.clock import NS_PER_S
 REPORT = "report"
 """The `operation` of an ADMIN item that carries a fitness report. Older leaders refuse it, which is harmless."""
 STARTS_MANY = 5
-"""A node that was started this often in the last hour is unfit. A peer with half as many starts counts as fitter."""
+"""A node that was started this often in the last hour is unfit to lead.
+
+It hands over leadership to a peer that was started at most half as often.
+"""
 _SLOW_FRACTION = 1 / 3
 """A round trip longer than this fraction of the minimum election timeout puts the leader at risk."""
 _INTERVAL_NS = NS_PER_S
@@ -32,7 +35,9 @@ _VALID_NS = 5 * NS_PER_S
 
 
 class FitnessReport(NamedTuple):
-    """A follower's latest report. `clean` holds the peers to which its links lose no packets."""
+    """A follower's latest report on how fit it is to lead. `clean` holds the peers that it reaches without packet
+    loss.
+    """
 
     starts: int
     clean: frozenset[NodeId]
@@ -47,7 +52,7 @@ class Unfitness(NamedTuple):
 
     reason: str
     starts_max: int
-    """The most starts in the last hour that a peer may have to count as fitter."""
+    """The most starts in the last hour that a peer may have had to count as a better leader than this node."""
 
 
 class LeaderFitness:
@@ -90,7 +95,10 @@ class LeaderFitness:
                 self._reports[peer] = FitnessReport(starts, frozenset(clean), is_slow, is_unfit, now_ns)
 
     def is_fitter(self, peer: NodeId, now_ns: int) -> bool:
-        """Return whether the peer is known not to have this node's problem, and its disk is no worse."""
+        """Return whether `peer` is known to be a better leader than this node, which is unfit to lead.
+
+        The peer must have neither lossy links nor frequent restarts, and its disk must be no worse.
+        """
         report = self._report(peer, now_ns)
         if report is None or self.unfitness is None or (report.is_slow and not self._disk_speed.is_slow):
             return False
@@ -99,7 +107,7 @@ class LeaderFitness:
         return reaches and report.starts <= self.unfitness.starts_max
 
     def is_unfit(self, peer: NodeId, now_ns: int) -> bool:
-        """Return whether the peer has recently reported that it is unfit."""
+        """Return whether `peer` has recently reported that it is unfit to lead."""
         report = self._report(peer, now_ns)
         return report is not None and report.is_unfit
 

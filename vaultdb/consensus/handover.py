@@ -24,7 +24,10 @@ STOP_DEADLINE_MS = 1_000
 """The longest time that a stopping leader waits for a successor."""
 _RETRY_NS = 100 * NS_PER_MS
 _FULL_RETRY_NS = 1_000 * NS_PER_MS
-"""The pause between two handovers for a full disk. Proposals wait during an attempt, and are refused in this pause."""
+"""The pause between two attempts to hand over leadership because the disk is full.
+
+Proposals wait during an attempt, and are refused during the pause.
+"""
 SPEEDUP_MIN = 3
 """A successor's disk must be faster by this factor, so that leadership does not move if all disks are slow."""
 PAUSE_NS = 30 * NS_PER_S
@@ -115,7 +118,7 @@ class HandoverPolicy:
         return raft.leader != NOBODY
 
     def _may_transfer_voluntarily(self, now_ns: int) -> bool:
-        """Return whether the configuration and the rate limits allow a voluntary handover."""
+        """Return whether the configuration and the rate limits allow a handover by a leader that could keep leading."""
         times_ns = self._voluntary_ns
         if not self._self_healing or (times_ns and now_ns - times_ns[-1] < PAUSE_NS):
             return False

@@ -40,7 +40,7 @@ class Peers(Protocol):
     def send(self, peer: NodeId, item: PeerItem) -> None: ...
 
     def flush(self) -> Mapping[NodeId, list[PeerItem]]:
-        """Send all queued items. Return those that were dropped and certainly not sent, by peer."""
+        """Send all queued messages. Return, for each peer, the messages that were dropped and certainly not sent."""
         ...
 
 
@@ -50,7 +50,7 @@ class DurableWriter(Protocol):
     def submit(self, write: LogWrite) -> None: ...
 
     def write_pending(self) -> list[Completion]:
-        """Start writing what was submitted in this iteration. Return the writes that are already durable."""
+        """Start writing what was submitted since the last call. Return the writes that are already durable."""
         ...
 
     def busy_ms(self, now_ns: int) -> float:
@@ -79,7 +79,7 @@ class SnapshotSending(Protocol):
         ...
 
     def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """Handle CHECKPOINT_IS (wire/ipc.py), with which storage reports a new checkpoint or a failure."""
+        """Handle CHECKPOINT_REPLY (wire/ipc.py), with which storage reports a new checkpoint or a failure."""
         ...
 
     def storage_subscribed(self) -> None:
@@ -131,7 +131,9 @@ class SnapshotReceiving(Protocol):
         ...
 
     def prune(self, above: int, last_index: int) -> None:
-        """Delete the snapshots that storage, at index `above`, no longer needs. `last_index` is the end of the log."""
+        """Delete the snapshots up to the index `above`, which storage has applied. `last_index` is the end of the
+        log.
+        """
         ...
 
 
@@ -147,7 +149,7 @@ class DriverInterfaces:
     snapshot_receiver: SnapshotReceiving
     disk: Disk
     scrub: Callable[[], dict[str, int]] = dict
-    """Returns the statistics of the log scrub, for /status."""
+    """Returns the statistics of the background verification of the log's checksums, for /status."""
     has_recent_reads: Callable[[], bool] = lambda: True
     """Returns whether clients have read from this node recently."""
     recent_starts: Callable[[], int] = int

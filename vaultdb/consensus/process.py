@@ -45,7 +45,7 @@ from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLeaderLease
 
 _WAITING_POLL_MS = 50
-"""The longest sleep while requests are waiting, which bounds how late one of them is refused."""
+"""The longest sleep of the event loop while requests are waiting. It bounds how late a timeout is noticed."""
 
 
 def run(node: NodeConfig, supervision: SupervisorLink) -> int:

@@ -56,7 +56,10 @@ class LogRetention:
         self._notes_are_due = False
 
     def on_floor(self, floor: Floor) -> None:
-        """Adopt the floor of the current term's leader. It may be lower than before, if a learner was added."""
+        """Record the index up to which, according to the current leader, all members have the log.
+
+        It may be lower than before, if a learner was added.
+        """
         if floor.term == self._raft.term:
             self._floor = floor.floor
 
@@ -64,12 +67,15 @@ class LogRetention:
         self._durable_positions.merge(durable_positions.rows)
 
     def membership_changed(self) -> None:
-        """Recompute the floor in the next iteration, because a new member needs the log from its beginning."""
+        """Have the next `update` recompute how much of the log the members need, because a new member needs all
+        of it.
+        """
         self._next_ns = 0
 
     def take_notes(self) -> bytes:
-        """Return the notes to store with the next entry or vote. They are empty if unchanged, or written within a
-        second.
+        """Return the encoded table of the members' durable log positions, to store it with the next entry or vote.
+
+        Return b"" if the table is unchanged, or was already returned in this second.
         """
         if not self._notes_are_due:
             return b""

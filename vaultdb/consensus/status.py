@@ -13,7 +13,7 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import RaftConfig, Role
 
 _PROMOTION_LAG_MAX = RaftConfig(NOBODY).promotion_lag_max
-"""The core's default, which is not configurable."""
+"""The most entries that a learner may lack to be promoted. This is the Raft core's default, and is not configurable."""
 
 
 def raft_status(raft: RaftNode, log: WriteAheadLog, storage: StorageStream) -> dict[str, Any]:

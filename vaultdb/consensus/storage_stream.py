@@ -83,8 +83,10 @@ class StorageStream:
 
 
 def payload_of(entry: Entry) -> bytes:
-    """Return the payload that storage gets for `entry`. That of a membership entry has only the versions that it
-    enables.
+    """Return the payload that storage gets for `entry`.
+
+    A command is passed on unchanged. A membership entry is reduced to the newer format versions that it enables, if
+    any. All other entries give b"".
     """
     if entry.kind == EntryKind.COMMAND:
         return entry.payload

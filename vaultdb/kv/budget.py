@@ -15,7 +15,7 @@ _RANGE_KEYS_MIN = 200
 
 
 class EntryBudget:
-    """The reads and removals charged to the current entry.
+    """Counts the bytes that the commands of the current log entry read and the keys that they remove, and limits both.
 
     A charge that exceeds a limit raises CommandFailed before anything is changed. Later charges against the same limit
     fail too, before they cause any work.

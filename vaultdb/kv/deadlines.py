@@ -1,4 +1,4 @@
-"""The index of deadlines: bookkeeping rows that sort by the log time at which something expires.
+"""The index of deadlines: bookkeeping rows that are sorted by the time at which a key, lease or session expires.
 
 The row of a data key may be stale, because a plain put over a key with a deadline does not remove it. Callers must
 compare such a row with the deadline stored in the value.

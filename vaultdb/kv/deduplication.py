@@ -36,7 +36,10 @@ BY_KEY = 0
 
 _EVICTED_FRACTION = 1_000
 WEIGHT_BYTES = limits.KIB
-"""A stored result counts as one more idempotency key for every so many bytes, so a million keys take at most a GiB."""
+"""Towards the limit on idempotency keys, a stored result counts as one more key for every so many bytes.
+
+A million keys therefore take at most a GiB.
+"""
 _NOT_STORED = (TOO_MUCH_AT_ONCE, TOO_MANY)
 """Failures that are not stored, because the client is asked to send the same command again."""
 
@@ -85,9 +88,10 @@ class Deduplicator:
         return answer
 
     def reserve_rows(self, run: PutRun) -> Iterator[bytes] | None:
-        """Reserve the sequence numbers of a run that is about to be executed, and return the row keys for its results.
+        """Reserve the sequence numbers for `run`, consecutive puts of one session, and return the row keys for their
+        results.
 
-        Return None unless every command is certainly new to its session. The caller must then use `find` for each one.
+        Return None if any of the puts might be a retry. The caller must then use `find` for each one.
         """
         if not self._budget.may_read:
             return None

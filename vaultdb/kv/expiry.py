@@ -1,4 +1,4 @@
-"""Expires keys, leases and sessions by log time, so that every replica does it at the same entry."""
+"""Expires keys, leases and sessions by the timestamps in the log, so that every replica does it at the same entry."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 
 class Expirer:
-    """Removes what is due at the start of each entry."""
+    """Removes the expired keys, leases, sessions and idempotency keys at the start of each log entry."""
 
     def __init__(
         self,

@@ -39,7 +39,10 @@ class _LeaseUpdate(NamedTuple):
 
 
 class LeaseTable:
-    """Manages leases and the bindings of keys. Methods raise CommandFailed before they change anything."""
+    """Manages leases, and the index of which keys have a deadline or a lease.
+
+    Methods raise CommandFailed before they change anything.
+    """
 
     def __init__(self, state: ReplicatedState, deadlines: DeadlineIndex) -> None:
         self._state = state
@@ -47,7 +50,11 @@ class LeaseTable:
 
     @property
     def may_have_bindings(self) -> bool:
-        """False only if no key is bound and no stale binding row exists. Member rows never outlive their lease."""
+        """Whether the index may list any key as having a deadline or a lease. If it is false, the index need not be
+        searched.
+
+        This includes keys that were overwritten since. The rows that list a lease's keys never outlive the lease.
+        """
         return self._deadlines.has(rows.DATA) or self._deadlines.has(rows.LEASES)
 
     def grant(self, name: int, ttl_ms: int) -> None:
@@ -74,7 +81,10 @@ class LeaseTable:
         self.get(name)
 
     def get(self, name: int) -> LeaseRow:
-        """Return the lease, whose counts include stale members. Raise CommandFailed if it does not exist."""
+        """Return the lease, or raise CommandFailed if it does not exist.
+
+        Its counts include keys that have been overwritten without the lease since.
+        """
         row = self._state.row(rows.lease(name))
         if row is None:
             message = f"there is no such lease as {name:x}: it has expired, was revoked, or was never granted"
@@ -95,10 +105,10 @@ class LeaseTable:
         return keys
 
     def rebind(self, changes: Mapping[bytes, Versioned | None], *, is_contiguous: bool = False) -> None:
-        """Update the index rows for `changes`, which the caller applies right afterwards. Their leases must exist.
+        """Update the index of deadlines and leases for `changes`, which the caller applies right afterwards.
 
-        `is_contiguous` means that the keys are sorted and that no other key lies between them. One range scan then
-        finds their bindings, instead of one lookup for each key.
+        The leases that they name must exist. `is_contiguous` means that the keys are sorted and that no other key lies
+        between them. One range scan then finds their old deadlines and leases, instead of one lookup for each key.
         """
         # Only a value with a deadline or lease has four fields.
         if not self.may_have_bindings and 4 not in map(len, filter(None, changes.values())):
@@ -126,7 +136,7 @@ class LeaseTable:
         self._state.set_row(rows.binding(key), None)
 
     def _find_bindings(self, keys: list[bytes], *, is_contiguous: bool) -> dict[bytes, Binding]:
-        """Return the bindings of those keys that have a binding row."""
+        """Return (deadline, lease) for each of `keys` that the index lists as having one of the two."""
         found: Iterable[tuple[bytes, bytes | None]]
         if is_contiguous:
             # The limit is enough, because a key that does not exist has no binding row.
@@ -137,7 +147,9 @@ class LeaseTable:
         return {name[rows.BINDING_KEY_AT :]: rows.parse_binding(row) for name, row in found if row}
 
     def _move_members(self, moves: list[_Rebinding]) -> None:
-        """Update the members of leases. The limits of all leases are checked before any row is changed."""
+        """Move keys out of their old leases and into their new ones. All limits are checked before any row is
+        changed.
+        """
         leaving: dict[int, list[bytes]] = {}
         joining: dict[int, dict[bytes, int]] = {}
         for key, (_, old_lease), (_, new_lease), value_bytes in moves:
@@ -154,9 +166,10 @@ class LeaseTable:
                 self._state.set_row(row, value)
 
     def _plan_update(self, name: int, joining: dict[bytes, int], leaving: list[bytes]) -> _LeaseUpdate:
-        """Plan the update of a lease. `joining` has the value sizes of keys that join it or are overwritten.
+        """Compute the row changes that add the keys `joining` to the lease `name` and remove the keys `leaving`.
 
-        Raise CommandFailed if the lease would be over a limit even without its stale members.
+        `joining` maps each new or overwritten key to the size of its value. Raise CommandFailed if the lease would be
+        over a limit even without the keys that it still lists but no longer owns.
         """
         sizes: dict[bytes, int | None] = {**joining, **dict.fromkeys(leaving)}
         update = self._count_members(name, sizes)
@@ -168,7 +181,10 @@ class LeaseTable:
         return update
 
     def _count_members(self, name: int, sizes: Mapping[bytes, int | None]) -> _LeaseUpdate:
-        """Return the update that gives members the value sizes in `sizes`. A size of None removes the member."""
+        """Compute the row changes that record `sizes`, the value size of each key, in the lease `name`.
+
+        A size of None removes the key from the lease.
+        """
         members = [rows.member(name, key) for key in sizes]
         lease = self._existing_lease(name)
         keys, key_bytes, value_bytes = lease.keys, lease.key_bytes, lease.value_bytes

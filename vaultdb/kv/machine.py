@@ -93,10 +93,10 @@ class StateMachine:
 
     @property
     def next_due_ms(self) -> int:
-        """The log time of the next expiry, or 0 if nothing will expire.
+        """The value of `clock_ms` at which the next key, lease or session expires, or 0 if nothing will expire.
 
-        It is at or before `clock_ms` if something is overdue. It may be the deadline of a key that has since been
-        overwritten.
+        It is at or before the current `clock_ms` if something is overdue. It may be the deadline of a key that has
+        since been overwritten.
         """
         return self._deadlines.next_due_ms
 
@@ -121,8 +121,8 @@ class StateMachine:
     def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None) -> None:
         """Start the entry at `index`: advance the clock, and expire what is due. Its commands follow through `apply`.
 
-        `behind_ms` is how far log time is behind the wall clock, if the entry says so. Raise BrokenInvariant, without
-        changing anything, if the entry is not the next one.
+        `behind_ms` is how far the entry's timestamp `stamp_ms` is behind the wall clock, if the entry says so. Raise
+        BrokenInvariant, without changing anything, if the entry is not the next one.
         """
         state = self._state
         if index != state.applied_index + 1:
@@ -202,7 +202,9 @@ class StateMachine:
             self._state.set_author(first_event, self._author)
 
     def _put_run(self, run: PutRun) -> list[Result]:
-        """Execute a run of puts as `_execute_deduplicated` would, but three times as fast if none is a retry."""
+        """Execute consecutive puts of one session as `_execute_deduplicated` would, but three times as fast without
+        retries.
+        """
         row_keys = self._deduplicator.reserve_rows(run)
         if row_keys is None:
             return [self._execute_deduplicated(*arguments) for arguments in run.as_requests()]
@@ -310,7 +312,10 @@ class StateMachine:
         return self._remove(keys, is_contiguous=True), fitting < len(found) or limit < len(found)
 
     def _remove(self, keys: list[bytes], *, is_contiguous: bool = False) -> int:
-        """Remove distinct keys that exist, and return their number. See LeaseTable.rebind for `is_contiguous`."""
+        """Remove distinct keys that exist, and return their number.
+
+        `is_contiguous` means that they are sorted and that no other key lies between them, which saves lookups.
+        """
         if not keys:
             return 0
         self._leases.rebind(dict.fromkeys(keys), is_contiguous=is_contiguous)

@@ -13,7 +13,10 @@ from vaultdb.kv.state import ReplicatedState
 
 
 def record_clock_offset(state: ReplicatedState, behind_ms: int) -> None:
-    """Store the offset of the wall clock from the current entry on. Call this before the entry advances log time."""
+    """Store `behind_ms`, by which the timestamps in the log are behind the wall clock from the current entry on.
+
+    Call this before the entry advances the state's clock.
+    """
     stored = state.row(rows.TIME)
     current = None if stored is None else rows.parse_time(stored)
     if current is not None and current.behind_ms == behind_ms:

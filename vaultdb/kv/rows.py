@@ -60,11 +60,11 @@ DATA = b"d"
 TIMES = b"t"
 TIME = b"\x02w"
 TIMES_END = b"\x02u"
-"""The first key after all "t" rows."""
+"""The first row key after all those that `time_from` returns."""
 
 
 class LeaseRow(NamedTuple):
-    """A stored lease, with the number and the total sizes of its members."""
+    """A stored lease, with the number of keys that are attached to it and the total sizes of their names and values."""
 
     ttl_ms: int
     deadline_ms: int
@@ -88,13 +88,13 @@ class SessionRow(NamedTuple):
 
 
 class TimeRow(NamedTuple):
-    """Converts log time to recorded time for a range of revisions."""
+    """Converts the timestamps in the log to wall-clock time, for a range of revisions."""
 
     behind_ms: int
     minimum_ms: int
 
     def recorded_ms(self, clock_ms: int) -> int:
-        """Return the recorded time for the log time `clock_ms`."""
+        """Return the wall-clock time for the log's timestamp `clock_ms`. The result is never below `minimum_ms`."""
         return max(clock_ms + self.behind_ms, self.minimum_ms)
 
     def packed(self) -> bytes:
@@ -130,7 +130,7 @@ def lease(name: int) -> bytes:
 
 
 def member(lease_name: int, key: bytes) -> bytes:
-    """Return the row key of a lease's member. An empty `key` gives the prefix of all its members."""
+    """Return the row key that lists `key` as attached to a lease. An empty `key` gives the prefix of all such rows."""
     return b"\x02m" + number(lease_name) + key
 
 

@@ -17,7 +17,7 @@ from vaultdb.kv.state import ReplicatedState
 
 _SLACK_FRACTION = 8
 BLIND_DELETES_MAX = 8
-"""The most sequence numbers, beyond those known to have a result, that are deleted without a range scan."""
+"""Acknowledged results are deleted by sequence number, without a range scan, if at most this many may not exist."""
 _CACHED_MAX = 10_000
 
 
@@ -36,7 +36,7 @@ class _CachedSession:
         """Replace the cached row."""
         self.row = row
         self.used_until_ms = row.used_ms + _slack_ms(row)
-        """Until this log time, a use of the session is not written."""
+        """Until the state's clock reaches this time, a use of the session need not be written to its row."""
         self.first_unused = max(self.first_unused, row.lowest)
 
 

@@ -14,7 +14,9 @@ READ_KEYS = 16
 """The number of keys that are read at a time. It is small because each value may be as large as a MiB."""
 
 Binding = tuple[int, int]
-"""The deadline in ms and the lease of a key. At least one is 0, and both are for a key that never expires."""
+"""The deadline in ms and the lease id of a key. At least one of them is 0, and both are 0 for a key that never
+expires.
+"""
 
 UNBOUND: Binding = (0, 0)
 
@@ -75,7 +77,7 @@ class ReplicatedState:
         return [key for key in keys if changes.get(key) is not None or key in stored]
 
     def bindings(self, keys: Sequence[bytes]) -> Iterator[Binding | None]:
-        """Return an iterator over the binding of each key, with None for a missing key."""
+        """Return an iterator over the (deadline, lease) of each key, with None for a missing key."""
         return map(binding_of, self.iter_values(keys))
 
     def iter_values(self, keys: Sequence[bytes]) -> Iterator[Versioned | None]:
@@ -100,7 +102,8 @@ class ReplicatedState:
     def put(self, flat: list[bytes]) -> int:
         """Write [key, value, ...] as the next revision, without TTL or lease. Return the number of keys.
 
-        This is the hot path of almost all writes, so it does not look up the keys' old bindings (leases.py).
+        This is the hot path of almost all writes, so it does not remove the keys' old deadlines and leases from the
+        index (leases.py).
         """
         revision = self.revision = self.revision + 1
         if len(flat) == 2:  # the usual case, which takes a third of the time this way
@@ -133,7 +136,7 @@ class ReplicatedState:
     def commit_revision(self, changes: Mapping[bytes, Versioned | None], cause: int = 0) -> None:
         """Apply `changes` as the next revision. They must not be empty, and their values must carry that revision.
 
-        See `remove` for `cause`.
+        `cause` is the reason, such as TTL_EXPIRED, if keys are removed without a command that names them.
         """
         self.revision += 1
         self.changes.update(changes)

@@ -25,7 +25,11 @@ Changes = dict[bytes, Versioned | None]
 """The new value of each key that a write changes; None removes it."""
 
 Author = str | int | list[Any]
-"""The origin of a revision: a token's name, one of the causes of automatic deletion below, or [cause, token]."""
+"""Who or what made a revision.
+
+A str is the name of the client's token. An int is one of the causes of automatic deletion below. A list is [cause,
+token name], as for a lease that a client has revoked.
+"""
 TTL_EXPIRED = 1
 LEASE_ENDED = 2
 LEASE_REVOKED = 3
@@ -59,7 +63,7 @@ class AppliedPosition(NamedTuple):
     revision: int = 0
     """The number of commands and expiries that have changed data."""
     clock_ms: int = 0
-    """The log time, which is the highest timestamp of an applied entry."""
+    """The clock by which keys expire, which is the highest timestamp of an applied entry."""
 
 
 class Store(Protocol):

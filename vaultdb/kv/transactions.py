@@ -190,7 +190,10 @@ class PendingTransaction:
         return versioned
 
     def _charge(self, size_bytes: int) -> None:
-        """Charge for a value that was read. A command that exceeds a whole entry's budget fails for good."""
+        """Count a value against the read limit of the current log entry, or raise CommandFailed.
+
+        A command that exceeds the limit all by itself fails with ANSWER_TOO_LARGE, since a retry could not succeed.
+        """
         self._read_bytes += size_bytes
         if self._read_bytes > limits.ENTRY_READ_BYTES_MAX:
             raise CommandFailed(ANSWER_TOO_LARGE)

@@ -41,7 +41,7 @@ The state machine unpacks these lists directly. Converting them to those types w
 """
 
 TTL_MS_CEILING = 2**62
-"""The largest valid TTL. Added to any log time, it still fits into 64 bits."""
+"""The largest valid TTL. Added to any timestamp of the log, it still fits into 64 bits."""
 
 
 def match_plain_write(command: object) -> tuple[int, list[bytes]]:

@@ -13,21 +13,26 @@ from vaultdb.raft.quorum import VoteResult, joint_vote_result
 from vaultdb.raft.state import RaftConfig
 
 _ROUND_TRIPS = 3
-"""Retries after a split vote are spread over this many round trips, since candidates within half of one split the
-vote.
+"""After a split vote, the next campaign starts at a random time within at least this many network round trips.
+
+Two candidates that start within half a round trip of each other would split the vote again.
 """
 
 
 class ElectionTimer:
-    """Counts the ticks until the next campaign, since the last message from the leader, and until a lease promise ends.
+    """The election timer. It also tracks whether the leader was heard recently, and this node's part in the leader's
+    lease.
 
-    While `hears_leader` is true, this node supports no other campaign, which keeps a working leader in place. A promise
-    keeps it true regardless of other events, because the leader relies on that to answer reads alone (thesis §6.4.1).
+    While `hears_leader` is true, this node supports no other campaign, which keeps a working leader in place. Once the
+    node has promised the leader a lease, that stays true until the promise ends, regardless of other events, because
+    the leader relies on it to answer reads alone (thesis §6.4.1).
     """
 
     def __init__(self, config: RaftConfig, rng: random.Random, *, may_have_promised: bool) -> None:
-        """`may_have_promised` means that an earlier process of this node may have given a promise that is still in
-        force.
+        """Start the timer with a random timeout.
+
+        `may_have_promised` means that an earlier process of this node may have promised a leader to vote for no other
+        node. This process then keeps that promise for `election_ticks_min` ticks.
         """
         self._config = config
         self._rng = rng
@@ -36,7 +41,7 @@ class ElectionTimer:
         self._silent_ticks = config.election_ticks_min
         """The ticks since the last message from the leader. From `election_ticks_min` on, the leader counts as lost."""
         self._promised_ticks = config.election_ticks_min if may_have_promised else 0
-        """The ticks until the lease promise ends."""
+        """The ticks for which this node must still keep its promise to the leader to vote for no other node."""
         self._span = config.unreachable_ticks_max
         """The number of ticks over which the retry after the next split vote is randomized."""
         self.reset()
@@ -47,7 +52,7 @@ class ElectionTimer:
 
     @property
     def is_bound(self) -> bool:
-        """Whether a lease promise is in force."""
+        """Whether this node has promised the leader to vote for no other node, and must still keep that promise."""
         return self._promised_ticks > 0
 
     @property
@@ -72,20 +77,27 @@ class ElectionTimer:
         self.reset()
 
     def promise(self) -> None:
-        """Promise to support no other node for the next `bound_ticks`."""
+        """Promise to vote for no other node than the leader for the next `bound_ticks`, so that the leader can hold a
+        lease.
+        """
         self._promised_ticks = max(self._promised_ticks, self._config.bound_ticks)
 
     def won(self) -> None:
-        """Reset the promise and the backoff, because this node has become the leader."""
+        """Reset the election backoff and end any promise to the previous leader, because this node has become the
+        leader.
+        """
         self._promised_ticks = 0
         self._span = self._config.unreachable_ticks_max
 
     def lost_leader(self) -> None:
-        """Stop counting the leader as heard. The timeout and any promise keep running."""
+        """Stop counting the leader as recently heard. The election timeout and any lease granted to the leader keep
+        running.
+        """
         self._silent_ticks = self._config.election_ticks_min
 
     def hurry(self) -> None:
-        """Shorten the timeout to at most `unreachable_ticks_max` ticks after any promise ends.
+        """Campaign early: within `unreachable_ticks_max` ticks, counted from the end of any lease granted to the
+        leader.
 
         A message from a leader restores the full timeout.
         """

@@ -25,10 +25,10 @@ from vaultdb.raft.state import LogReader, RestoredState, Snapshot
 
 
 class RaftLog:
-    """Holds the recent entries and all watermarks of the log. Costs do not depend on the length of the log.
+    """The Raft log, with its recent entries in memory and its commit, durable and applied indexes.
 
-    Sizes are running sums: `_sums[i]` is the payload bytes of everything up to the i-th entry in memory, counted from
-    the node's start.
+    No operation gets slower as the log grows. Sizes are running sums: `_sums[i]` is the payload bytes of everything up
+    to the i-th entry in memory, counted from the node's start.
     """
 
     def __init__(self, restored: RestoredState, reader: LogReader, memory_bytes: int) -> None:
@@ -52,9 +52,9 @@ class RaftLog:
         self._entries: list[Entry] = []
         self._sums: list[int] = []
         self._sum_before = 0
-        """The running sum just below `start`."""
+        """The running total of payload bytes up to the entry before the first one in memory."""
         self._term_before = restored.last_term
-        """The term just below `start`, so that an append to a fully evicted log reads no disk."""
+        """The term of the entry before the first one in memory, so that an append need not read it from the disk."""
         self._writes: deque[tuple[int, int]] = deque()
         """(Ready number, last index that it makes durable) for each write in flight."""
         self._memberships = list(restored.memberships)
@@ -89,10 +89,10 @@ class RaftLog:
         raise BrokenInvariant(f"term of {index} asked for, the log holds [{self.base_index}, {self.last_index}]")
 
     def slice(self, first: int, last: int, bytes_max: int) -> tuple[list[Entry], int]:
-        """Return entries from `first` to at most `last`, and their payload bytes: at least one if any, then up to
-        `bytes_max`.
+        """Return the entries from `first` to at most `last`, and the total size of their payloads.
 
-        A slice does not cross from disk into memory, so it may be shorter than the limits allow.
+        The list ends before it would exceed `bytes_max`, but has at least one entry unless the range is empty. It also
+        ends where the entries on disk meet those in memory, so it may be shorter than the limits allow.
         """
         if first > last:
             return [], 0

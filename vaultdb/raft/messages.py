@@ -37,7 +37,7 @@ class Entry(NamedTuple):
 
 
 NO_ANSWER = -1
-"""The `round` of a heartbeat that only announces a commit index, and gets no response."""
+"""The value of `Heartbeat.round` in a heartbeat that only announces a commit index, and gets no response."""
 
 
 class VoteRequest(NamedTuple):
@@ -100,9 +100,9 @@ class AppendResponse(NamedTuple):
 class Heartbeat(NamedTuple):
     """A leader's heartbeat. `commit` never exceeds the index up to which the follower is known to match.
 
-    `round` is the number of the leader's current read round, 0 if there is none, or NO_ANSWER if no response is wanted.
-    A nonzero `lease_from_us` requests a lease promise (§6.4.1). It is the send time on the leader's clock, and is
-    meaningful to the leader only.
+    `round` numbers the heartbeats with which the leader is confirming its leadership for reads (ReadIndex). It is 0 if
+    no read needs that, or NO_ANSWER if no response is wanted. A nonzero `lease_from_us` asks the follower to grant a
+    lease (§6.4.1). It is the send time on the leader's clock, and is meaningful to the leader only.
     """
 
     src: NodeId

@@ -128,7 +128,10 @@ class RaftNode:
 
     @property
     def owes_commit(self) -> bool:
-        """Whether a follower has yet to be sent the commit index. This can last only with `hurries_commits` off."""
+        """Whether a follower has yet to be sent the current commit index.
+
+        Unless `hurries_commits` is off, the next Ready sends it.
+        """
         replication = self._protocol.replication
         return replication is not None and replication.owes_commit
 
@@ -227,7 +230,8 @@ class RaftNode:
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))
 
     def entries(self, first: int, bytes_max: int) -> list[Entry]:
-        """Return committed and durable entries from `first` on: at least one if there is any, then up to `bytes_max`.
+        """Return committed and durable entries from `first` on, up to `bytes_max` of payloads, but at least one if any
+        exists.
 
         The result is empty while a snapshot is being installed. Raises BrokenInvariant if `first` has been compacted.
         """
@@ -400,7 +404,10 @@ class RaftNode:
 
     @property
     def lease_until_us(self) -> int:
-        """The time until which this leader may answer reads from its commit index, or 0 if it has or needs no lease."""
+        """The time until which this leader may answer reads from its commit index without asking a quorum.
+
+        It is 0 if this node holds no lease, or has stopped renewing it because no reads arrive.
+        """
         protocol = self._protocol
         if protocol.replication is None or not protocol.replication.is_leasing:
             return 0

@@ -95,7 +95,7 @@ class Progress:
         return self.active or self._was_active
 
     def checked(self) -> None:
-        """Start a new interval for `active`, after a quorum check."""
+        """Start a new CheckQuorum interval, in which the peer is not `active` until it is heard again."""
         self._was_active, self.active = self.active, False
 
     def become_probe(self) -> None:

@@ -71,7 +71,9 @@ class Protocol:
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
         self.ticks = 0
         self.now_us = 0
-        """The driver's clock, which only leases use, or 0 if it has not been set since the last read arrived."""
+        """The current time, which only the leader's lease uses. It is 0 if `RaftNode.clock` was not called since the
+        last read.
+        """
         self.ballot: Ballot | None = None
         self.replication: Replication | None = None
         self.rounds: ReadRounds | None = None
@@ -162,7 +164,7 @@ class Protocol:
         )
 
     def flush(self) -> None:
-        """Send the pending appends and read round, so that all proposals and reads of one iteration are batched.
+        """Send the pending appends and heartbeats, so that all proposals and reads since the last call are batched.
 
         Then take the next step of a membership change that has been committed.
         """
@@ -287,8 +289,9 @@ class Protocol:
         self.outbox_after_sync.clear()
 
     def _become(self, role: Role, leader: NodeId) -> None:
-        """Switch to `role`, and drop the state of the old one. The election timer keeps running, or restarts on a
-        leader.
+        """Switch to `role`, and drop the state of the previous role.
+
+        The election timer keeps running, except that it restarts if this node was the leader.
         """
         if leader != self.leader:
             self.forwarded_reads.clear()
@@ -306,11 +309,11 @@ class Protocol:
         self._become(Role.FOLLOWER, leader)
 
     def _campaign(self, *, pre: bool, transfer: bool = False) -> None:
-        """Request votes, or with `pre` pre-votes, which change neither term nor vote. `transfer` marks a requested
-        campaign.
+        """Request votes, or with `pre` pre-votes, which change neither term nor vote.
 
-        A real request is sent only once this node's own vote is durable. Otherwise, after a crash, it could campaign
-        again in the same term with a shorter log, and count votes that were given to the longer one.
+        `transfer` means that the leader is handing over to this node. A real request is sent only once this node's own
+        vote is durable. Otherwise, after a crash, it could campaign again in the same term with a shorter log, and
+        count votes that were given to the longer one.
         """
         self._become(Role.PRE_CANDIDATE if pre else Role.CANDIDATE, NOBODY)
         self.timer.reset()
@@ -480,8 +483,8 @@ class Protocol:
             self.read_states.append(ReadState(response.context, response.index))
 
     def on_timeout_now(self, order: TimeoutNow) -> None:
-        """Campaign immediately, because the leader is handing over. A TimeoutNow of an earlier term does not reach
-        this.
+        """Campaign immediately, because the leader is handing over. `step` has already dropped messages of earlier
+        terms.
         """
         if self.membership.is_voter(self.id) and self.log.last_index >= order.index:
             self._campaign(pre=False, transfer=True)

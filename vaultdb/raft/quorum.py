@@ -35,15 +35,15 @@ class VoteResult(Enum):
 
 
 def majority(voters: int) -> int:
-    """The smallest number of `voters` such that any two groups of it overlap."""
+    """Return the number of votes that make a majority in a group of `voters` nodes."""
     return voters // 2 + 1
 
 
 def committed_index(voters: Collection[NodeId], reached: Mapping[NodeId, int]) -> int:
     """Return the highest value that a majority of `voters` has reached. Voters missing from `reached` count as 0.
 
-    For the commit index, `reached` holds the match indexes and the leader's own durable index. For a lease, it holds
-    the end times of the promises.
+    For the commit index, `reached` holds the match indexes and the leader's own durable index. For the leader's lease,
+    it holds the time until which each voter has granted the lease.
     """
     if not voters:
         return UNLIMITED

@@ -14,12 +14,14 @@ from vaultdb.raft.messages import NodeId
 from vaultdb.raft.quorum import has_quorum
 
 PendingRead = tuple[NodeId, int]
-"""A read that waits on the leader, as (requesting node, its context)."""
+"""A read that waits on the leader, as (id of the requesting node, the number by which that node identifies the
+read).
+"""
 
 VoterSets = Sequence[Collection[NodeId]]
 
 LEASE_HEARTBEATS = 10
-"""The number of heartbeats after the last read that still request lease promises."""
+"""The number of heartbeats after the last read that still ask the followers to renew the leader's lease."""
 
 
 class ReadRounds:
@@ -39,7 +41,7 @@ class ReadRounds:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether there are reads that are not yet in a round or answered from the lease."""
+        """Whether any read is waiting for which no heartbeats have been sent yet to confirm the leadership."""
         return bool(self._waiting)
 
     @property
@@ -48,7 +50,9 @@ class ReadRounds:
 
     @property
     def running_number(self) -> int:
-        """The number of the round that heartbeats are confirming, or 0 if none is running."""
+        """The number that identifies the heartbeats which are confirming the leadership for reads, or 0 if there are
+        none.
+        """
         return self._number if self._running else 0
 
     def add(self, origin: NodeId, context: int) -> None:
@@ -60,9 +64,9 @@ class ReadRounds:
 
     @property
     def wants_lease(self) -> bool:
-        """Whether the next heartbeats should request lease promises.
+        """Whether the next heartbeats should ask the followers to grant the leader a lease.
 
-        They do so only while reads arrive, because a promise delays the election after the leader dies.
+        They do so only while reads arrive, because a lease delays the election after the leader dies.
         """
         return self._lease_heartbeats > 0
 
@@ -76,7 +80,8 @@ class ReadRounds:
         return waiting
 
     def start(self, commit_index: int) -> None:
-        """Start a round with all waiting reads, which will be answered with `commit_index`.
+        """Start a round of heartbeats that confirms the leadership for all waiting reads. Their read index is
+        `commit_index`.
 
         The leader must have committed an entry of its term. Before that, its commit index may lag behind its
         predecessor's.
@@ -87,8 +92,9 @@ class ReadRounds:
         self._confirmed_by.clear()
 
     def confirm(self, voter: NodeId, number: int, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
-        """Count the response of `voter` to round `number`. Return (read index, reads), with no reads until there is a
-        quorum.
+        """Count the response of `voter` to the round of heartbeats `number`.
+
+        Once a quorum has responded, return the read index and the reads that this confirms. Until then, return (0, ()).
         """
         if number == 0 or number != self.running_number:
             return 0, ()
@@ -99,7 +105,10 @@ class ReadRounds:
         return self._index, confirmed
 
     def confirm_self(self, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
-        """Count the leader's own confirmation, like `confirm`. For a sole voter, that completes the round."""
+        """Count the leader itself towards the quorum that confirms the current reads, and return the same as `confirm`.
+
+        If it is the only voter, that confirms them.
+        """
         return self.confirm(self._leader, self.running_number, voter_sets)
 
 
@@ -119,7 +128,7 @@ class ForwardedReads:
         self._sent_at[context] = now_ticks
 
     def answered(self, context: int) -> bool:
-        """Close `context`, and return whether it was still open."""
+        """Forget the request `context`, which has been answered. Return whether it was still awaited."""
         return self._sent_at.pop(context, None) is not None
 
     def clear(self) -> None:

@@ -27,8 +27,9 @@ QUIET_HEARTBEATS_MAX = 3
 The appends may be lost, but its disk may also just be slow, so they are not simply resent.
 """
 REPEATED_BYTES_MAX = 4 * limits.KIB
-"""An unanswered probe is repeated with its entries up to this size, because an empty probe costs an extra round
-trip.
+"""When a probing append gets no answer, it is resent with its entries only if they have at most this size.
+
+Otherwise it is resent empty, which costs an extra round trip.
 """
 
 
@@ -77,11 +78,12 @@ class Replication:
             if node != self._config.id and node not in before:
                 self.progress[node] = Progress(self._log.last_index + 1)
         self.is_unsettled = True
-        """Whether the newest membership still needs follow-up once it is committed."""
+        """Whether the leader has yet to act on the commit of the newest membership, as by forgetting removed nodes."""
 
     def settle(self) -> None:
-        """Forget the removed nodes. Call this once the membership is simple and committed, and all peers were sent
-        that.
+        """Stop replicating to removed nodes.
+
+        Call this once a membership that is not joint is committed, and all peers have been sent that commit index.
         """
         for node in self.progress.keys() - self._log.membership.nodes:
             del self.progress[node]
@@ -176,7 +178,10 @@ class Replication:
         ]
 
     def appends(self) -> list[Append | Heartbeat]:
-        """Return all messages that the windows allow now. Peers at the same position share one list of entries."""
+        """Return all appends and commit announcements that flow control allows now.
+
+        Peers at the same position share one list of entries.
+        """
         messages: list[Append | Heartbeat] = []
         batches: dict[int, tuple[list[Entry], int]] = {}
         for peer, progress in self.progress.items():
@@ -309,8 +314,10 @@ class Replication:
             self.maybe_commit()
 
     def refused(self, response: AppendResponse) -> None:
-        """Move `next_index` back: to the match index if appends were pipelined, otherwise past all that cannot
-        match.
+        """Handle a refused append by moving the peer's `next_index` back.
+
+        If appends were pipelined, it restarts after the match index. Otherwise it skips all entries that cannot match
+        according to the peer's hint.
         """
         progress, log = self.progress.get(response.src), self._log
         if progress is None:

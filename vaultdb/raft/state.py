@@ -52,13 +52,16 @@ class RaftConfig:
     heartbeat_ticks: int = 5
     election_ticks_min: int = 30
     election_ticks_max: int = 60
-    """A timeout is drawn from [min, max) at every reset."""
+    """Each election timeout is drawn at random from [election_ticks_min, election_ticks_max)."""
     unreachable_ticks_max: int = 8
-    """After `leader_unreachable` and the end of any lease promise, the pre-vote starts within this many ticks."""
-    lease_us: int = 0
-    """How long a leader may rely on this node's lease promise, counted from its request (thesis §6.4.1).
+    """A follower that loses its connection to the leader starts its pre-vote within this many ticks.
 
-    With 0, this node neither gives nor requests promises. `lease_us_max` computes the upper limit.
+    They are counted from the end of any lease that it has granted to the leader.
+    """
+    lease_us: int = 0
+    """How long a leader may rely on a lease that this node grants, counted from the leader's request (thesis §6.4.1).
+
+    With 0, this node neither grants nor requests leases. `lease_us_max` computes the upper limit.
     """
     append_bytes_max: int = limits.APPEND_BYTES_MAX
     inflight_bytes_max: int = limits.INFLIGHT_BYTES_MAX
@@ -69,15 +72,16 @@ class RaftConfig:
     them.
     """
     promise_ticks: int | None = None
-    """How long a lease promise binds a follower. The maximum is `election_ticks_min`, which None selects.
+    """How long a follower votes for no other node after granting the leader a lease.
 
-    With a shorter promise a dead leader is replaced sooner, but while leases are in use, three heartbeats are sent
-    within this time.
+    The maximum is `election_ticks_min`, which None selects. With a shorter time a dead leader is replaced sooner, but
+    while leases are in use, three heartbeats are sent within this time.
     """
     bound_at_start: bool = False
-    """Whether to support no candidate for `election_ticks_min` after a start, as an earlier process may have promised.
+    """Whether to vote for no candidate for `election_ticks_min` ticks after a start.
 
-    This is always done if `lease_us` is set, but is also necessary right after leases were turned off.
+    An earlier process may have granted a leader a lease that is still running. This is always done if `lease_us` is
+    set, but is also necessary right after leases were turned off.
     """
     hurries_commits: bool = True
     """Whether every follower is notified of a commit immediately.
@@ -104,10 +108,10 @@ CLOCK_DRIFT_PERCENT = 20
 
 
 def lease_us_max(promise_ticks: int, tick_us: int) -> int:
-    """Return the longest safe lease.
+    """Return the longest lease, in µs, on which a leader can safely rely.
 
-    A follower's promise lasts `promise_ticks` of its own ticks, of which the first may be
-    cut short, and its clock may run faster than the leader's.
+    A follower that grants a lease votes for no other node for `promise_ticks` of its own ticks. The first of these may
+    be cut short, and its clock may run faster than the leader's.
     """
     return (promise_ticks - 1) * tick_us * (100 - CLOCK_DRIFT_PERCENT) // 100
 

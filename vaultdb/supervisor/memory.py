@@ -12,7 +12,10 @@ from vaultdb.config import Config
 
 _CGROUPS = "sys/fs/cgroup"
 _SHARE_BYTES_MAX = 512 * limits.MIB
-"""The most that `api.cache_percent` gives to one cache, whose hash tables take an eighth of it even with few keys."""
+"""The largest size that `api.cache_percent` can give a node's read cache.
+
+The cache's hash tables take an eighth of its size even if it holds few keys.
+"""
 
 
 def with_api_cache_share(config: Config, nodes: int, root: Path = Path("/")) -> Config:

@@ -162,11 +162,11 @@ def check_restored(data_path: Path) -> None:
 
 
 def make_private_dir(path: Path, *, levels: int) -> int:
-    """Create `path` and its last `levels` parents, each owned by this user, mode 0700, no symlink. Raises ConfigInvalid
-    when one is not, IoFailed when the system refuses.
+    """Create `path` and its last `levels` parents as directories that only this user can access.
 
-    Returns a descriptor that holds a shared lock on the directory: cleaners of temporary directories leave such a
-    directory alone.
+    Return a descriptor that holds a shared lock on `path`, so that cleaners of temporary directories leave it alone.
+    Raises ConfigInvalid if one of the directories is a symlink, belongs to another user or is open to others, and
+    IoFailed if the system refuses.
     """
     try:
         for level in [*reversed(path.parents[:levels]), path]:

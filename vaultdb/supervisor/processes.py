@@ -63,9 +63,9 @@ class Child:
         self.has_sent_heartbeat = False
         self.heartbeat_fd = heartbeat_fd
         self.exit_message: str | None = None
-        """The reason why it exited, if known. It is set by `reap`."""
+        """The reason why the child exited, or None if it is unknown. It is set by `reap`."""
         self.kill_reason: str | None = None
-        """The reason why it was killed, set by the caller that kills it. The process may take a while to exit."""
+        """The reason why the child was killed, set by the caller that kills it. The child may take a while to exit."""
         self._shared_message = exit_message
         self._reaped = False
 
@@ -125,7 +125,7 @@ def fork_child(
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         return main(supervision)
 
-    # Block stop signals between the fork and `arm`, where they would not be handled properly.
+    # Block stop signals until the child has installed its own handlers for them.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
         pid = fork(in_child, exit_message, logging, bound)

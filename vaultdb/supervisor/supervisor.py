@@ -49,21 +49,28 @@ _WITH_DATA = ("consensus", "storage")
 
 TICK_MS_MAX = 1_000
 START_SILENCE_FACTOR = 6
-"""The silence timeout is this many times longer before a process's first heartbeat, as it may be opening a database."""
+"""Before its first heartbeat, a process may be silent this many times longer than usual before it is killed.
+
+It may be opening a database.
+"""
 LOCK_GRACE_MS = 1_000
 """How long to wait for the data lock, since the children of a killed supervisor need a moment to exit."""
 
 
 class Supervisor:
-    """Owns the node's lock, its runtime directory and its children. `mains` has one entry for each name of
-    START_ORDER, and may have "replace" and "rejoin" (rebuild.py).
+    """Runs and restarts the processes of one node, and owns the node's lock and runtime directory.
+
+    `mains` maps each name in START_ORDER to the main function of that process. It may also have "replace" and "rejoin",
+    which rebuild a damaged node (rebuild.py).
     """
 
     def __init__(
         self, node: NodeConfig, mains: Mapping[str, ProcessMain], report_failure: Callable[[str], None] | None
     ) -> None:
-        """`report_failure` passes the reason why the node gives up to its launcher. It is None if there is no
-        launcher.
+        """Prepare to supervise `node`. Nothing is started before `run`.
+
+        If the node gives up, `report_failure` is called with the reason, to inform the process that launched it. It is
+        None if the node was started directly.
         """
         self._node = node
         self._report_failure = report_failure or (lambda _reason: None)

@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 _SEQUENCE, _INDEX, _REVISION, _FLOOR, _READ_AT, _SYNC = range(6)
 LEASE_WORD = 8
-"""The first word of the leader's lease (lease.py), which only shares the memory with this table."""
+"""The position of the first 64-bit word of the leader's lease (lease.py), which is in the same shared memory."""
 _MARKS = 16
 _RECENT_READ_NS = 10 * NS_PER_S
 
@@ -59,7 +59,10 @@ class CacheLookup(NamedTuple, Generic[T]):
 
 
 class AppliedTable:
-    """The table. Each word has a single writer, and is read and written atomically."""
+    """A table in shared memory from which the api process can tell whether a cached value is still current.
+
+    Each 64-bit word of it has a single writer, and is read and written atomically.
+    """
 
     def __init__(self, memory: mmap.mmap) -> None:
         self._words = memoryview(memory).cast("Q")
@@ -115,7 +118,9 @@ class AppliedTable:
         return self._words[_SYNC]
 
     def slot_of(self, checksum: int) -> int:
-        """Return the position of the mark for a key with this CRC-32, as `lookup_current` needs it."""
+        """Return the position of the word that holds the log index at which a key with this CRC-32 may last have
+        changed.
+        """
         return _MARKS + checksum % self._groups
 
     def lookup_current(
@@ -128,7 +133,9 @@ class AppliedTable:
     ) -> CacheLookup[T] | None:
         """Return the cached values of `keys` that are still current.
 
-        `entries` maps a key to (index at which it was read, value, slot of its mark), or to None if it is not cached.
+        `entries` maps a key to (log index at which it was read, value, result of `slot_of`), or to None if it is not
+        cached.
+
         Return None if the table was being updated, if this node has not reached `min_index` and `min_revision`, or if
         `needs_all` is set and a key has no current entry.
         """
@@ -175,7 +182,9 @@ class TrackedKey:
     def __init__(self, words: memoryview, slot: int) -> None:
         self.words = words
         self.sequence = -1
-        """The table's sequence when the value was last found to be current, or -1."""
+        """The table's change counter when the value was last found to be current, or -1 if it has not been
+        checked yet.
+        """
         self._slot = slot
         self._read_at = -1
 

@@ -1,6 +1,6 @@
-"""The reply to a query about an earlier revision (HISTORY_REPLY in ipc.py), with a name for each of its meanings.
+"""The reply to a query about an earlier revision (HISTORY_REPLY in ipc.py), decoded into named fields.
 
-The message packs several results into two fields. Only `encode_reply` and `decode_reply` know how.
+In the message itself, two fields have several meanings each. Only `encode_reply` and `decode_reply` know them.
 """
 
 from __future__ import annotations
@@ -14,25 +14,26 @@ from vaultdb.wire import ipc
 StoredValue = list[Any]
 """[value, revision]. The current value of a key that expires is followed by its deadline and lease."""
 KeyState = StoredValue | int | None
-"""The state of a key at some revision: its value, or None if it did not exist.
+"""The state of a key at some revision.
 
-An int means that the state is no longer stored, and is the revision from which the key's states are known.
+A list is the key's value and revision. None means that the key did not exist. An int means that the state is no longer
+stored, and is the revision from which the key's states are known.
 """
 
 
 class TimedRevision(NamedTuple):
-    """A revision and its recorded time."""
+    """A revision, and the wall-clock time at which it was made."""
 
     revision: int
     time_ms: int
 
 
 class PurgeRecord(NamedTuple):
-    """A purge of the queried key."""
+    """Records when and by whom the history of the queried key was purged."""
 
     revision: int
     time_ms: int
-    """The recorded time of the purge, or 0 if it is unknown."""
+    """The wall-clock time of the purge, or 0 if it is unknown."""
     author: str | None
 
 
@@ -47,9 +48,15 @@ class SearchResult:
     next_revision: int | None = None
     """For VERSIONS, the revision at which the next page starts."""
     known_from: int | None = None
-    """For KEYS, if a state is no longer stored: the first revision at which all examined keys are known."""
+    """The first revision at which the states of all examined keys are still stored.
+
+    It is set only if a KEYS query asked for a state that is no longer stored.
+    """
     first_timed: TimedRevision | None = None
-    """For REVISION_AT_TIME, if the time is too old or was lost in a restore: the next revision with a known time."""
+    """The next revision whose time is known.
+
+    It is set only if a REVISION_AT_TIME query asked for a time that is too old or was lost in a restore.
+    """
     is_time_ambiguous: bool = False
     """For REVISION_AT_TIME, whether the clocks of two leaders disagreed about the requested time."""
 

@@ -313,7 +313,11 @@ class SocketPoller:
         self._poll.register(fd, select.POLLIN)
 
     def note_send(self, socket: Socket) -> None:
-        """Record a send on a socket that is not two-way, because the send may have consumed its edge."""
+        """Make the next `wait` check `socket` for messages. Call this after sending on a socket that is not in
+        `two_way`.
+
+        A send can reset the readiness of the socket's descriptor, even though a message is waiting.
+        """
         if socket not in self._to_recheck:
             self._to_recheck.append(socket)
 

@@ -62,7 +62,10 @@ def _power(count: int) -> int:
 
 @cache
 def _powers() -> list[list[int]]:
-    """Return a table for each 12-bit digit of n, which maps the digit's value to its factor in x^(8n)."""
+    """Return the three lookup tables from which `_power` computes x^(8n).
+
+    n is split into three digits of 12 bits. Each table maps the value of one digit to the factor that it contributes.
+    """
     tables = []
     base = _X8
     for _ in range(3):

@@ -83,9 +83,9 @@ _ENTRY = struct.Struct("<QBI")
 
 FRAME_BYTES = _FRAME.size
 HEADER_BYTES_MAX = 48 * limits.KIB
-"""The maximum size of a SEGMENT record. The roster and the durable positions of a hundred members take 30 KiB.
+"""The maximum size of a segment's header record. The details of a hundred members take 30 KiB of it.
 
-A segment to which a WRITE was attempted is always longer, because the first write also appends zeros.
+A segment file to which a write was attempted is always longer than this, because the first write also appends zeros.
 """
 
 

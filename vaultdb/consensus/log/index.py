@@ -37,13 +37,16 @@ class LogIndex:
         return self._terms[-1] if self._terms else self.base_term
 
     def term(self, index: int) -> int:
-        """The term of an entry, or of the base. Raises BrokenInvariant outside the log."""
+        """Return the term at `index`, which may be `base_index`. Raises BrokenInvariant for an index outside the
+        log.
+        """
         return self.base_term if index == self.base_index else self._terms[self._position(index)]
 
     def locations(self, first: int, last: int, bytes_max: int) -> list[tuple[int, Location]]:
-        """Return (segment, location) of the entries from `first` to `last`: at least one, and then up to `bytes_max`.
+        """Return (segment number, location) for the entries from `first` to `last`.
 
-        Raises BrokenInvariant for an index outside the log.
+        The list ends before its payloads would exceed `bytes_max`, but has at least one entry. Raises BrokenInvariant
+        for an index outside the log.
         """
         found: list[tuple[int, Location]] = []
         size = 0

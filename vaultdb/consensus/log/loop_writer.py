@@ -12,14 +12,17 @@ from vaultdb.consensus.log.writer import Completion, LogWrite, LogWriter
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 FAST_NS = 2 * NS_PER_MS
-"""Writes are done inline while the average sync takes no longer than this."""
+"""The event loop writes the log itself, instead of using a thread, while the average sync takes at most this long."""
 HUNG_NS = 100 * NS_PER_MS
 PROBATION_NS = 60 * NS_PER_S
 """After a sync that took longer than HUNG_NS, all writes go to the thread for this long."""
 
 
 class LoopWriter:
-    """Collects the driver's writes, and writes them at the end of the iteration. Use it in the loop's thread only."""
+    """Collects writes to the log, and performs them at the end of each iteration of the event loop.
+
+    It must be used in the event loop's thread only.
+    """
 
     def __init__(self, writer: LogWriter, *, stall_timeout_ms: int, silence_timeout_ms: int) -> None:
         """`stall_timeout_ms` is how long a write may take, and `silence_timeout_ms` how long the loop may be
@@ -29,11 +32,11 @@ class LoopWriter:
         self._may_write = stall_timeout_ms <= silence_timeout_ms
         self._waiting: list[LogWrite] = []
         self._probation_ends_ns = 0
-        """Inline writes are allowed from this time on."""
+        """The time from which the event loop may write the log itself again, after a sync that hung."""
         self.inline_writes_total = 0
 
     def submit(self, write: LogWrite) -> None:
-        """Queue a write until the end of the iteration."""
+        """Queue a write until the next call of `write_pending`."""
         self._waiting.append(write)
 
     def busy_ms(self, now_ns: int) -> float:

@@ -16,7 +16,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, wall_ms
 
 _CHUNK_BYTES = 128 * limits.KIB
 _PASS_INTERVAL_NS = 3_600 * NS_PER_S
-"""The minimum time between the starts of two passes, so that a short log is not read constantly."""
+"""The minimum time between the starts of two checks of the whole log, so that a short log is not read constantly."""
 
 
 def check_segment(path: Path, number: int) -> Iterator[int]:

@@ -35,7 +35,10 @@ from vaultdb.runtime.failpoints import reach
 
 FILL_BYTES = 256 * limits.KIB
 _RECORD_BYTES_FILLED_FOR = FILL_BYTES // 4
-"""Larger records get no zero fill, because writing their bytes twice would cost more than the journal commit."""
+"""Zeros are written ahead only after records up to this size.
+
+For larger records, writing every block twice would cost more than the file system's journal commit that it saves.
+"""
 
 
 class WrittenRecord(NamedTuple):
@@ -49,8 +52,9 @@ class WrittenRecord(NamedTuple):
     memberships: list[tuple[int, Membership]]
     """The membership entries among `entries`, with their indexes."""
     new_segment: SegmentHeader | None
-    """The header of the segment, if this is its first record. If it `begins` the log, all earlier segments are
-    obsolete.
+    """The header of the segment if this record is the first in it, and otherwise None.
+
+    If the header has `begins` set, all earlier segments are obsolete.
     """
 
 
@@ -124,7 +128,9 @@ class LogTail:
         os.close(self._fd)
 
     def _write_record(self, record: bytes, segment_bytes: int) -> None:
-        """Write and sync `record`, followed by zero fill if needed."""
+        """Write and sync `record`. If it extends the file, zeros may be written after it to make the next syncs
+        cheaper.
+        """
         end = self._size + len(record)
         zeros = b""
         if end > self._filled and len(record) <= _RECORD_BYTES_FILLED_FOR:
@@ -136,7 +142,7 @@ class LogTail:
         self._write_mark()
 
     def _write_mark(self) -> None:
-        """Write the mark, which proves that the last record is durable."""
+        """Write an empty record after the last one. Recovery takes it as proof that the last record was durable."""
         mark, _ = fmt.encode_write(self._hard_state, (), b"", self._header.number, self._size)
         write_all(self._fd, mark, self._size)
 

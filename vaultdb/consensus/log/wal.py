@@ -58,17 +58,20 @@ class _ReachesBelowBase(CorruptData):
 
 @dataclass(slots=True)
 class Segment:
-    """The index's record of one segment file."""
+    """What the event loop knows about one segment file of the log."""
 
     header: SegmentHeader
     size: int
     """The offset at which the last record that is known to be durable ends."""
     overwrites_base: bool = False
-    """Whether it overwrites an entry at or below its base index, in which case it cannot be the first segment."""
+    """Whether the segment replaces entries of earlier segments, in which case the log cannot begin with it."""
 
 
 class WriteAheadLog:
-    """The event loop's view of the durable log. It implements the core's LogReader, recovery and cutting."""
+    """The write-ahead log on disk. It recovers the log, reads entries for the Raft core, and deletes old segments.
+
+    It belongs to the event loop. Records are appended through the LogTail that `tail` returns.
+    """
 
     def __init__(
         self,
@@ -95,7 +98,7 @@ class WriteAheadLog:
         self.hard_state = HardState(0, NOBODY, 0)
         """The hard state that recovery found. Later writes do not update it."""
         self.notes = b""
-        """The newest durable notes that recovery found."""
+        """The opaque data that the driver last stored with the hard state, as recovery found it."""
         self.log_id = 0
         """A random id that distinguishes this log from earlier logs of the same node."""
         self.cut_bytes = 0
@@ -166,7 +169,10 @@ class WriteAheadLog:
         return self.base_index
 
     def tail(self) -> LogTail:
-        """Return the writer's half of the log. Call this once, before anything is written. Raises IoFailed."""
+        """Return the LogTail with which the writer thread appends to the log. Raises IoFailed.
+
+        Call this once, before anything is written.
+        """
         try:
             return LogTail(
                 self._directory,
@@ -185,8 +191,9 @@ class WriteAheadLog:
         return self._index.term(index)
 
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
-        """Read the entries from `first` to `last`: at least one, then up to `bytes_max`. Raises CorruptData or
-        IoFailed.
+        """Read the entries from `first` to `last` from the disk. Raises CorruptData or IoFailed.
+
+        The list ends before its payloads would exceed `bytes_max`, but has at least one entry.
         """
         found: list[Entry] = []
         for number, locations in groupby(self._index.locations(first, last, bytes_max), key=itemgetter(0)):
@@ -240,7 +247,10 @@ class WriteAheadLog:
         return self.base_index
 
     def _first_that_can_begin(self, index: int) -> int | None:
-        """Return the position of the oldest later segment that could begin the log at or below `index`, or None."""
+        """Return the position in `_segments` of the next segment with which the log could begin after a cut at `index`.
+
+        Return None if there is no such segment.
+        """
         last_overwriting = max((at for at, found in enumerate(self._segments) if found.overwrites_base), default=0)
         for at in range(max(1, last_overwriting + 1), len(self._segments)):
             if self._segments[at].header.base_index <= index:
@@ -366,8 +376,9 @@ class WriteAheadLog:
                 self._finish_cut(numbers.pop(0))
 
     def _finish_cut(self, number: int) -> None:
-        """Finish an interrupted `cut` by deleting segment `number`. Only a cut can leave a log that begins with an
-        overwrite.
+        """Delete the oldest segment, `number`, to finish a `cut` that a crash has interrupted.
+
+        Only such a crash can leave a log in which a record replaces entries from before the log's beginning.
         """
         self.close()
         segment_path(self._directory, number).unlink()

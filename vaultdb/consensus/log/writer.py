@@ -23,10 +23,10 @@ _AVERAGED = 16
 
 
 class LogWrite(NamedTuple):
-    """The part of the Ready `number` that goes to the log. A write with no other content only marks a place in the
-    order.
+    """The data of the Raft core's Ready `number` that must be written to the log.
 
-    If `snapshot` is set, the log is emptied and restarts after it, and `entries` follow.
+    If `snapshot` is set, the log is emptied and restarts after it, and `entries` follow. A LogWrite without any data
+    writes nothing, and completes once the earlier writes have.
     """
 
     number: int

@@ -52,7 +52,8 @@ _RESEND_NS = NS_PER_S
 class PendingAdminRequest:
     """An admin request that awaits its reply.
 
-    `origin` and `number` identify it in the cluster. `batch` identifies it to the api, and is set on the origin only.
+    `origin` is the node that received it from a client. Together with `number`, that identifies it in the cluster.
+    `batch` identifies it to the api process, and is set on that node only.
     """
 
     origin: NodeId
@@ -72,7 +73,9 @@ class PendingAdminRequest:
 
 
 class LeadershipView(NamedTuple):
-    """This node's view of the leadership in one iteration, with the roster of the newest membership."""
+    """What this node currently knows about the leader, together with the member list (`roster`) of the newest
+    membership.
+    """
 
     roster: Roster
     leads: bool

@@ -48,19 +48,19 @@ RECOVERY_HINT = (
 
 
 class Trust(Enum):
-    """The extent to which the items of a sender are accepted."""
+    """Says which messages this node accepts from a sender."""
 
     MEMBER = "member"
     REQUESTS_ONLY = "asker"
-    """Its vote requests and its messages as a leader are accepted, but not its votes and acknowledgements."""
+    """The sender's vote requests and its messages as a leader are accepted, but not its votes and acknowledgements."""
     IGNORED = "outcast"
-    """It belongs to this cluster, but none of its Raft messages are accepted."""
+    """The sender belongs to this cluster, but none of its Raft messages are accepted."""
     FOREIGN = "foreign"
-    """It belongs to another cluster."""
+    """The sender belongs to another cluster, and none of its messages are accepted."""
 
 
 class ExclusionReason(IntEnum):
-    """The reason why a sender is not a member in good standing. NOTICE items carry these numbers."""
+    """The reason why this node ignores a sender. The sender is told this number in a NOTICE message."""
 
     OLD_COPY = 1
     WIPED = 2
@@ -69,10 +69,10 @@ class ExclusionReason(IntEnum):
 
 
 _CERTAIN = frozenset({ExclusionReason.OLD_COPY, ExclusionReason.TOO_OLD})
-"""The reasons that are reported even if the newest membership is uncommitted, because they do not depend on it.
+"""The reasons for ignoring a sender that it is told even while the newest membership is uncommitted.
 
-The versions in use are always committed. A peer whose version announcement was missed repeats it when it gets the
-notice; until then, its vote may be the one that is missing.
+They do not depend on that membership, since the format versions in use are always committed. A peer whose version
+announcement was missed repeats it when it is told; until then, its vote may be the one that is missing.
 """
 _ACCEPTED_ITEMS: dict[Trust, frozenset[type[PeerItem]]] = {
     Trust.REQUESTS_ONLY: frozenset(
@@ -82,7 +82,7 @@ _ACCEPTED_ITEMS: dict[Trust, frozenset[type[PeerItem]]] = {
     Trust.FOREIGN: frozenset(),
 }
 _CAMPAIGN_ITEMS = frozenset({VoteRequest, TimeoutNow})
-"""The items that a silenced node ignores."""
+"""The messages that a node ignores while the cluster has excluded it, so that it neither votes nor campaigns."""
 
 
 class _Assessment(NamedTuple):
@@ -94,7 +94,7 @@ class _Assessment(NamedTuple):
 
 
 class Admission:
-    """Assesses every sender, and holds the notice that this node has received itself, if any."""
+    """Decides how far each peer is trusted, and records whether the cluster has excluded this node itself."""
 
     def __init__(self, me: Sender, durable_positions: PositionTable) -> None:
         """`me` is this node's identity in frames, without the cluster id."""
@@ -104,11 +104,15 @@ class Admission:
         self._index = 0
         self._roster = UNFORMED
         self._in_use = versions.FIRST
-        """The format versions in use. This and the next two attributes come from the committed roster."""
+        """The format versions in use. This and the next two attributes come from the committed membership."""
         self._cluster_id = ""
-        """Only a committed id counts, because a leader that was cut off while founding may have chosen another."""
+        """The cluster's id. Only a committed id counts, because a founding leader that was cut off may have chosen
+        another.
+        """
         self._retired: frozenset[str] = frozenset()
-        """The retired log ids. Until a retirement is committed, the cluster may still need that log's vote."""
+        """The ids of the logs of removed members. Only committed removals count; until then, their votes may be
+        needed.
+        """
         self.peer_versions = PeerVersions(me)
         self._assessments: dict[NodeId, _Assessment] = {}
         self._log_ids: dict[NodeId, str] = {me.src: log_id_text(me.log_id)}
@@ -132,7 +136,7 @@ class Admission:
             level="error",
         )
         self.dropped_total = 0
-        """The number of items that were not accepted."""
+        """The number of messages from peers that were not accepted."""
 
     @property
     def me(self) -> Sender:
@@ -170,9 +174,10 @@ class Admission:
     def membership_changed(
         self, membership: Membership, index: int, roster: Roster, committed_roster: Roster | None = None
     ) -> None:
-        """Reassess all senders, because the newest membership or the newest committed one has changed.
+        """Decide anew which senders are trusted, because the newest membership or the newest committed one has changed.
 
-        `roster` belongs to the newest membership. `committed_roster` is None if that one is committed.
+        `roster` is the member list of the newest membership. `committed_roster` is that of the committed membership, or
+        None if the two memberships are the same.
         """
         committed = committed_roster or roster
         self._cluster_id, self._retired, self._in_use = (
@@ -220,8 +225,8 @@ class Admission:
             check_announcement(announcement)
 
     def _is_found_stale(self, assessment: _Assessment) -> bool:
-        """Return whether a durable position that arrived after the assessment shows that the sender runs on an old
-        copy.
+        """Return whether a sender that was trusted so far has turned out to run on an old copy of its data
+        directory.
         """
         return assessment.trust is not Trust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
 
@@ -247,10 +252,10 @@ class Admission:
         return is_accepted
 
     def notice_for(self, sender: Sender, now_ns: int, *, is_committed: bool) -> Notice | None:
-        """Return the notice to send to a sender that is not a member in good standing.
+        """Return the message that tells an excluded `sender` why this node ignores it.
 
-        Return None if there is no reason to report, if one was sent within the last second, or if the reason depends on
-        a membership that is not committed yet.
+        Return None if there is no reason to report, if such a message was sent within the last second, or if the reason
+        depends on a membership that is not committed yet.
         """
         assessment = self._assessments.get(sender.src)
         if assessment is None or assessment.trust is Trust.MEMBER or now_ns < self._next_notice_ns.get(sender.src, 0):
@@ -269,7 +274,7 @@ class Admission:
         return notice
 
     def update(self, now_ns: int) -> None:
-        """Log the beginning and end of exclusions."""
+        """Log when this node or another one starts or stops being excluded from the cluster."""
         if self.is_silenced:
             self._exclusion_condition.report(True, now_ns, sentence=self.notice)
         else:
@@ -347,11 +352,12 @@ class Admission:
     # This node.
 
     def on_notice(self, notice: Notice) -> None:
-        """Silence this node if a member's notice is addressed to this process and is not outdated.
+        """Handle a member's notice that it ignores this node, by ceasing to vote and to campaign.
 
-        The notice must concern an old copy, or refer to a later membership than this node's log has. The same
-        membership is enough if it removes this node: the notice then proves that it is committed, and until then this
-        node's log might have been needed (thesis §4.2.2).
+        The notice counts only if it is addressed to this process and is not outdated. It must say that this node runs
+        on an old copy of its data, or refer to a later membership than this node's log has. The same membership is
+        enough if it removes this node: the notice then proves that it is committed, and until then this node's log
+        might have been needed (thesis §4.2.2).
         """
         is_newer = notice.index > self._index or (notice.index == self._index and self._is_removed)
         if notice.instance_id == self._me.instance_id and (notice.reason == ExclusionReason.OLD_COPY or is_newer):
@@ -361,8 +367,8 @@ class Admission:
 
     @staticmethod
     def _is_obsolete(notice: Notice | None, index: int) -> bool:
-        """Return whether `notice` is superseded by the membership at `index`, in which this node is in good
-        standing.
+        """Return whether `notice`, which excluded this node, is overruled by the membership at `index`, which includes
+        it.
         """
         return notice is not None and notice.reason != ExclusionReason.OLD_COPY and notice.index < index
 

@@ -31,7 +31,10 @@ from vaultdb.wire import ipc, sockets
 from vaultdb.wire.codec import unpack
 
 _EXPLAIN_AFTER_NS = 500 * NS_PER_MS
-"""The delay is logged and explained to the api after this long. Nodes that start together answer sooner."""
+"""If a node without a log has waited this long for its peers, it logs why, and tells the api process.
+
+Nodes that start together answer each other sooner.
+"""
 
 
 def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink) -> Membership | None:
@@ -48,7 +51,9 @@ def first_membership(node: NodeConfig, log_id: int, supervision: SupervisorLink)
 
 
 class _Bootstrap:
-    """The event loop that runs until `FoundingDecision` has decided."""
+    """The event loop of a node without a log, which runs until the node has decided to found a cluster or to join
+    one.
+    """
 
     def __init__(self, node: NodeConfig, log_id: int, context: zmq.Context[sockets.Socket]) -> None:
         self._node = node

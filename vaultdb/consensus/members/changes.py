@@ -1,4 +1,4 @@
-"""Turns admin requests into changes of the membership and its roster. This module does no I/O."""
+"""Turns admin requests into changes of the Raft membership and of the member list in it. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ADDRESS_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")
 
 
 class PlannedChange(NamedTuple):
-    """The changes to propose to the Raft core, and the roster that goes with them."""
+    """The membership changes to propose to the Raft core, and the member list (`roster`) that results from them."""
 
     changes: list[Change]
     roster: Roster
@@ -37,13 +37,15 @@ def plan(
     listed: Mapping[NodeId, RosterMember] = MappingProxyType({}),
     keys_of: Callable[[str], Sequence[str]] = lambda _: (),
 ) -> PlannedChange:
-    """Validate a "change" request, whose `argument` is a list of maps (ipc.ADMIN), and return what to propose.
+    """Validate a request to change the members, and return the changes to propose to the Raft core.
 
-    `listed` holds the members in the leader's configuration, which it publishes in the roster. `keys_of` returns the
-    public keys that the leader's key file has for a name.
+    `argument` is a list with one map for each change (ipc.ADMIN). `listed` holds the members in the leader's
+    configuration, which it copies into the member list, `roster`. `keys_of` returns the public keys that the leader's
+    key file has for a node name.
 
     Raises BadRequest if the request is malformed, NotFound for an unknown id, ChangeRefused if it makes no sense, and
-    ChangeNotYet for a new voter whose log id is not bound yet. The Raft core checks the remaining preconditions.
+    ChangeNotYet for a new voter whose log id no leader has recorded yet. The Raft core checks the remaining
+    preconditions.
     """
     if not roster.cluster_id:
         raise ChangeRefused("the cluster is still being formed; try again")

@@ -11,9 +11,12 @@ from vaultdb.errors import CorruptData
 from vaultdb.runtime.clock import NS_PER_S
 
 _CONFIRM_AFTER_NS = 5 * NS_PER_S
-"""Notices must continue for this long, because a leader may briefly object to a disk that has just been readmitted."""
+"""The leader must keep reporting the loss of this node's data for this long before the node believes it.
+
+A leader may briefly object to a disk that has just been readmitted.
+"""
 _SILENCE_NS = 3 * NS_PER_S
-"""A gap this long ends a series of notices. A leader sends one every second."""
+"""If the leader reports no data loss for this long, its earlier reports are forgotten. It sends one every second."""
 
 
 class DataLossDetector:

@@ -44,7 +44,9 @@ class PositionTable:
     """The highest known durable position of each log. Positions never decrease."""
 
     def __init__(self, notes: bytes = b"") -> None:
-        """`notes` is the result of `notes()` in an earlier process. Notes in another format are ignored."""
+        """Restore the table from `notes`, the bytes that an earlier process stored in the log. Other formats are
+        ignored.
+        """
         self._rows: dict[int, DurablePosition] = {}
         try:
             match unpack(notes) if notes else None:
@@ -55,7 +57,7 @@ class PositionTable:
         self.is_changed = False
         """Whether the table has changed since `notes` was last called."""
         self.is_urgent = False
-        """Whether `notes` should be written to the log immediately."""
+        """Whether the table should be written to the log immediately, instead of with the next entry or vote."""
 
     def record(self, log_id: int, instance_id: int, term: int, index: int) -> None:
         """Record that the process `instance_id` asserted that the log `log_id` is durable up to (term, index)."""
@@ -67,12 +69,17 @@ class PositionTable:
             self.is_changed = True
 
     def mark_old_copy(self, log_id: int) -> None:
-        """Mark the log `log_id` permanently as an old copy."""
+        """Record permanently that the log `log_id` is an outdated copy, so that no process that uses it is trusted
+        again.
+        """
         self.record(log_id, _NO_INSTANCE, _BEYOND_ALL_TERMS, 0)
         self.is_urgent = self.is_urgent or self.is_changed
 
     def is_ahead_of(self, sender: Sender) -> bool:
-        """Return whether an earlier process with the sender's log asserted more than the sender had at its start."""
+        """Return whether `sender` runs on an outdated copy of its log.
+
+        That is so if it started below a position that an earlier process with the same log had reported as durable.
+        """
         position = self._rows.get(sender.log_id)
         if position is None or position.instance_id == sender.instance_id:
             return False

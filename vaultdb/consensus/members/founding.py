@@ -27,13 +27,16 @@ from vaultdb.raft.messages import KINDS, NodeId
 from vaultdb.raft.quorum import majority
 
 _RAFT_ITEMS = frozenset({*KINDS, Offer})
-"""The items that a node sends only to members of its own Raft group."""
+"""The types of messages that a node sends only to members of its own Raft group."""
 UNKNOWN = "unknown"
 """The placeholder for the cluster id of a node that has entries but does not report an id."""
 
 
 class FoundingDecision:
-    """Makes the decision from the frames and the time that the caller passes in. It does no I/O."""
+    """Decides whether a node without a log founds a new cluster or waits for an existing one.
+
+    It does no I/O: the caller passes in the peers' messages and the time.
+    """
 
     def __init__(self, me: NodeId, names: dict[NodeId, str], now_ns: int, timeout_ns: int) -> None:
         """`names` holds the names of all nodes in the configuration, including this one."""
@@ -83,10 +86,10 @@ class FoundingDecision:
         return [name for node, name in self._names.items() if node != self._me and node not in self._cluster_ids]
 
     def decide(self, now_ns: int) -> Membership | None:
-        """Return the first membership of the log, or None if it is too early to decide.
+        """Return the membership with which this node's log begins, or None if it is too early to decide.
 
-        A founder gets all configured nodes. A member of an existing cluster gets NOBODY_YET, and learns the rest from
-        the leader.
+        If this node founds the cluster, that is all configured nodes. If it is a member of an existing cluster, it is
+        the empty membership NOBODY_YET, and the node learns the real one from the leader.
         """
         if self._is_member:
             return NOBODY_YET
@@ -104,8 +107,10 @@ class FoundingDecision:
 
     @property
     def _recovery_hint(self) -> str:
-        """Advice to append if no majority has data, since such a cluster cannot add nodes unless it had fewer
-        members.
+        """Advice on recovery for the operator if fewer than a majority of the configured nodes have data, and otherwise
+        "".
+
+        Such a cluster cannot add nodes, unless it had fewer members than are configured.
         """
         empty = {self._me, *(node for node, cluster_id in self._cluster_ids.items() if not cluster_id)}
         if len(self._names) - len(empty.intersection(self._names)) >= majority(len(self._names)):

@@ -1,5 +1,5 @@
-"""Members announce their public keys to each other, so that keys are rotated through the roster instead of through
-files.
+"""Members announce their public keys to each other, so that keys are rotated through the replicated member list (the
+roster) instead of through files.
 
 A node announces the key that it uses, and the one in its key file for its next start. The leader adds both to the
 roster (reconciler.py). The node can then restart with the new key, after which the old one is retired on all nodes at
@@ -35,7 +35,7 @@ class KeyExchange:
         self._keys = keys
         self._index = 0
         self._roster = UNFORMED
-        """The roster that was committed at `_index`."""
+        """The member list of the newest committed membership, which is at the log index `_index`."""
         self._next_reload_ns = 0
         self._local_keys = () if keys is None else keys.local_keys
         self._announced: dict[NodeId, tuple[int, Sequence[str]]] = {}
@@ -55,11 +55,18 @@ class KeyExchange:
         }
 
     def keys_in_file(self, name: str) -> Sequence[str]:
-        """Return the public keys that this node's key file has for `name`."""
+        """Return the public keys that this node's file of peer keys lists for the node called `name`.
+
+        The result is empty if connections between nodes are not encrypted.
+        """
         return () if self._keys is None else self._keys.keys_in_file(name)
 
     def membership_changed(self, index: int, roster: Roster, committed_roster: Roster | None) -> None:
-        """Update the trusted keys. `committed_roster` is None if the newest membership, with `roster`, is committed."""
+        """Update the trusted public keys after a change of the membership.
+
+        `roster` is the member list of the newest membership, at `index`. `committed_roster` is that of the committed
+        membership, or None if the two memberships are the same.
+        """
         if self._keys is None:
             return
         self._keys.membership_changed(index, roster, *([] if committed_roster is None else [committed_roster]))
@@ -94,8 +101,9 @@ class KeyExchange:
             self._peers.send(peer, PublicKeys(self._index, rows))
 
     def on_public_keys(self, src: NodeId, message: PublicKeys, *, is_member: bool) -> None:
-        """Record a peer's announcement. Its own keys are recorded only if it is a member in good standing
-        (`is_member`).
+        """Record the public keys that the peer `src` has announced for itself and for the other members.
+
+        The keys of `src` itself are passed on to the member list only if it is a fully trusted member (`is_member`).
         """
         if self._keys is None or not all(is_key(key) for _, key in message.keys):
             return

@@ -1,11 +1,11 @@
-"""Keeps the roster up to date while this node leads.
+"""Keeps the replicated member list (the roster) up to date while this node leads.
 
-The leader assigns the cluster id, binds log ids, copies addresses from its configuration, and adds the members' public
-keys. Its configuration may be wrong about a member, so if the sources disagree, only an address at which the leader
-reaches the member enters the roster.
+The leader assigns the cluster id, records the id of each member's log, copies addresses from its configuration, and
+adds the members' public keys. Its configuration may be wrong about a member, so if the sources disagree, only an
+address at which the leader reaches the member enters the roster.
 
-Each update is a membership entry that changes only the context. It is proposed only while no other change is in
-progress.
+Each update is a membership entry that changes neither voters nor learners. It is proposed only while no other change is
+in progress.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _BACKOFF_NS = 1_000 * NS_PER_MS
 
 
 class RosterReconciler:
-    """Proposes roster updates while this node leads."""
+    """Proposes updates of the members' addresses, log ids and public keys while this node leads."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class RosterReconciler:
         self._logger = logger("consensus")
 
     def update(self, now_ns: int, roster: Roster) -> None:
-        """Propose an update if `roster`, that of the newest membership, is out of date.
+        """Propose an update if `roster`, the member list of the newest membership, is out of date.
 
         Call this only on a leader that has committed an entry of its term.
         """

@@ -45,7 +45,7 @@ class PeerVersions:
         self._all[sender.src] = PeerProgram(sender.instance_id, announcement.release, understood)
 
     def get(self, node: NodeId) -> PeerProgram | None:
-        """Return the program of `node`, or None if no frame has come from it."""
+        """Return the release and format versions of `node`, or None if no message has come from it."""
         return self._all.get(node)
 
     def retain(self, nodes: Iterable[NodeId]) -> None:
@@ -54,7 +54,10 @@ class PeerVersions:
 
 
 def version_announcement(in_use: Versions) -> VersionAnnouncement:
-    """Return this program's announcement. `in_use` holds the versions that this node knows to be in use."""
+    """Return the message that tells a peer this program's release and the format versions that it supports.
+
+    `in_use` holds the versions that this node knows the cluster to use.
+    """
     newer = versions.to_dict(in_use)
     return VersionAnnouncement(
         __version__, [(name, newest, newer.get(name, 0)) for name, newest in versions.NEWEST._asdict().items()]

@@ -45,8 +45,9 @@ class AddressProbe:
         self._context = context
         self._route = bulk_route(me)
         self._frames = [encode(me, peer, [item]) for item in (version_announcement(FIRST), _NO_SNAPSHOT)]
-        """The request follows a version announcement, without which a cluster that uses newer formats does not
-        reply.
+        """The messages to send: a version announcement, and then the request.
+
+        Without the announcement, a cluster that uses newer formats would not reply.
         """
         self._waiting = [(address, curve) for address in addresses for curve in curves or (None,)]
         self._silent: list[tuple[PeerAddress, CurveKeys | None]] = []

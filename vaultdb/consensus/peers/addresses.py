@@ -102,17 +102,17 @@ class AddressBook:
         return tuple(dict.fromkeys(address for address in candidates if address is not None))
 
     def published(self, node: NodeId, reached: Collection[PeerAddress]) -> PeerAddress | None:
-        """Return the address to put in the roster for a member that this node reaches at the addresses `reached`.
+        """Return the address of `node` to publish in the member list, or None if this node reaches it nowhere.
 
-        The address that the member advertises is preferred if it works, because the one in this node's configuration
-        may be usable from this node only.
+        `reached` holds the addresses at which this node reaches it. The address that the member advertises is preferred
+        if it works, because the one in this node's configuration may be usable from this node only.
         """
         return next((address for address in (self._advertised.get(node), *reached) if address in reached), None)
 
     def on_hello(self, node: NodeId, address: PeerAddress, *, is_member: bool = True) -> None:
-        """Record the address in a HELLO, unless it is invalid.
+        """Record the address that `node` has advertised in its HELLO message, unless the address is invalid.
 
-        A member's address is updated only if the sender is in good standing (`is_member`).
+        A member's address is updated only if the sender is fully trusted to be that member (`is_member`).
         """
         if not hosts.is_canonical(address.host) or not 0 < address.port < 1 << 16 or node == self._id:
             return

@@ -60,7 +60,7 @@ class ConnectionChange(NamedTuple):
 
 
 class _PeerConnection:
-    """The connection to one peer, and the items that are queued for it in this iteration."""
+    """The connection to one peer, and the messages that are queued for it until the next flush."""
 
     def __init__(
         self, context: zmq.Context[Socket], address: PeerAddress, resolved: PeerAddress, curve: CurveKeys | None = None
@@ -113,8 +113,9 @@ class PeerBus:
         self._resolver = resolver
         self._addresses: dict[NodeId, PeerAddresses] = {}
         self._probes: dict[NodeId, AddressProbe | None] = {}
-        """The probe for each peer whose candidate addresses are not verified yet, or None if it is still to be
-        started.
+        """The peers whose candidate addresses are not verified yet, each with the probe that tests them.
+
+        The value is None until the probe has been started.
         """
         self._verified: dict[NodeId, PeerAddresses] = {}
         """The verified addresses of each peer that has several candidates. The connection uses the first."""
@@ -172,7 +173,7 @@ class PeerBus:
         return 0 if self._authenticator is None else self._authenticator.refused_total
 
     def authenticate(self, ready: set[Socket | int]) -> None:
-        """Authenticate incoming connections. Call this in every iteration, with the result of the waiter."""
+        """Authenticate incoming connections. Call this after every `SocketPoller.wait`, with its result as `ready`."""
         if self._authenticator is not None:
             self._authenticator.handle_requests(ready)
 
@@ -398,7 +399,9 @@ class PeerBus:
         return sockets.try_send(self.listener, route, *frames)
 
     def flush(self) -> dict[NodeId, list[PeerItem]]:
-        """Send all queued items. Return those that were dropped because a connected peer's queue was full."""
+        """Send all queued messages. Return, for each peer, those that were dropped because its socket's queue was
+        full.
+        """
         if self._resolver.is_resolving or self._probes or len(self.connected) < len(self._addresses):
             self._refresh_addresses()
         for peer, link in self._links.items():

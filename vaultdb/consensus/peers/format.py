@@ -78,7 +78,10 @@ REFUSED_LEADER = 3
 REFUSED_FULL = 4
 
 Rows = Sequence[Sequence[Any]]
-"""A table in an item. Its rows are tuples when sent and lists when received; _ROW_TYPES has their field types."""
+"""A table inside a message to a peer.
+
+Its rows are tuples when sent and lists when received. _ROW_TYPES has the types of their fields.
+"""
 
 
 class Sender(NamedTuple):
@@ -197,7 +200,10 @@ PeerItem = (
 )
 
 VERSION_INDEPENDENT = frozenset({Notice, VersionAnnouncement})
-"""The items that every release must be able to read. Each is sent in a frame of its own, in the first version."""
+"""The message types that every release must be able to read.
+
+Each such message is sent in a frame of its own, in the first version of the format.
+"""
 
 
 class PeerFrame(NamedTuple):
@@ -232,7 +238,7 @@ _ROW_TYPES: dict[int, tuple[type, ...]] = {
     VERSIONS: (str, int, int),
     PUBLIC_KEYS: (int, str),
 }
-"""The items whose second field is a list of arrays, and the types in each array."""
+"""For each kind of message whose second field is a table, the types of the fields in a row."""
 _ENVELOPE_TYPES = (int, str, str, int, int, int, int, int, int, list)
 _OFFERED_FILE_BYTES = 150
 _ENTRY_TYPES = (int, int, int, bytes)

@@ -81,11 +81,13 @@ class PeerKeys:
         return tuple(map(encode_key, dict.fromkeys((self._public, self._next))))
 
     def keys_in_file(self, name: str) -> list[str]:
-        """Return the public keys that the key file has for the node `name`."""
+        """Return the public keys that the file of peer keys lists for the node called `name`, in base64."""
         return [*map(encode_key, self._file_keys.get(name, ()))]
 
     def membership_changed(self, index: int, *rosters: Roster) -> None:
-        """Trust the keys in `rosters`: that of the newest membership, at `index`, and the committed one if it
+        """Trust the public keys in the member lists `rosters`.
+
+        The first list is that of the newest membership, at `index`. That of the committed membership follows if it
         differs.
         """
         self._index, self._rosters = index, rosters
@@ -113,8 +115,9 @@ class PeerKeys:
                 self._trust(self._names.get(node, f"node {node}"), node, map(_decode_key, texts))
 
     def _is_retired(self, key: str) -> bool:
-        """Return whether all current rosters have retired `key`. The newest alone is not enough, as it may be rolled
-        back.
+        """Return whether both the newest and the committed membership have revoked the public key `key`.
+
+        The newest alone is not enough, because it may be rolled back.
         """
         return all(is_retired(roster, key) for roster in self._rosters)
 

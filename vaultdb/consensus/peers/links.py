@@ -20,7 +20,9 @@ KEPT_S = 30
 LOSSY_PERCENT = 10
 _LOSSY_S = 8
 _LOST_MIN = 5
-"""A link is lossy if it lost at least this many packets within _LOSSY_S, and at least LOSSY_PERCENT of them."""
+"""A link is lossy if it lost at least this many packets in the last _LOSSY_S seconds, and these are at least
+LOSSY_PERCENT of the packets that it sent.
+"""
 _CLEAN_SENT_MIN = 10
 """A link is clean if it sent at least this many packets within KEPT_S and lost none. Idle nodes send this many."""
 BAD_PERCENT = 3.0

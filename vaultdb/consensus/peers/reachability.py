@@ -1,4 +1,4 @@
-"""Tracks which members this node can reach, and at which addresses, for logging, /status and the roster."""
+"""Tracks which members this node can reach, and at which addresses, for logging, /status and the member list."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ UNREACHABLE_MS = 3_000
 
 
 class Reachability:
-    """Logs unreachable members and wrong addresses, and provides verified addresses for the roster."""
+    """Logs unreachable members and wrong addresses, and provides verified addresses for the member list."""
 
     def __init__(self, addresses: AddressBook, peers: Peers) -> None:
         self._addresses = addresses
@@ -34,7 +34,10 @@ class Reachability:
 
     @property
     def published(self) -> dict[NodeId, PeerAddress | None]:
-        """The address for the roster of each member that has several candidates, or None if it is not verified yet."""
+        """For each member with several candidate addresses, the one to publish in the member list.
+
+        The value is None while none of its addresses is verified.
+        """
         return {node: self._addresses.published(node, reached) for node, reached in self._ambiguous.items()}
 
     def update(self, now_ns: int) -> None:

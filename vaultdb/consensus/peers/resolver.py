@@ -44,7 +44,11 @@ class PeerResolver:
             self._cache[host] = _first(address, cached)
 
     def look_up(self, host: str) -> None:
-        """Start resolving `host`, unless that or LOOKUPS_MAX other lookups are in flight. See `collect_results`."""
+        """Start resolving `host` in the background. `collect_results` picks up the result.
+
+        Do nothing if `host` is a numeric address or is being resolved already, or if DNS_LOOKUPS_MAX lookups are in
+        flight.
+        """
         if not hosts.is_address(host) and host not in self._in_flight and len(self._in_flight) < limits.DNS_LOOKUPS_MAX:
             self._in_flight.add(host)
             resolve_in_thread(host, self._answers.put, self._resolve)

@@ -37,11 +37,14 @@ from vaultdb.raft.progress import Progress, ProgressState
 from vaultdb.versions import FIRST, PEERS_WITH_KEYS, Versions
 
 RETIRED_MAX = 256
-"""The most retired ids that are kept. Forgetting older ones is safe, because their node ids are not members either."""
+"""The most log ids and keys of former members that are remembered in order to refuse them.
+
+Forgetting older ones is safe, because their node ids are not members either.
+"""
 
 
 class RosterMember(NamedTuple):
-    """A member's name and addresses, the log id that is bound to it, and its public keys."""
+    """A member's name and addresses, the random id of its write-ahead log, and its public keys."""
 
     name: str
     host: str
@@ -57,7 +60,10 @@ class RosterMember(NamedTuple):
 
 
 class Roster(NamedTuple):
-    """The cluster's id, its members and the format versions in use. The module docstring describes the fields."""
+    """The member list that is replicated with each membership, with the cluster's id and the format versions in use.
+
+    `next_id` is above every node id that was ever assigned.
+    """
 
     cluster_id: str
     next_id: NodeId
@@ -65,7 +71,7 @@ class Roster(NamedTuple):
     retired: tuple[str, ...]
     """The log ids, and the prefixes of public keys, that are no longer accepted."""
     versions: Versions = FIRST
-    """The format versions that are in use once this roster is committed."""
+    """The format versions that the cluster uses once the membership entry with this member list is committed."""
 
 
 UNFORMED = Roster("", 0, {}, ())
@@ -86,7 +92,7 @@ def member_of(address: NodeAddress) -> RosterMember:
 
 
 def render(roster: Roster) -> str:
-    """Encode `roster` as a context string. Equal rosters give equal strings."""
+    """Encode the member list as the JSON string that a membership entry stores. Equal lists give equal strings."""
     if roster == UNFORMED:
         return ""
     fields = roster._asdict() | {
@@ -99,10 +105,10 @@ def render(roster: Roster) -> str:
 
 
 def parse(context: str) -> Roster:
-    """Decode the roster in a membership's `context`.
+    """Decode the member list from `context`, the JSON string that a membership entry stores.
 
     Raises WrongRelease if the cluster uses formats that this program does not support. Raises CorruptData if `context`
-    is not a roster, because the log that contained it cannot be trusted.
+    is malformed, because the log that contained it cannot be trusted.
     """
     if not context:
         return UNFORMED
@@ -149,13 +155,13 @@ def _member(fields: Any) -> RosterMember:
 
 
 def with_member(roster: Roster, node: NodeId, member: RosterMember) -> Roster:
-    """Return the roster with `member` added as `node`, replacing any earlier details."""
+    """Return the member list with `member` added as `node`, replacing any earlier details."""
     members = {**roster.members, node: member}
     return roster._replace(members=_ordered(members), next_id=max(roster.next_id, node + 1))
 
 
 def without_member(roster: Roster, node: NodeId) -> Roster:
-    """Return the roster without `node`, and with its log id and keys retired."""
+    """Return the member list without `node`, whose log id and public keys are marked as no longer accepted."""
     members = dict(roster.members)
     gone = members.pop(node, None)
     if gone is None:
@@ -165,7 +171,10 @@ def without_member(roster: Roster, node: NodeId) -> Roster:
 
 
 def with_keys(roster: Roster, node: NodeId, keys: Iterable[str]) -> Roster:
-    """Return the roster with `keys` as the keys of `node`, and its other keys retired. Retired keys are not added."""
+    """Return the member list with `keys` as the public keys of `node`, and its previous keys revoked.
+
+    Keys that were revoked earlier are not added.
+    """
     member, new = roster.members.get(node), tuple(key for key in keys if not is_retired(roster, key))
     if member is None or not new or new == member.keys:
         return roster
@@ -173,7 +182,7 @@ def with_keys(roster: Roster, node: NodeId, keys: Iterable[str]) -> Roster:
 
 
 def with_keys_unretired(roster: Roster, keys: Iterable[str]) -> Roster:
-    """Return the roster with `keys` no longer retired, for a node that an operator adds again."""
+    """Return the member list with the revoked public `keys` accepted again, for a node that an operator adds again."""
     names = {key[:_KEY_CHARACTERS] for key in keys}
     return roster._replace(retired=tuple(name for name in roster.retired if name not in names))
 
@@ -183,14 +192,17 @@ def is_retired(roster: Roster, key: str) -> bool:
 
 
 def _without_keys(roster: Roster, keys: Iterable[str]) -> Roster:
-    """Return the roster with those of `keys` retired that no member has."""
+    """Return the member list with the public `keys` revoked, except those that a member still has."""
     in_use = {key for member in roster.members.values() for key in member.keys}
     gone = (key[:_KEY_CHARACTERS] for key in keys if key not in in_use)
     return roster._replace(retired=(*roster.retired, *gone)[-RETIRED_MAX:])
 
 
 def with_log_id(roster: Roster, node: NodeId, log_id: str) -> Roster:
-    """Return the roster with `log_id` bound to `node`, unless the node already has one or `log_id` is retired."""
+    """Return the member list with `log_id` recorded as the id of the log of `node`.
+
+    Nothing changes if the node already has a log id, or if `log_id` belongs to a former member.
+    """
     member = roster.members.get(node)
     if member is None or member.log_id or log_id in roster.retired:
         return roster
@@ -198,7 +210,7 @@ def with_log_id(roster: Roster, node: NodeId, log_id: str) -> Roster:
 
 
 def pruned(roster: Roster, membership: Membership) -> Roster:
-    """The roster without former members."""
+    """Return the member list without the nodes that are no longer in `membership`."""
     for node in set(roster.members).difference(membership.nodes):
         roster = without_member(roster, node)
     return roster
@@ -214,12 +226,12 @@ def reconciled(
     ambiguous: Mapping[NodeId, tuple[str, int] | None] = MappingProxyType({}),
     keys: Mapping[NodeId, Iterable[str]] = MappingProxyType({}),
 ) -> Roster:
-    """Return the roster as the leader should make it.
+    """Return the member list `roster`, updated with what the leader knows about the members.
 
     Members get their details from `configured`, the leader's configuration; those that it omits keep theirs. `log_ids`
-    holds the log ids to bind, and `keys` the public keys that each member has announced. `new_cluster_id` and
-    `new_versions` are used if the cluster is not formed yet. `ambiguous` maps each member with several candidate
-    addresses to the verified one, or to None, which leaves the member unchanged.
+    holds the log id that each member has used, and `keys` the public keys that it has announced. `new_cluster_id` and
+    `new_versions` are used if the cluster has no id yet. `ambiguous` maps each member with several candidate addresses
+    to the verified one, or to None, which leaves its address unchanged.
     """
     listed = {address.id: member_of(address) for address in configured}
     if not roster.cluster_id:
@@ -261,7 +273,7 @@ def members_document(
     """Return the members as one node sees them, for /cluster/members.
 
     Only a leader has `progress` and `my_match_index`. A member is "caught_up", and may be promoted, if its log id is
-    bound and its match index is at least `caught_up_from`.
+    recorded in `roster` and its match index is at least `caught_up_from`.
     """
     reached = {*connected, me}
 
@@ -305,8 +317,10 @@ def _is_caught_up(member: RosterMember, progress: Progress | None, match_index: 
 
 
 def role_of(node: NodeId, membership: Membership) -> str:
-    """Return "voter" or "learner", or in a joint membership "joining" or "leaving" for a voter of only one of the
-    sets.
+    """Return the role of `node`, which is normally "voter" or "learner".
+
+    In a joint membership, a node that is only among the new voters is "joining", and one that is only among the old
+    voters is "leaving".
     """
     if node not in membership.voters:
         return "leaving" if node in membership.outgoing else "learner"

@@ -28,7 +28,9 @@ _ORIGINS_MIN = 3
 _COMMANDS_MIN = 10
 """The leader waits only if at least this many commands, from at least _ORIGINS_MIN nodes, are in flight."""
 _ENOUGH_BYTES = 64 * limits.KIB
-"""Proposals of this total size do not wait, because a larger entry would save little."""
+"""Once the waiting proposals have this total size, the leader appends them at once. A larger entry would save
+little.
+"""
 
 
 class ProposalGroup(NamedTuple):
@@ -37,11 +39,15 @@ class ProposalGroup(NamedTuple):
     origins: set[NodeId]
     commands: int
     is_urgent: bool
-    """Whether they must not wait: they are large enough, or one is `queued` and is answered when the entry is made."""
+    """Whether the proposals must be appended without waiting for more.
+
+    That is so if they are large enough, or if one is an asynchronous (`queued`) write, which is answered as soon as it
+    is appended.
+    """
 
 
 def group_of(proposals: Sequence[tuple[NodeId, bool, bytes]]) -> ProposalGroup:
-    """Summarize proposals that are given as (origin, queued, payload)."""
+    """Summarize proposals, each given as (id of the proposing node, whether it is asynchronous, payload)."""
     origins, commands, size_bytes, has_queued = set(), 0, 0, False
     for origin, queued, payload in proposals:
         origins.add(origin)
@@ -56,7 +62,7 @@ class GroupCommit:
 
     def __init__(self) -> None:
         self._entry_ns = 0
-        """The average duration of an iteration in which the leader appends an entry."""
+        """The average duration of those iterations of the event loop in which the leader appends an entry."""
         self._uncommitted: deque[tuple[int, ProposalGroup]] = deque(maxlen=16)
         """The latest uncommitted entries, with their indexes."""
         self._expected = 0
@@ -67,7 +73,11 @@ class GroupCommit:
         """The time at which the current wait ends, or None if there is none."""
 
     def waits(self, proposals: Sequence[tuple[NodeId, bool, bytes]], commit_index: int, now_ns: int) -> bool:
-        """Return whether the proposals, as (origin, queued, payload), should wait. Call this in every iteration."""
+        """Return whether the leader should wait for more proposals before it appends these.
+
+        Each is given as (id of the proposing node, whether it is asynchronous, payload). Call this in every iteration
+        of the event loop.
+        """
         if not proposals and not self._expected:
             self.wakes_at_ns = None
             return False
@@ -87,7 +97,7 @@ class GroupCommit:
         self._uncommitted.append((index, group_of(proposals)))
 
     def record_duration(self, turn_ns: int) -> None:
-        """Record the duration of an iteration that appended an entry, including the sync if that was done inline."""
+        """Record how long the event loop took to append an entry, including the sync if the loop did that itself."""
         self._entry_ns += (min(max(turn_ns, 0), WAIT_NS_MAX) - self._entry_ns) // _SMOOTHING
 
     def leadership_changed(self) -> None:

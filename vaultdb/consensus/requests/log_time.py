@@ -48,7 +48,8 @@ NO_ENTRY = StampedEntry(0, 0)
 
 
 class LogTime:
-    """Computes the current log time, and when an empty entry is due. It is replaced when a snapshot resets the log.
+    """The clock by which keys expire ("log time"). It provides the timestamps of new entries, and says when an idle
+    leader must append an empty entry. It is replaced when a snapshot resets the log.
 
     `_newest` is the newest COMMAND entry that may still be in the log. A leader's own entries update it, but do not
     move the base from which time is counted: timestamps are rounded down to milliseconds, so the clock would run slow.
@@ -59,24 +60,33 @@ class LogTime:
         self._newest = newest
         self._newest_ns = 0
         self._base: tuple[int, int] | None = None
-        """The base from which time is counted: a log time, and a `now_ns` by which it had been reached."""
+        """The point from which this clock counts: a timestamp in ms, and the local `now_ns` by which it had been
+        reached.
+        """
         self._pending_ms: int | None = newest.stamp_ms or None
-        """A log time that was learned since the last `update`, and is not yet tied to the local clock."""
+        """A timestamp that was learned since the last `update`, which will pair it with a reading of the local
+        clock.
+        """
         self._mark_index = 0
-        """The index of the last empty entry that was appended because it was due."""
+        """The index of the last empty entry that was appended only to advance the state machine's clock."""
         self._applied_index = 0
         self._next_due_ms = 0
 
     # Input.
 
     def reported(self, applied_index: int, clock_ms: int, next_due_ms: int) -> None:
-        """Record storage's log time at `applied_index`, and the log time of its next expiry (0 if there is none)."""
+        """Record a report of storage: its clock at `applied_index`, and the time of its next expiry, or 0 if there is
+        none.
+        """
         self._applied_index = applied_index
         self._next_due_ms = next_due_ms
         self._pending_ms = max(self._pending_ms or 0, clock_ms)
 
     def update(self, now_ns: int, wall_ms: int) -> None:
-        """Tie the reported log time to `now_ns`, which was read after the report. A new cluster starts at `wall_ms`."""
+        """Set this clock from storage's last report, if that is ahead of all timestamps known here.
+
+        `now_ns` must have been read after the report arrived. The clock of a new cluster starts at `wall_ms`.
+        """
         pending_ms, self._pending_ms = self._pending_ms, None
         if pending_ms is None:
             return
@@ -101,7 +111,7 @@ class LogTime:
                 return
 
     def marked(self, index: int) -> None:
-        """Record that an empty entry was appended at `index` because it was due."""
+        """Record that an empty entry was appended at `index` to advance the state machine's clock."""
         self._mark_index = index
 
     # The time.

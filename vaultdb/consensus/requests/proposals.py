@@ -38,12 +38,13 @@ class PendingProposal:
     """The proposal is refused if no leader has it by this time."""
     term: int = PARKED
     is_counted: bool = False
-    """Whether its time in the queue has been recorded (write_latency.py)."""
+    """Whether the time that the proposal waited for a leader has been recorded in the metrics (write_latency.py)."""
 
 
 class ProposalTable:
-    """The table of this node's proposals. The api's limits bound its size, and `parked_bytes_max` that of parked
-    ones.
+    """The proposals of this node whose outcome is not known yet. Those that no leader has are called parked.
+
+    The api's limits bound the size of the table, and `parked_bytes_max` bounds the size of the parked proposals.
     """
 
     def __init__(self, wait_ms: int, parked_bytes_max: int = limits.PARKED_BYTES_MAX) -> None:
@@ -62,7 +63,9 @@ class ProposalTable:
         return self._parked_bytes
 
     def add(self, key: ProposalKey, payload: bytes, *, queued: bool, deadline_ns: int, now_ns: int) -> None:
-        """Park a new proposal. Raises Busy if that would exceed `parked_bytes_max`."""
+        """Add a proposal that waits to be sent to a leader. Raises Busy if the waiting ones would exceed
+        `parked_bytes_max`.
+        """
         if self._parked_bytes + len(payload) > self._parked_bytes_max:
             raise Busy(f"{self._parked_bytes} bytes wait for a leader; the limit is {self._parked_bytes_max}")
         proposal = PendingProposal(key, payload, queued, deadline_ns, min(deadline_ns, now_ns + self._wait_ns))
@@ -70,8 +73,9 @@ class ProposalTable:
         self._park(proposal)
 
     def parked(self, bytes_max: int) -> list[PendingProposal]:
-        """Return the oldest parked proposals without removing them: at least one if there is any, then up to
-        `bytes_max`.
+        """Return the oldest proposals that wait to be sent to a leader, without removing them.
+
+        The list ends before it would exceed `bytes_max`, but has at least one proposal if any is waiting.
         """
         batch: list[PendingProposal] = []
         size = 0
@@ -83,8 +87,9 @@ class ProposalTable:
         return batch
 
     def sent(self, proposals: Iterable[PendingProposal], term: int) -> None:
-        """Mark proposals as sent to the leader of `term`. From now on, only the log or that leader's refusal
-        decides.
+        """Mark `proposals` as sent to the leader of `term`.
+
+        From now on, their outcome can only be learned from the committed log or from a refusal by that leader.
         """
         for proposal in proposals:
             if self._parked.pop(proposal.key, None) is not None:
@@ -92,7 +97,10 @@ class ProposalTable:
             proposal.term = term
 
     def refused(self, key: ProposalKey, term: int) -> bool:
-        """Park a proposal that the leader of `term` refused. Return False if it is gone or was sent in another term."""
+        """Queue a proposal for sending again, because the leader of `term` has refused it.
+
+        Return False if the proposal is no longer in the table, or was last sent in another term.
+        """
         proposal = self._all.get(key)
         if proposal is None or proposal.term != term:
             return False
@@ -107,9 +115,9 @@ class ProposalTable:
         return proposal
 
     def term_committed(self, term: int, now_ns: int) -> None:
-        """Park the proposals that were sent before `term`, which are lost now that an entry of `term` is committed.
+        """Queue the proposals that were sent before `term` for sending again, because an entry of `term` is committed.
 
-        The proposals in all earlier entries must already have been passed to `remove`.
+        They can no longer be committed. The proposals in all earlier entries must already have been passed to `remove`.
         """
         for proposal in self._all.values():
             if PARKED < proposal.term < term:
@@ -123,9 +131,7 @@ class ProposalTable:
             self.remove(proposal.key)
 
     def expire(self, now_ns: int) -> list[PendingProposal]:
-        """Remove the proposals that have timed out. Return the parked ones among them, which certainly had no
-        effect.
-        """
+        """Remove the proposals that have timed out. Return those that no leader has, which certainly had no effect."""
         expired = [p for p in self._all.values() if now_ns >= (p.deadline_ns if p.term else p.parked_until_ns)]
         for proposal in expired:
             self.remove(proposal.key)

@@ -33,7 +33,7 @@ from vaultdb.wire import ipc
 
 _CONTEXTS_MAX = 64
 _REFRESH_AGE_NS_MAX = 1_000 * NS_PER_MS
-"""While bounded reads arrive, a read index older than this is refreshed, however much staleness they allow."""
+"""While reads with bounded staleness arrive, an older read index is refreshed, however much staleness they allow."""
 _LINEARIZABLE = -1
 
 
@@ -55,7 +55,7 @@ class ReadIndexRequest:
 
 
 class ReadContext(NamedTuple):
-    """The requests that wait for one read context of the core, and when it was opened."""
+    """The requests that share one ReadIndex call to the Raft core, and the time of that call."""
 
     now_ns: int
     boot_ns: int
@@ -71,10 +71,15 @@ class ConfirmedIndex(NamedTuple):
 
 
 class PendingReads:
-    """Holds the requests that wait for a read index, and groups them into read contexts."""
+    """Holds the requests that wait for a read index, in groups (contexts) that each share one call to the Raft core."""
 
     def __init__(self, wait_ms: int, retry_ms: int, first_context: int) -> None:
-        """`first_context` should be random, so that replies meant for an earlier process match no context."""
+        """Create an empty queue. A request waits up to `wait_ms`, and an unanswered ReadIndex is retried after
+        `retry_ms`.
+
+        The ReadIndex calls are numbered from `first_context`, which should be random, so that replies meant for an
+        earlier process match none of them.
+        """
         self._wait_ns = wait_ms * NS_PER_MS
         self._retry_ns = retry_ms * NS_PER_MS
         self._contexts = count(first_context)
@@ -108,30 +113,32 @@ class PendingReads:
         return (bool(self._waiting) or self._is_refresh_wanted) and len(self._in_flight) < _CONTEXTS_MAX
 
     def open_context(self, now_ns: int, boot_ns: int = 0) -> int:
-        """Move all waiting requests into a new context, and return its number."""
+        """Group all waiting requests for one ReadIndex call, and return the context number that identifies the call."""
         context = next(self._contexts)
         self._in_flight[context] = ReadContext(now_ns, boot_ns, self._waiting)
         self._waiting, self._is_refresh_wanted = [], False
         return context
 
     def confirmed(self, context: int) -> list[ReadIndexRequest]:
-        """Close `context` and return its requests. The result is empty if the context was abandoned."""
+        """Remove and return the requests of the ReadIndex call `context`. The result is empty if it was abandoned."""
         opened = self._in_flight.pop(context, None)
         return [] if opened is None else opened.requests
 
     def opened_at(self, context: int) -> int | None:
-        """Return the `boot_ns` at which `context` was opened, or None if it was abandoned."""
+        """Return the `boot_ns` at which the ReadIndex call `context` was made, or None if it was abandoned."""
         opened = self._in_flight.get(context)
         return None if opened is None else opened.boot_ns
 
     def requeue(self) -> None:
-        """Abandon all contexts and queue their requests again, after a change of leader or term."""
+        """Abandon all ReadIndex calls in flight and queue their requests again, after a change of leader or term."""
         for opened in self._in_flight.values():
             self._waiting += opened.requests
         self._in_flight.clear()
 
     def expire(self, now_ns: int) -> list[ReadIndexRequest]:
-        """Abandon the contexts that got no reply in time, then remove and return the requests that have timed out."""
+        """Abandon the ReadIndex calls that got no reply in time. Then remove and return the requests that have timed
+        out.
+        """
         for context in [c for c, opened in self._in_flight.items() if now_ns - opened.now_ns >= self._retry_ns]:
             self._waiting += self._in_flight.pop(context).requests
         expired = [request for request in self._waiting if now_ns >= request.refuse_at_ns]
@@ -156,7 +163,7 @@ class ReadIndexService:
         self._replies = replies
         self._pending = pending
         self._arrived: list[ReadIndexRequest] = []
-        """The bounded requests of this iteration. They are checked in `update`, which knows the current time."""
+        """The new requests with bounded staleness. They are checked in `update`, which knows the current time."""
         self._confirmed: ConfirmedIndex | None = None
 
     def __len__(self) -> int:
@@ -171,9 +178,11 @@ class ReadIndexService:
             self._enqueue(ReadIndexRequest(instance_id, batch, deadline_ns, max_staleness_ms), now_ns)
 
     def update(self, now_ns: int, boot_ns: int, *, may_request: bool) -> None:
-        """Answer bounded requests, and request a read index for the others if `may_request`.
+        """Answer requests with bounded staleness from the last read index if possible, and ask for a new one for the
+        others.
 
-        `boot_ns` must be read after all requests have arrived. `may_request` is False if the leader ignores this node.
+        `boot_ns` must be read after all requests have arrived. `may_request` is False if the leader ignores this node,
+        and no new read index is asked for then.
         """
         may_request = may_request and self._raft.leader != NOBODY
         if self._arrived:

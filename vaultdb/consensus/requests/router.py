@@ -37,8 +37,8 @@ from vaultdb.wire.codec import pack, unpack
 _PAUSE_NS = 100 * NS_PER_MS
 """How long forwarding pauses after the leader has said that it cannot take proposals.
 
-This is longer than the interval between calls of `expire`, so that `expire` finds refused proposals parked and not
-resent.
+This is longer than the interval between calls of `expire`, so that a refused proposal can time out before it is sent
+again.
 """
 _REFUSALS: dict[int, Callable[[], Rejected]] = {
     REFUSED_BUSY: lambda: Busy("the leader holds as many uncommitted bytes as it may"),
@@ -55,7 +55,9 @@ class RoutedProposal(NamedTuple):
     queued: bool
     payload: bytes
     term: int
-    """The term in which its origin sent it. It may be proposed in no other term, and a refusal must name this one."""
+    """The term in which the proposing node sent it. It may be appended in no other term, and a refusal must name this
+    one.
+    """
 
 
 class ProposalRouter:
@@ -83,7 +85,7 @@ class ProposalRouter:
         """The index up to which committed entries have been searched for this node's proposals."""
         self._observed_term = 0
         self._queued_bytes: dict[int, int] = {}
-        """The bytes of `queued` proposals that are acknowledged but not committed yet, by the index of their entry."""
+        """The bytes of asynchronous writes that are acknowledged but not committed yet, by the index of their entry."""
         self._pause = (0, 0)
         """(term, time): nothing is forwarded to the leader of that term before that time."""
         self.entries_total = 0
@@ -99,15 +101,18 @@ class ProposalRouter:
     # Input.
 
     def add(self, instance_id: int, batch: int, deadline_ns: int, queued: bool, payload: bytes, now_ns: int) -> None:
-        """Park a proposal of this node's api, or refuse it if too many are parked."""
+        """Queue a proposal of this node's api until it can be given to a leader, or refuse it if too many are
+        waiting.
+        """
         try:
             self._proposals.add((instance_id, batch), payload, queued=queued, deadline_ns=deadline_ns, now_ns=now_ns)
         except Busy as error:
             self._replies.refuse(instance_id, batch, error)
 
     def on_forward(self, src: NodeId, forward: Forward) -> None:
-        """Queue a follower's proposals. They are decided later in this iteration, as another message may end the
-        term.
+        """Queue the proposals that a follower has forwarded.
+
+        They are accepted or refused only after all pending messages are handled, because one of those may end the term.
         """
         for instance_id, batch, queued, payload in forward.proposals:
             self._forwarded.append(RoutedProposal(src, instance_id, batch, queued, payload, forward.term))
@@ -125,7 +130,7 @@ class ProposalRouter:
                 self._replies.send([ipc.QUEUED, instance_id, batch, verdict == TAKEN_QUEUED])
 
     def not_sent(self, items: Iterable[PeerItem]) -> None:
-        """Park the proposals again whose FORWARD was dropped before it was sent."""
+        """Queue proposals for forwarding again if their FORWARD message is among `items`, which could not be sent."""
         for item in items:
             if isinstance(item, Forward):
                 for instance_id, batch, _, _ in item.proposals:
@@ -142,7 +147,8 @@ class ProposalRouter:
     def propose(self, stamp_ms: int, behind_ms: int | None = None) -> bool:
         """Append all waiting proposals to the log, and return whether an entry was made. This node must lead a quorum.
 
-        `behind_ms` is the offset of log time from the wall clock, if the entries are to record it (time_of_day.py).
+        `stamp_ms` is the timestamp of the entries. `behind_ms` is how far that is behind the wall clock, or None if the
+        entries need not record this (time_of_day.py).
         """
         entries_before = self.entries_total
         self._refuse_outdated()
@@ -195,7 +201,7 @@ class ProposalRouter:
             self._write_latencies.sent(batch)
 
     def wait(self) -> None:
-        """Keep local proposals parked while there is no leader, and refuse forwarded ones, so that they are sent
+        """Keep this node's proposals waiting while there is no leader. Refuse forwarded ones, so that they are sent
         elsewhere.
         """
         self._refuse_forwarded(REFUSED_LEADER)
@@ -232,7 +238,7 @@ class ProposalRouter:
         return True
 
     def _acknowledge_queued(self, routed: list[RoutedProposal], index: int) -> None:
-        """Notify the origins of `queued` proposals whether the asynchronous queue had room for them."""
+        """Tell the nodes that proposed asynchronous (`queued`) writes whether the leader's queue had room for them."""
         held = sum(self._queued_bytes.values())
         for origin, instance_id, batch, queued, payload, term in routed:
             if not queued:
@@ -250,7 +256,7 @@ class ProposalRouter:
     def _refuse_outdated(self) -> None:
         """Refuse the oldest forwarded proposals, up to the first that was sent in the current term.
 
-        The origin of an older one may have resent it in this term, so accepting it could execute it twice.
+        A node may already have resent its proposal of an earlier term, so accepting that could execute it twice.
         """
         while self._forwarded and self._is_outdated(self._forwarded[0]):
             self._send_verdict(self._forwarded.popleft(), REFUSED_LEADER)
@@ -278,9 +284,11 @@ class ProposalRouter:
         self.group_commit.leadership_changed()
 
     def committed(self, commit_index: int, entries: Callable[[int, int], list[Entry]], now_ns: int) -> bool:
-        """Search newly committed entries for this node's proposals, and for new terms, which show that others are lost.
+        """Search newly committed entries for this node's proposals, and return whether any was found, so that a client
+        waits.
 
-        `entries(first, bytes_max)` reads the entries. Return whether any had a local proposal, whose client is waiting.
+        An entry of a new term shows that the proposals of earlier terms which have not appeared are lost, and these are
+        sent again. `entries(first, bytes_max)` reads the entries.
         """
         if not len(self._proposals) and not self._queued_bytes:
             self._observed_index = max(self._observed_index, commit_index)
@@ -301,16 +309,17 @@ class ProposalRouter:
         return has_local
 
     def already_applied(self, index: int) -> None:
-        """Skip the entries up to `index`, which storage has applied.
+        """Exclude the entries up to `index`, which storage has applied, from the search for this node's proposals.
 
-        If this process has not seen them committed, an earlier process streamed them, and the proposals in them were
-        its own.
+        If this process has not seen them committed, an earlier process sent them to storage, so they hold no proposal
+        of this one.
         """
         self._observed_index = max(self._observed_index, index)
 
     def replaced(self, index: int, term: int) -> None:
-        """Handle a snapshot that replaced the log up to (`index`, `term`). Proposals sent up to that term may be
-        in it.
+        """Handle a snapshot that replaced the log up to (`index`, `term`).
+
+        The proposals that were sent up to that term may be in the snapshot, so they are dropped without a reply.
         """
         self._observed_index = max(self._observed_index, index)
         self._observed_term = max(self._observed_term, term)

@@ -13,14 +13,16 @@ TOLERANCE_MS = 10
 
 
 class TimeOfDay:
-    """Decides which of a leader's entries record the offset between log time and the wall clock."""
+    """Decides which of a leader's entries record how far their timestamps are behind the wall clock."""
 
     def __init__(self) -> None:
         self._last_written: tuple[int, int] | None = None
         """(term, behind_ms) of the last entry in which this node recorded the offset."""
 
     def behind_ms(self, in_use: Versions, term: int, stamp_ms: int, wall_ms: int) -> int | None:
-        """Return the offset that this leader's next entry must record, or None if it need not record one."""
+        """Return how far `stamp_ms` is behind the wall clock, or None if this leader's next entry need not record
+        that.
+        """
         if in_use.commands < COMMANDS_WITH_TIME:
             return None
         behind_ms = wall_ms - stamp_ms

@@ -30,9 +30,10 @@ class WriteLatencies:
     """
 
     def __init__(self, clock: Callable[[], int], request_timeout_ms: int) -> None:
-        """`clock` returns monotonic nanoseconds, the unit of deadlines.
+        """Create empty histograms. `clock` returns monotonic nanoseconds, which is the unit of deadlines.
 
-        The api sent each write `request_timeout_ms` before its deadline, from which its time in the queue follows.
+        The api sends each write `request_timeout_ms` before its deadline, so the deadline shows how long a write has
+        waited.
         """
         self._clock = clock
         self._timeout_ns = request_timeout_ms * NS_PER_MS

@@ -1,4 +1,5 @@
-"""The receiver's end of a bulk connection, which fetches the pieces of a file in order and verifies their checksums.
+"""The receiver's end of the separate connection for a snapshot, which fetches the pieces of a file in order and
+verifies their checksums.
 
 A window of pieces is requested ahead. If any are lost, because the connection breaks or the sender's queue is full,
 they are requested again from the first missing byte.

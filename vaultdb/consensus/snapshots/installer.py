@@ -36,7 +36,10 @@ class SnapshotInstaller:
         self._number = number
 
     def durable(self, number: int) -> None:
-        """Send INSTALL if the Readys up to `number`, which are now durable and indexed, include the snapshot's."""
+        """Ask storage to install the snapshot once the write that resets the log to it is durable.
+
+        `number` is the last Ready whose write is durable and has been added to the log's index.
+        """
         if not 0 < self._number <= number:
             return
         self._number = 0

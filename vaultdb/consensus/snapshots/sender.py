@@ -107,12 +107,15 @@ class _Checkpoint:
     kept_until_ns: int = 0
     """A leader keeps the checkpoint until this time, even if it has no receivers."""
     verifier: CheckpointVerifier | None = None
-    """Set if a peer stopped right after the end of a file, which it may have rejected because this disk damaged it."""
+    """The check of this checkpoint's checksums, or None if none was needed.
+
+    It starts when a peer stops fetching right after the end of a file, which it may have rejected as damaged.
+    """
 
 
 @dataclass(slots=True)
 class _Backoff:
-    """The pause before a peer that did not fetch its offer gets another."""
+    """The pause before a snapshot is offered again to a peer that did not fetch the last one."""
 
     length_ns: int
     until_ns: int
@@ -229,7 +232,7 @@ class SnapshotSender:
         return True
 
     def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """Handle CHECKPOINT_IS (wire/ipc.py). If `made` is false, `name` is an error message."""
+        """Handle storage's CHECKPOINT_REPLY (wire/ipc.py). If `made` is false, `name` is an error message."""
         pending = self._pending
         if instance_id != self._instance_id or pending is None or pending.batch != batch:
             if made and name.startswith(CHECKPOINT_PREFIX):

@@ -27,8 +27,9 @@ _GONE = ".gone"
 
 
 def dispose(path: Path) -> None:
-    """Rename `path` out of the way, and delete it in a thread, which may take a while or be finished by the next
-    start.
+    """Rename `path` out of the way, and delete it in a background thread.
+
+    If the process exits before the deletion is complete, the next start finishes it.
     """
     doomed = path.with_name(path.name + _GONE)
     try:
