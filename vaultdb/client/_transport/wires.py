@@ -32,7 +32,7 @@ class HttpWire:
     """The protocol state of one HTTP connection. A watch starts like a request, and then occupies the connection."""
 
     greeting = b""
-    """The bytes to send first, or empty if there is no greeting."""
+    """The bytes to send right after connecting. It is empty because HTTP needs no handshake."""
     keeps_alive: bool
     """Whether the connection can be reused for another request."""
 
@@ -43,7 +43,7 @@ class HttpWire:
         self.begin()
 
     def is_greeted(self) -> bool:
-        """Return whether the greeting has been answered. HTTP has none, so this is always true."""
+        """Return whether the handshake after connecting is complete. HTTP has none, so this is always true."""
         return True
 
     def encoded(self, request: Request, write_id: WriteId | None) -> bytes:
@@ -183,7 +183,7 @@ class NativeWire:
         self.feed, self.reply = reader.feed, reader.gets
         self._events = native_format.PushParser()
         self._greeted = 0
-        """The number of commands of the greeting that have been answered."""
+        """The number of handshake commands (HELLO and VAULT.CLUSTER) that have been answered."""
         credentials = ("AUTH", "default", login.token) if login.token else ()
         commands = (("HELLO", 3, *credentials), ("VAULT.CLUSTER",))
         self.greeting = b"".join(map(native_format.pack_command, commands))
@@ -220,5 +220,5 @@ Wire = HttpWire | NativeWire
 
 
 def wire_of(port: NodePort, login: TokenSource) -> Wire:
-    """Create the wire for a new connection to this port."""
+    """Create the encoder and parser for a new connection to this port, for HTTP or the Redis protocol."""
     return NativeWire(port, login) if port.cluster else HttpWire(port, login)
