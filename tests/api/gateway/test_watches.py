@@ -604,6 +604,7 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     for room and is not woken.
     """
     monkeypatch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 2_500_000)
+    monkeypatch.setattr(watch_stream, "PROGRESS_S", 3_600)  # on a busy machine, progress would come before the change
 
     @in_world
     async def run(world: World) -> None:
