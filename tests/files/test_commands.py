@@ -126,6 +126,7 @@ def test_bytes_travel_as_json_lines_and_as_files(commands: Commands) -> None:
     assert sorted(path.name for path in commands.place.iterdir()) == ["cache", "files"]
 
 
+@pytest.mark.long
 def test_an_interrupted_import_goes_on_and_writes_nothing_twice(commands: Commands) -> None:
     groups = 100
     rows = [f"many/{number},{number}\n" for number in range(groups * GROUP_RECORDS)]

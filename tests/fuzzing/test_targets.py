@@ -67,6 +67,7 @@ def cost(name: str, data: bytes) -> tuple[int, int]:
         tracemalloc.stop()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(TARGETS))
 def test_work_and_memory_grow_no_faster_than_the_input(name: str, fresh_process: Executor) -> None:
     """Catches: a parser that begins again, or copies what is left, for each piece; room for what is only announced."""

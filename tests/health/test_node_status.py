@@ -69,6 +69,7 @@ def test_hits_in_the_cache_of_the_api_count_too() -> None:
     assert parse_status(answer).cache_hits == 1_000
 
 
+@pytest.mark.long
 def test_no_field_of_any_type_breaks_the_reading() -> None:
     """Guards: a null or odd field anywhere becomes None and never an exception; what is read is finite UTF-8 JSON."""
     for path in places(with_members(status(1), member(1), member(5, role="learner"))):

@@ -41,6 +41,7 @@ def test_a_real_node():
 """
 
 
+@pytest.mark.long
 def test_the_tools_for_tests_work(tmp_path: Path) -> None:
     (tmp_path / "test_desk.py").write_text(_TESTING)
     command = (sys.executable, "-m", "pytest", "-p", "vaultdb.testing.plugin")

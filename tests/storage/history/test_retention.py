@@ -222,7 +222,7 @@ def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
     node.check()
 
 
-@pytest.mark.parametrize("slice_rows", [1, 2, 3, 7])
+@pytest.mark.parametrize("slice_rows", [2, *(pytest.param(rows, marks=pytest.mark.long) for rows in (1, 3, 7))])
 @pytest.mark.parametrize(
     "limit", [{"count": 2}, {"age_ms": 5 * MINUTE_MS}, {"age_ms": 5 * MINUTE_MS, "count": 4}], ids=str
 )

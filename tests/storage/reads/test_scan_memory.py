@@ -39,5 +39,6 @@ def test_all_keys_come_once_in_order_and_memory_stays_flat(storage: StorageUnder
     assert done.most_bytes - done.before_bytes < GROWTH_BYTES_MAX, done
 
 
+@pytest.mark.long
 def test_all_keys_come_once_beside_writes(storage: StorageUnderTest) -> None:
     storage.measure(0, storage.scan(0, overwrite_bytes=100))
