@@ -21,17 +21,22 @@ from vaultdb.api.resp.session import DATABASES
 from vaultdb.errors import Forbidden
 
 
+@pytest.fixture(autouse=True)
+def _no_subscriber_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Never write them. Unlike a real node, FakeNode would show their internal keys to a test that runs slowly."""
+    monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
+
+
 async def subscribed(client: Client, *request: str) -> None:
     """Subscribe, and wait for the reply and for the broker to follow the history."""
     await client.ask(request)
     client.client.got = b""
 
 
-def test_messages_reach_their_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_reach_their_subscribers() -> None:
     """Promise: messages arrive in order, once per matching subscription, and only if they were published after the
     reply to SUBSCRIBE. They leave no keys behind.
     """
-    monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)  # or DBSIZE would count the keys with these counts
 
     async def run() -> None:
         connections = connections_of(FakeNode())

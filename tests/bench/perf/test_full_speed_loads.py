@@ -12,7 +12,11 @@ from bench.load.dialects import redis_command
 from bench.load.player import play_once
 from bench.perf import api_cpu, lua_scripts, random_keys
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.long,
+    pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler"),
+]
 
 
 @pytest.fixture(scope="module")

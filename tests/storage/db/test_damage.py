@@ -152,7 +152,7 @@ def check(found: Counter[tuple[str, str]]) -> None:
     assert found["MANIFEST", "reported when opened"]
 
 
-@pytest.mark.parametrize("flips", [20, pytest.param(250, marks=pytest.mark.long)])
+@pytest.mark.parametrize("flips", [60, pytest.param(250, marks=pytest.mark.long)])
 def test_flipped_bits_are_reported_or_harmless(specimen: Specimen, tmp_path: Path, flips: int) -> None:
     """Planted bug: a scan that does not ask for the iterator's status."""
     source = random.Random(1)
